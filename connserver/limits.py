@@ -54,7 +54,7 @@ KEY_CHARS = 256
 """Length of a map key in a message or object, and of a volatile value's key. Any user or room name fits."""
 DETECTION_SKIP_BYTES = 16
 """Bytes of byte order mark and whitespace that are skipped before the encoding is detected."""
-KEPT_REPLIES = 128
+MAX_CACHED_REPLIES = 128
 """Replies cached per session for exactly-once execution. A client may have this many requests in flight."""
 USER_NAME_CHARS = 255
 """Length of a user name: the maximum that OpenID Connect allows for `sub`."""
@@ -140,7 +140,7 @@ GOSSIP_URGENT_MS = 20
 """A change is published at once, unless a heartbeat was sent within this time; then with the next one."""
 GOSSIP_RECORD_MS = 1_000
 """Shortest interval between versions of a node's record that differ only in numbers."""
-GOSSIP_ASK_MS = 500
+GOSSIP_RETRY_MS = 500
 """Time after which a missing record or introduction is requested again."""
 GOSSIP_RECONNECT_MS = 3_000
 """Interval at which the sockets to a silent peer are recreated: after a link failure, a SUB can hang forever.
@@ -157,7 +157,7 @@ INCARNATION_LIMIT = 1 << 40
 """Incarnations are smaller than this, which allows one per second for 30,000 years."""
 ROLE_MS = 500
 """Interval of Role messages to an attached worker. An idle worker does its regular work when one arrives."""
-REPORTER_SILENT_MS = 5_000
+REPORT_TIMEOUT_MS = 5_000
 """Gateways report every second and supervisors every two; after this silence they count as stopped."""
 GATEWAYS_PER_NODE = 256
 """Gateways whose reports a node keeps."""
@@ -197,7 +197,7 @@ SNAPSHOT_BYTES = 8 << 20
 """Packed size of an object's transient and fast fields. Larger ones are reported, and reset by a failover."""
 SNAPSHOT_ENTRY_BYTES = 16 << 20
 """Size up to which snapshots can fill a log entry. One partition's snapshots are always in the same entry."""
-OUTGOING_LEVELS = 31
+OUTGOING_DEPTH = 31
 """Nesting within one value of a result or event, so that the whole message is within a client's default
 limit."""
 OUTGOING_VALUES = 65_536
@@ -217,7 +217,7 @@ CALLBACK_EFFECTS = 4_096
 """Messages, calls, timers and background jobs that one callback may create."""
 METHOD_BURST_S = 0.25
 """Burst capacity of a method's rate limit, in seconds of its `rate_hz`. Networks deliver in bursts."""
-BUCKETS_KEPT = 65_536
+BUCKET_SWEEP_THRESHOLD = 65_536
 """Token buckets of one kind that a process holds before it evicts the full ones."""
 INITIAL_STATE_BYTES_PER_S = 1 << 20
 """Average rate of initial state sent to one user's clients when they join rooms and resume sessions: the full
@@ -241,9 +241,9 @@ NATIVE_LIBRARY_BYTES = 256 << 20
 """Largest library of a plugin: it is copied into memory before it is loaded."""
 NATIVE_SYMBOLS = 200_000
 """Exported symbols of a library that are checked; a plugin needs one."""
-NATIVE_TYPE_LEVELS = 8
+NATIVE_TYPE_DEPTH = 8
 """Nesting such as "list of" in the type of a field or argument."""
-COMPILER_S = 600
+COMPILER_TIMEOUT_S = 600
 """How long a compiler may take for one plugin."""
 COMPILER_OUTPUT_CHARS = 32_768
 """Length of the compiler output that is shown; the first error is at its beginning."""
@@ -267,7 +267,7 @@ PLUGIN_SAMPLE_BYTES = 8 << 20
 """Total size of the objects sampled for that check (see PLUGIN_SAMPLE_OBJECTS)."""
 PLUGIN_RETRY_S = 2.0
 """Interval at which a worker tries again to load plugins that could not be loaded."""
-PLUGIN_LAST_RESORT_S = 10.0
+PLUGIN_FALLBACK_DELAY_S = 10.0
 """After a group has had no primary for this long, its workers try the current contents of the plugin
 directories.
 """
@@ -282,11 +282,11 @@ BACKGROUND_THREADS = 4
 CLIENT_MESSAGE_BYTES = 16 << 20
 """Largest message that our clients accept: far more than any reply."""
 CLIENT_IN_FLIGHT = 64
-"""Calls in flight of a client library: well below KEPT_REPLIES, so that each can be repeated after a
+"""Calls in flight of a client library: well below MAX_CACHED_REPLIES, so that each can be repeated after a
 reconnect."""
-CLIENT_SAY_OPEN_IDS = 32
+CLIENT_REPORT_PENDING_EVERY = 32
 """A client library reports its pending calls with every call whose id is a multiple of this. Between reports,
-their replies are still among the last KEPT_REPLIES.
+their replies are still among the last MAX_CACHED_REPLIES.
 """
 CLIENT_EVENTS = 1_024
 """Events kept for a program that does not read them. If there are more, the oldest are reported as lost."""
@@ -299,7 +299,7 @@ CLIENT_ROOM_WAIT_S = 600.0
 CLIENT_CONNECTIONS = 32
 """Connections on which one call is attempted, so that a call that breaks every connection eventually fails.
 """
-CLIENT_HELD = 1_024
+CLIENT_BUFFERED_EVENTS = 1_024
 """Room events that a client library buffers until its join is answered. Beyond this, the oldest are reported
 as lost.
 """
@@ -315,9 +315,9 @@ CLIENT_SILENCE_S = 4.5
 """
 CLIENT_LIVE_SILENCE_S = 3.0
 """How long a gateway may be silent while the client is in a live room, even with no request in flight."""
-CLIENT_WAITING_MS = 1_000
+CLIENT_KEEPALIVE_MS = 1_000
 """Silence after which a gateway sends a keepalive to a client library that is waiting for a reply."""
-CLIENT_ENTER_S = 10.0
+CLIENT_LOGIN_TIMEOUT_S = 10.0
 """Timeout for a gateway to accept a connection, and again to answer the login. A silent gateway is abandoned
 sooner, unless all gateways were silent.
 """

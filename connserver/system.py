@@ -238,7 +238,7 @@ def set_process_name(name: str) -> None:
     prctl(PR_SET_NAME, process_label(name).encode()[:_PROCESS_NAME_BYTES])
 
 
-def runs_here(name: str, pid: int) -> bool:
+def is_local_process(name: str, pid: int) -> bool:
     """Whether `pid` is the cluster's process `name` on this machine."""
     import psutil
 

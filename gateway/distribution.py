@@ -16,7 +16,7 @@ from connserver.cluster.messages.updates import read_update
 from connserver.errors import ClientError, WireError
 from connserver.limits import NEW_USER_LIMIT
 from connserver.protocol.close_codes import CloseCode
-from connserver.protocol.model import Message, pack, unpack, unpack_checked
+from connserver.protocol.model import Message, pack, unpack, unpack_trusted
 from connserver.protocol.records import record_reader
 from connserver.runtime.metrics import Histogram
 from gateway.binding import LOGINS, Binding, Pending
@@ -155,7 +155,7 @@ class Distribution:
                 return
             is_login = kind in LOGINS
         machine = client.machine
-        reply = unpack_checked(body)
+        reply = unpack_trusted(body)
         if is_login and "resume" in reply:
             reply["resume"] = self._rules.secrets.token(number, str(reply["resume"]))
         client.writer.send(reply)
@@ -215,7 +215,7 @@ class Distribution:
 
     def _prepare_updates(self, link: WorkerLink, number: int, room: str) -> None:
         """Prepare for the updates that follow a snapshot of a real-time room from a worker at
-        `Level.INPUTS`.
+        `FeatureLevel.INPUTS`.
         """
         writer = self._writers.get(number)
         if writer is None:

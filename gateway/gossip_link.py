@@ -17,7 +17,7 @@ from connserver.cluster.messages import Configuration, GatewayAdvice, GatewayRep
 from connserver.cluster.release import release
 from connserver.errors import WireError
 from connserver.runtime.process import ProcessOptions
-from connserver.runtime.timers import until_next
+from connserver.runtime.timers import until_next_multiple
 from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.transport.sockets import Context
@@ -104,7 +104,7 @@ class GossipLink:
         self._unanswered += 1
         self._port.send([encode(self._owner.report())])
         interval_s = IDLE_REPORT_S if self._owner.is_idle else REPORT_S
-        self._timer = self._loop.call_later(until_next(self._loop.time(), interval_s), self._report)
+        self._timer = self._loop.call_later(until_next_multiple(self._loop.time(), interval_s), self._report)
 
     def _receive(self, frames: list[bytes]) -> None:
         try:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 from websockets.datastructures import MultipleValuesError
 
 from connserver.auth.identity import Undecided
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import HttpCall
 from connserver.errors import ClientError
 from connserver.plugin.http import CALLS, path_of
@@ -67,7 +67,7 @@ class HttpService:
 
     def __init__(self, gateway: Gateway, config: ClusterConfig, node: str) -> None:
         self.connections: set[int] = set()
-        self.level: int = Level.FIRST
+        self.level: int = FeatureLevel.FIRST
         self.threads = FileThreads(gateway.loop)
         self._gateway = gateway
         self._limits = config.limits
@@ -174,7 +174,7 @@ class HttpService:
                 "access-control-max-age": str(PREFLIGHT_MAX_AGE_S),
             }
             client.respond(HttpAnswer(HTTPStatus.NO_CONTENT, allowed))
-        elif self.level < Level.HTTP:
+        elif self.level < FeatureLevel.HTTP:
             self._respond_without_plugin(client, exchange, answer_of({**NOT_YET.fields()}))
         elif self._gateway.problem:
             client.refuse(ClientError("unavailable", "this gateway is not serving now; try again"))

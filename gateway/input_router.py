@@ -49,7 +49,7 @@ _decode_packed_head = FORMATS[Encoding.MSGPACK].decode_head
 
 
 class InputRouter:
-    """The input stream of a gateway. `is_enabled`: the cluster has reached `Level.INPUTS`. `dropped`: the
+    """The input stream of a gateway. `is_enabled`: the cluster has reached `FeatureLevel.INPUTS`. `dropped`: the
     number of inputs that no worker could take. `flush`: see `InputSchedule`."""
 
     def __init__(

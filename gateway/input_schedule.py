@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
-from connserver.runtime.clock import CATCH_UP
+from connserver.runtime.clock import MAX_SLEW_RATE
 
 BUSY_INPUTS_PER_S: Final = 200
 """The gateway becomes busy at this rate, and stays so until the rate falls below half of it."""
@@ -139,7 +139,7 @@ class InputSchedule:
         cycle.duration_s += DURATION_WEIGHT * (duration_s - cycle.duration_s)
         # A timer can fire a little early, especially while the clock runs slow after a step. Without a
         # minimum wait, the same tick would get a second round.
-        self._arm(cycle, MARGIN_S / 2 + CATCH_UP * cycle.period_s)
+        self._arm(cycle, MARGIN_S / 2 + MAX_SLEW_RATE * cycle.period_s)
 
     def _review_later(self, count: int) -> None:
         self._review_timer = self._loop.call_later(REVIEW_S, self._review, count, self._loop.time())

@@ -20,7 +20,7 @@ from secrets import token_hex
 from typing import Final
 
 from connserver import telemetry
-from connserver.cluster.feature_levels import KNOWN, Level
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import Configuration, GatewayAdvice, GatewayReport, RequestKind
 from connserver.cluster.release import release
 from connserver.config import Endpoint, settings_of
@@ -311,7 +311,7 @@ class Gateway:
     def advised(self, advice: GatewayAdvice) -> None:
         """Handle the gossip process's comparison of this gateway with those of other nodes."""
         self.http.level = advice.level
-        self.inputs.is_enabled |= advice.level >= Level.INPUTS
+        self.inputs.is_enabled |= advice.level >= FeatureLevel.INPUTS
         if advice.settings != self._settings:
             self.on_outdated()
         self._service.advised(advice.leave, self.loop.time(), at_once=advice.at_once)
@@ -486,7 +486,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
 def main(options: ProcessOptions) -> int:
     """Run a gateway until it is told to stop; returns the exit status."""
     raise_descriptor_limit(options.config.limits.connections)
-    loop = driver.process_loop()
+    loop = driver.create_process_loop()
     try:
         return loop.run_until_complete(_serve(loop, options))
     finally:

@@ -18,10 +18,10 @@ from connserver.cluster.route_feed import RouteFeed
 from connserver.errors import WireError
 from connserver.protocol.ids import Groups, object_id
 from connserver.runtime.process import ProcessOptions
-from connserver.runtime.timers import until_next
+from connserver.runtime.timers import until_next_multiple
 from connserver.transport.channels import Channel, connect
 from connserver.transport.driver import open_context
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 from gateway.distribution import Distribution
 from gateway.gossip_link import GossipLink, GossipOwner
 from gateway.link_effects import Connect, DeliverOutputs, Disconnect, LinkEffect, LinkOpened, Transmit
@@ -229,7 +229,7 @@ class WorkerLinks:
 
     def _send_openings(self) -> None:
         for group, opening in list(self._unsent_openings.items()):
-            if self._channels[group].send(opening) is Sent.YES:
+            if self._channels[group].send(opening) is SendResult.YES:
                 del self._unsent_openings[group]
 
     # --- receiving --------------------------------------------------------------------------------------
@@ -276,7 +276,7 @@ class WorkerLinks:
                 self._links_changed()  # a link was opening for too long
             self._tick_in(OPENING_TICK_S)
         elif all(link.is_idle for link in self._links):
-            self._tick_in(until_next(now, HEARTBEAT_S if has_clients else IDLE_HEARTBEAT_S))
+            self._tick_in(until_next_multiple(now, HEARTBEAT_S if has_clients else IDLE_HEARTBEAT_S))
             self._is_idle = True
         else:
             self._tick_in(TICK_S)

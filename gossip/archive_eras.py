@@ -29,7 +29,7 @@ from connserver.cluster.admin_api.recovery import (
 )
 from connserver.cluster.messages import GroupPosition
 from connserver.errors import StorageError
-from connserver.protocol.ids import SPLIT_ERA, op_before
+from connserver.protocol.ids import SPLIT_ERA, split_base_op
 from connserver.protocol.records import convert
 from connserver.storage.eras import ArchivedGroup, archived_group, raise_era
 from connserver.storage.ownership import ArchiveAccess, living, take_over
@@ -69,7 +69,7 @@ class EraUpdates:
         """
         due = []
         for row in rows:
-            first = SPLIT_ERA if 0 < op_before(row.group) <= row.base else FIRST_ERA
+            first = SPLIT_ERA if 0 < split_base_op(row.group) <= row.base else FIRST_ERA
             is_raised = row.era <= self._raised.get(row.group, first)
             is_checked = now < self._check_at.get(row.group, inf) or row.commit == self._commits.get(
                 row.group

@@ -26,13 +26,13 @@ from connserver.errors import ClusterError, ConnServerError, WireError
 from connserver.limits import GOSSIP_MESSAGE_BYTES, WIRE_MESSAGE_BYTES
 from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import SUPERVISOR_GONE, Lifeline, ProcessOptions
-from connserver.runtime.timers import JoinedTimers
+from connserver.runtime.timers import CoalescedTimers
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ownership import ArchiveAccess
 from connserver.transport import sockets
-from connserver.transport.driver import Port, open_context, process_loop
+from connserver.transport.driver import Port, create_process_loop, open_context
 from connserver.transport.pipes import PipeServer
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 from gossip import metrics, startup_failure
 from gossip.archive_eras import ArchiveEras
 from gossip.effects import (
@@ -80,7 +80,7 @@ refused_messages = Counter[str]()
 
 def main(options: ProcessOptions) -> int:
     """Run the gossip process of a node until it is asked to stop. Returns the exit status."""
-    loop = process_loop()
+    loop = create_process_loop()
     try:
         return loop.run_until_complete(_serve(loop, options))
     except ConnServerError as error:
@@ -148,7 +148,7 @@ class Daemon:
         self._failed = False
         self._routes: Routes | None = None
         self._routes_bytes = b""
-        self._timers = JoinedTimers(loop)
+        self._timers = CoalescedTimers(loop)
         loop.set_exception_handler(self._on_exception)
         locations, node = options.locations, options.node
         self._secret_file = str(options.config.cluster_secret_file or "")
@@ -337,12 +337,12 @@ class Daemon:
         """Send to a worker of this node. It recovers from lost messages."""
         self._send_local(identity, payload)
 
-    def _send_local(self, identity: bytes, payload: bytes) -> Sent:
+    def _send_local(self, identity: bytes, payload: bytes) -> SendResult:
         assert self._workers is not None
         outcome = self._workers.send(identity, payload)
-        if outcome is Sent.UNREACHABLE:
+        if outcome is SendResult.UNREACHABLE:
             outcome = self._local.send([identity, payload])
-        if outcome is Sent.UNREACHABLE and identity.startswith(GATEWAY):
+        if outcome is SendResult.UNREACHABLE and identity.startswith(GATEWAY):
             outcome = self._open_links.send_gateway(identity, payload)
         return outcome
 
@@ -387,8 +387,8 @@ class Daemon:
             self._routes, self._routes_bytes = message, encode(message)
         return self._routes_bytes
 
-    def _after(self, outcome: Sent, message: Any) -> list[NodeEffect]:
-        return [] if outcome is Sent.YES else self._node.not_sent(message, self._loop.time())
+    def _after(self, outcome: SendResult, message: Any) -> list[NodeEffect]:
+        return [] if outcome is SendResult.YES else self._node.not_sent(message, self._loop.time())
 
     def _store(self, effect: StoreIncarnation | StorePlacement | StoreLevel | StoreSettings) -> None:
         try:

@@ -18,7 +18,7 @@ from typing import Any
 from connserver.cluster.admin_api.base import Empty
 from connserver.cluster.admin_api.server import Handlers
 from connserver.cluster.admin_api.topology import FinishUpgrade, PrepareGroup, SpreadGroups, UpgradeFinished
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
     Forward,
     ForwardReply,
@@ -301,7 +301,7 @@ class GossipNode:
 
     def _prepare_group(self, request: PrepareGroup, now: float) -> Empty:
         """Let all nodes have logs and workers for a group that will come from a division."""
-        refuse_unfinished(self.peering.level, Level.SPLIT)
+        refuse_unfinished(self.peering.level, FeatureLevel.SPLIT)
         groups = Groups(tuple(request.firsts))
         known, move = self._view.groups, self.admin_answers.cluster.move
         if groups.firsts[: len(known)] != known.firsts or len(groups) > len(known) + 1:

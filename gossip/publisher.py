@@ -84,7 +84,7 @@ class Publisher:
 
     def all_routes(self, routes: Routes, now: float) -> list[Publish]:
         """The whole table, if it is due. All nodes of a machine publish it at the same time (see
-        `connserver.runtime.timers.until_next`), so that they wake its readers once."""
+        `connserver.runtime.timers.until_next_multiple`), so that they wake its readers once."""
         if self._routes_at // ROUTES_REPEAT_S == now // ROUTES_REPEAT_S:
             return []
         self._routes_at = now

@@ -11,7 +11,7 @@ from msgspec import Struct, field
 
 from connserver import telemetry
 from connserver.cluster.activity_page import WorkerCrash
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.release import release
 from connserver.config import settings_of
 from connserver.config.in_force import stored_settings
@@ -48,7 +48,7 @@ class StartupState(Struct, frozen=True, kw_only=True):
     clock: Callable[[], float]
     timing: MembershipTiming = field(default_factory=MembershipTiming)
     crashes: Sequence[WorkerCrash] = ()
-    level: int = Level.FIRST
+    level: int = FeatureLevel.FIRST
     settings: StartupSettings = field(default_factory=StartupSettings)
 
 

@@ -21,7 +21,7 @@ from weakref import ref
 from msgspec import Struct
 
 from connserver import telemetry
-from connserver.cluster.activity_page import RunningNote
+from connserver.cluster.activity_page import ActivityWriter
 from connserver.cluster.messages import Role
 from connserver.config import ClusterConfig
 from connserver.errors import ClientError
@@ -70,7 +70,7 @@ class WorkerServices(Struct, frozen=True):
     group: int
     plugins: VersionManager
     incidents: IncidentFile
-    note: RunningNote
+    note: ActivityWriter
     send: Send
     boot: int
     route: Route

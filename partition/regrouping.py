@@ -67,7 +67,7 @@ def regrouped(
         if image.kind in (*CALLS, StoredSecrets.KIND, SUSPECT) or (image.kind in PLUGINS and not is_same)
     }
     calls: dict[int, list[bytes]] = {}
-    for target, body in calls_on_their_way(store, before):
+    for target, body in calls_in_flight(store, before):
         calls.setdefault(after.of(target), []).append(body)
     for group, first in enumerate(after.firsts):
         counter = store.image(object_id(first, 0))
@@ -120,7 +120,7 @@ def _common_plugins(
     return chosen
 
 
-def calls_on_their_way(store: Store, groups: Groups) -> Iterator[tuple[int, bytes]]:
+def calls_in_flight(store: Store, groups: Groups) -> Iterator[tuple[int, bytes]]:
     """Return the calls between groups that have not been applied yet, in order, as (target, body)."""
     received: dict[tuple[int, int], int] = {
         (record["source"], groups.of(image.oid)): record["number"]

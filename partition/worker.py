@@ -18,11 +18,11 @@ from typing import Any
 import zmq
 
 from connserver import telemetry
-from connserver.cluster.activity_page import RunningNote, note_path
+from connserver.cluster.activity_page import ActivityWriter, activity_page_path
 from connserver.cluster.admin_api.objects import GetLogPosition
 from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.admin_api.topology import SplitGroup
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
     BACKUP,
     STALE_GRANT,
@@ -40,13 +40,13 @@ from connserver.cluster.messages import (
 )
 from connserver.cluster.route_feed import RouteFeed
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
-from connserver.limits import PLUGIN_LAST_RESORT_S, PLUGIN_RETRY_S
+from connserver.limits import PLUGIN_FALLBACK_DELAY_S, PLUGIN_RETRY_S
 from connserver.protocol.ids import Groups
 from connserver.runtime.clock import SteadyClock
 from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
 from connserver.storage.ownership import ArchiveAccess
-from connserver.transport.driver import open_context, process_loop
+from connserver.transport.driver import create_process_loop, open_context
 from partition.attachment import MIN_ATTACH_INTERVAL_S, Attachment
 from partition.callbacks.deadline import Watchdog
 from partition.callbacks.incident_file import IncidentFile
@@ -213,7 +213,7 @@ class Worker:
             group=self._group,
             plugins=self._plugins,
             incidents=IncidentFile(options.locations.log_dir, options.node),
-            note=RunningNote(note_path(options.locations.node_dir(options.node), self._group)),
+            note=ActivityWriter(activity_page_path(options.locations.node_dir(options.node), self._group)),
             send=self._listener.send,
             boot=self._boot,
             route=self._routes.entry,
@@ -235,7 +235,7 @@ class Worker:
     def _load_plugins(self, store: Store) -> None:
         """Load the plugins that the state names; PluginLoadError. Called in a thread."""
         since = self._unserved_since
-        last_resort = since > 0 and self._loop.time() - since >= PLUGIN_LAST_RESORT_S
+        last_resort = since > 0 and self._loop.time() - since >= PLUGIN_FALLBACK_DELAY_S
         self._plugins.load_from(store, last_resort=last_resort)
         table = self._plugins.current.table
         table.refuse_unreadable(store)
@@ -480,7 +480,7 @@ class Worker:
 
     def _split(self, primary: Primary, request: AdminRequest) -> None:
         """Split the group. This worker then becomes a backup, and serves the rest under its next grant."""
-        if self._role.level < Level.SPLIT:
+        if self._role.level < FeatureLevel.SPLIT:
             why = "groups can be divided when the upgrade is finished: run `cs-cluster upgrade --finish`"
             self._reply(AdminReply(request.number, None, why))
             return
@@ -555,7 +555,7 @@ class Worker:
 
 def main(options: ProcessOptions) -> int:
     """Run a worker until it is stopped; returns the exit status of the process."""
-    loop = process_loop()
+    loop = create_process_loop()
     memory, remove_limit = limit_memory(options.config.limits.worker_memory_mb, f"group {options.group}")
     end_after_exceptions(loop, remove_limit)
     end_after_memory_errors(remove_limit)

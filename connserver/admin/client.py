@@ -221,7 +221,7 @@ class _Connection:
         while (left := deadline - time.monotonic()) > 0:
             writable = dict(poller.poll(int(left * 1000) + 1))
             for dealer in self._sockets:
-                if dealer in writable and sockets.send(dealer, [payload]) is sockets.Sent.YES:
+                if dealer in writable and sockets.send(dealer, [payload]) is sockets.SendResult.YES:
                     return dealer
         raise ClusterError(
             "the gossip processes of this host do not accept connections; see `cs-cluster logs`"

@@ -15,7 +15,7 @@ from connserver.admin.status import current_move, format_view, route_of
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.admin_api.topology import HandOff, SpreadGroups
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 
 MOVE_POLL_INTERVAL_S: Final = 0.5
@@ -140,7 +140,7 @@ def _wait_for_new_primary(admin: Admin, group: int, old_primary: str) -> Route:
 def _spread_groups(admin: Admin, progress: Progress) -> list[ReplicaMove]:
     """Spread the replicas evenly across the nodes, and wait until all have moved."""
     before = admin.call(GetStatus())
-    if before.level < Level.RECONFIGURATION:  # replicas cannot move until the upgrade is finished
+    if before.level < FeatureLevel.RECONFIGURATION:  # replicas cannot move until the upgrade is finished
         return []
     admin.call(SpreadGroups())
     reported = None

@@ -26,7 +26,7 @@ from connserver.admin.status import route_of
 from connserver.cluster.admin_api.base import AdminRecord, Request
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, ProcessStatus
 from connserver.cluster.admin_api.topology import PrepareGroup, ReserveSplit, SplitGroup
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import AwaitingSplit, ClusterError, OutcomeUnknown, Retryable
 from connserver.protocol.ids import Groups
 
@@ -65,7 +65,7 @@ def split_group(
     """Give the upper half of a group's partitions to a new group, and wait until that is served."""
     from gossip.admin.upgrade import refuse_unfinished
 
-    refuse_unfinished(admin.call(GetStatus()).level, Level.SPLIT)
+    refuse_unfinished(admin.call(GetStatus()).level, FeatureLevel.SPLIT)
     before = admin.groups
     after, new = groups_after_split(before, group), len(before)
     approve(SplitPlan(group, new, after, next_ports(admin.config, new)))

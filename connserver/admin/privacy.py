@@ -15,7 +15,7 @@ from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import CallMethodIfExists
 from connserver.cluster.admin_api.players import EraseUser, Erasure, ListErasures
 from connserver.cluster.admin_api.status import GetStatus
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
 
@@ -69,7 +69,7 @@ def export_user(admin: Admin, user: Name) -> Export:
     from partition.callbacks.exports import COLLECT, value_of
 
     oid = named_id("user", get_user(admin, user).user)
-    if admin.call(GetStatus()).level < Level.PRIVACY:
+    if admin.call(GetStatus()).level < FeatureLevel.PRIVACY:
         raise ClusterError(
             "users cannot be exported during an upgrade: run `cs-cluster upgrade --finish` first"
         )

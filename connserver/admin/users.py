@@ -24,7 +24,7 @@ from connserver.client.keeping import new_key
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.players import ChangeRoles, ListUsers, UserRow
 from connserver.errors import ClusterError, NotFound
-from connserver.protocol.names import RESET_PASSWORD, forms_of
+from connserver.protocol.names import RESET_PASSWORD, name_forms
 
 DAY_S: Final = 86_400
 
@@ -80,7 +80,7 @@ def login_name_of(admin: Admin, user: str) -> str:
 
     `user` is a login name in any Unicode normalization form, or else a registered account name.
     """
-    names = forms_of(user)
+    names = name_forms(user)
     for name in names:
         if admin.call(ChangeRoles(group=admin.group_of("user", name), user=name)).known:
             return name
@@ -115,7 +115,7 @@ def list_users(admin: Admin, search: Text = "", after: Text = "", limit: Limit =
     users: list[User] = []
     if search and not after:
         exact_match = find_user(admin, search)
-        if exact_match is not None and exact_match.user in forms_of(search):
+        if exact_match is not None and exact_match.user in name_forms(search):
             users.append(exact_match)
         after = CURSOR_PREFIX
     deadline = time.monotonic() + PAGE_TIMEOUT_S

@@ -27,7 +27,7 @@ from connserver.config import AuthConfig
 from connserver.errors import ClientError
 from connserver.limits import BOT_ROLE, GUEST_ROLE, LARGEST_INTEGER, SESSION_ROLES
 from connserver.protocol.model import Message, is_name
-from connserver.protocol.names import forms_of
+from connserver.protocol.names import name_forms
 
 MAX_HEADER_BYTES: Final = 8_192
 """Longest header of a token, encoded: some have the certificates of the key."""
@@ -105,7 +105,7 @@ class Tokens:
         claimed_user = message.get("user")
         if (
             claimed_user not in (None, "")
-            and forms_of(user_name(claimed_user, "unauthorized"))[-1] != forms_of(user)[-1]
+            and name_forms(user_name(claimed_user, "unauthorized"))[-1] != name_forms(user)[-1]
         ):
             raise ClientError("unauthorized", "login: `user` is not the user of the token; leave `user` out")
         roles = parse_roles(claim(claims, config.jwt_roles_claim))

@@ -32,7 +32,7 @@ def check_command(context: click.Context, file: str | None, as_json: bool) -> in
     from connserver.admin.client import Admin
     from connserver.admin.host.check import CheckResult, ConfigFault, check_config
     from connserver.config import Locations
-    from connserver.config.groups import present_groups
+    from connserver.config.groups import current_group_count
 
     try:
         config = load(context, file)
@@ -53,7 +53,7 @@ def check_command(context: click.Context, file: str | None, as_json: bool) -> in
     gateways = sum(len(node.gateways) for node in config.nodes)
     echo(
         f"{config.file.name}: no faults ({config.cluster.name}: {len(config.nodes)} nodes, "
-        f"{gateways} gateways, {present_groups(config)} partition groups)"
+        f"{gateways} gateways, {current_group_count(config)} partition groups)"
     )
     for note in result.notes:
         echo(f"  {note}")

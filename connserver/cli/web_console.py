@@ -55,7 +55,7 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
     from connserver.admin.roles import Operator
     from connserver.config import Endpoint, Locations
     from connserver.console.access import TOKEN_LIFETIME_S, Access
-    from connserver.supervisor.wanted_console import end, read_wanted, want
+    from connserver.supervisor.wanted_console import end, read_console_request, want
 
     config = load(context)
     folder = Locations(config).cluster_dir
@@ -67,7 +67,7 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
     if problem := user_name_problem(name):
         raise click.BadParameter(problem, param_hint="--as")
     with admin(context) as cluster:  # connect first, so that nothing is written if the cluster is down
-        previous = read_wanted(folder)
+        previous = read_console_request(folder)
         listen = config.console.listen or (previous.listen if previous else f"{LOOPBACK}:{_free_port()}")
         wanted = want(folder, listen)
         state = until(lambda: _settled_state(cluster, listen), START_TIMEOUT_S) or "starting"

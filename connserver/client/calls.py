@@ -14,7 +14,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from connserver.client.reading import text
-from connserver.limits import CLIENT_IN_FLIGHT, KEPT_REPLIES
+from connserver.limits import CLIENT_IN_FLIGHT, MAX_CACHED_REPLIES
 from connserver.protocol.model import Message
 
 if TYPE_CHECKING:
@@ -69,8 +69,8 @@ class Calls:
     """All pending calls: `in_flight` by id, and the `waiting` queue of calls that have no id yet."""
 
     def __init__(self, window: int = CLIENT_IN_FLIGHT) -> None:
-        if not 1 <= window <= KEPT_REPLIES // 2:
-            raise ValueError(f"in_flight: must be from 1 to {KEPT_REPLIES // 2}, not {window}")
+        if not 1 <= window <= MAX_CACHED_REPLIES // 2:
+            raise ValueError(f"in_flight: must be from 1 to {MAX_CACHED_REPLIES // 2}, not {window}")
         self.in_flight: dict[int, Call] = {}
         self.waiting: deque[Call] = deque()
         self.next_due = inf

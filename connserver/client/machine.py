@@ -28,11 +28,11 @@ from connserver.client.session import RETRYABLE, Session
 from connserver.errors import SessionClosed, SessionExpired, SessionKicked, SessionReplaced
 from connserver.limits import (
     CLIENT_BACKOFF_S,
-    CLIENT_ENTER_S,
+    CLIENT_KEEPALIVE_MS,
     CLIENT_LIVE_SILENCE_S,
+    CLIENT_LOGIN_TIMEOUT_S,
     CLIENT_LOGOUT_S,
     CLIENT_SILENCE_S,
-    CLIENT_WAITING_MS,
     PROTOCOL_VERSION,
     Limits,
 )
@@ -193,13 +193,13 @@ class Machine:
         """Handle an established connection: send `hello`, then log in or resume."""
         if attempt == self._attempt and self.state is State.CONNECTING:
             self.state = State.ENTERING
-            self._wake_at = now + CLIENT_ENTER_S
+            self._wake_at = now + CLIENT_LOGIN_TIMEOUT_S
             self._record_activity(now)
             self._clock_requests = {"hello": now}
             hello: Message = {"msg": "hello", "client": CLIENT, "padding": True}
             if self._address in self._compact:
                 hello["compact"] = True
-            self._send({**hello, "protocol": PROTOCOL_VERSION, "waiting_ms": CLIENT_WAITING_MS})
+            self._send({**hello, "protocol": PROTOCOL_VERSION, "waiting_ms": CLIENT_KEEPALIVE_MS})
             self._send_login()
         return self._take_effects()
 
@@ -241,7 +241,7 @@ class Machine:
                 case State.WAITING:
                     self._connect(now)
                 case State.CONNECTING | State.ENTERING:
-                    self._drop_connection(f"no session within {CLIENT_ENTER_S:g} s", now)
+                    self._drop_connection(f"no session within {CLIENT_LOGIN_TIMEOUT_S:g} s", now)
                 case State.LEAVING:
                     self._end(SessionClosed("the client was closed"))
         if self.state in _MONITORED_STATES and now >= self._check_at:
@@ -266,7 +266,9 @@ class Machine:
     def _silence_s(self) -> float:
         """The silence timeout. It is raised once every gateway has timed out, as the network may be slow."""
         silence = self._fixed_silence_s or (CLIENT_LIVE_SILENCE_S if self._session.live else CLIENT_SILENCE_S)
-        return silence if self._silent_gateways < self._address_count else max(silence, CLIENT_ENTER_S)
+        return (
+            silence if self._silent_gateways < self._address_count else max(silence, CLIENT_LOGIN_TIMEOUT_S)
+        )
 
     def _record_activity(self, now: float) -> None:
         """Record activity from the gateway, and schedule the next silence check.
@@ -301,7 +303,7 @@ class Machine:
         self._attempt += 1
         self._last_error = ""
         self._wake_bytes = 0
-        self._wake_at = now + CLIENT_ENTER_S
+        self._wake_at = now + CLIENT_LOGIN_TIMEOUT_S
         self._record_activity(now)
         self._out.append(Connect(self._attempt, self._address))
 

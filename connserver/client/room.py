@@ -27,7 +27,7 @@ from connserver.client.reading import integer, maps_in, number, seconds, text
 from connserver.client.shares import S, Shares, local_time
 from connserver.client.streams import Stream
 from connserver.errors import ClientError
-from connserver.limits import CLIENT_HELD, LARGEST_INTEGER
+from connserver.limits import CLIENT_BUFFERED_EVENTS, LARGEST_INTEGER
 from connserver.protocol.model import Message, Value
 
 Ask = Callable[[str, Message], Awaitable[Message]]
@@ -73,7 +73,7 @@ class Room(Shares[S]):
         """The join request, for rejoining after a new login."""
         self._start_seq = LARGEST_INTEGER
         """The room's `seq` when the membership began. Missing events before it are not reported as a gap."""
-        self._early_events: deque[Message] = deque(maxlen=CLIENT_HELD)
+        self._early_events: deque[Message] = deque(maxlen=CLIENT_BUFFERED_EVENTS)
         """Events that arrived on this connection before the join reply."""
         self._values: dict[str, dict[str, Value]] = {}
         self._is_live = False
@@ -197,7 +197,7 @@ class Room(Shares[S]):
             self.key = text(reply, "key")
             return
         self._is_member = True
-        held, self._early_events = self._early_events, deque(maxlen=CLIENT_HELD)
+        held, self._early_events = self._early_events, deque(maxlen=CLIENT_BUFFERED_EVENTS)
         for message in () if fresh else held:
             self._received(message)
 

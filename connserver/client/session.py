@@ -25,12 +25,12 @@ from connserver.client.streams import Stream
 from connserver.errors import NOT_NOW, ClientError, SessionClosed, SessionExpired, SessionOver
 from connserver.limits import (
     CLIENT_CONNECTIONS,
-    CLIENT_ENTER_S,
     CLIENT_EVENTS,
     CLIENT_IN_FLIGHT,
+    CLIENT_LOGIN_TIMEOUT_S,
+    CLIENT_REPORT_PENDING_EVERY,
     CLIENT_RESUME_BYTES,
     CLIENT_ROOMS,
-    CLIENT_SAY_OPEN_IDS,
     ROOM_HISTORY,
 )
 from connserver.protocol.model import Message, Value
@@ -169,7 +169,7 @@ class Session:
     def send(self, now: float) -> None:
         """Send the calls that are due."""
         for call in self.calls.begin(now):
-            if not call.sends and call.id % CLIENT_SAY_OPEN_IDS == 0:
+            if not call.sends and call.id % CLIENT_REPORT_PENDING_EVERY == 0:
                 self.out.append(Send({"msg": "hello", "open": [*self.calls.in_flight]}))
             call.sends += 1
             call.due = inf
@@ -236,7 +236,7 @@ class Session:
         if "key" in reply and call.sends > 1 and not (room._is_member or room._end_reason):
             # This may be a cached reply from an earlier connection, and a plugin may have removed the user
             # since. Join again if the state does not arrive.
-            self.calls.postpone(call, now + CLIENT_ENTER_S)
+            self.calls.postpone(call, now + CLIENT_LOGIN_TIMEOUT_S)
         elif not room._end_reason:
             room._joined(call.message, reply, fresh=call.sends == 1)
         self._complete_joins(room)

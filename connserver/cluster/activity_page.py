@@ -59,7 +59,7 @@ class WorkerCrash(Row):
     worker: Number
 
 
-class RunningNote:
+class ActivityWriter:
     """The worker's side of the page. Creating it clears the previous worker's activity."""
 
     def __init__(self, path: Path) -> None:
@@ -142,7 +142,7 @@ class RunningNote:
         self._memory.close()
 
 
-class NoteReader:
+class ActivityReader:
     """The gossip process's side of the page."""
 
     def __init__(self, path: Path) -> None:
@@ -184,15 +184,15 @@ def _checksum(grant: int, end: int) -> int:
     return (grant * 0x9E3779B97F4A7C15 + end * 0xC2B2AE3D27D4EB4F + 1) & _UINT64_MAX
 
 
-def end_leases(node_dir: Path) -> None:
+def revoke_leases(node_dir: Path) -> None:
     """Revoke the leases that a previous gossip process gave to workers that are still running."""
     for path in node_dir.glob("w-*.running"):
-        reader = NoteReader(path)
+        reader = ActivityReader(path)
         reader.set_lease(0, 0.0)
         reader.close()
 
 
-def note_path(node_dir: Path, group: int) -> Path:
+def activity_page_path(node_dir: Path, group: int) -> Path:
     """The file of the page for a node's worker of this group."""
     return node_dir / f"w-{group}.running"
 

@@ -11,7 +11,7 @@ starts at the highest feature level that all its nodes support.
 
 To send or write something new, add a feature level here and check it where the new data is *created*:
 
-    if self.host.level >= Level.HTTP:
+    if self.host.level >= FeatureLevel.HTTP:
 
 Existing data is read, and operations in progress are completed, at any feature level. A process uses the
 first one from its start until it learns the active one. A new field that readers can ignore needs no check.
@@ -28,7 +28,7 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 
-class Level(IntEnum):
+class FeatureLevel(IntEnum):
     """The feature levels, and what each one enables."""
 
     FIRST = 1
@@ -46,22 +46,22 @@ class Level(IntEnum):
     """The input stream, compact updates made by workers, and snapshots of large transient fields."""
 
 
-KNOWN: Final = max(Level)
+KNOWN: Final = max(FeatureLevel)
 """The highest feature level that this release supports."""
-LOG_FORMATS: Final = {Level.FIRST: 3, Level.RECONFIGURATION: 4}
+LOG_FORMATS: Final = {FeatureLevel.FIRST: 3, FeatureLevel.RECONFIGURATION: 4}
 """The format of new write-ahead log segments, keyed by the feature level that introduces it."""
-SCHEMAS: Final = {Level.FIRST: "0004"}
+SCHEMAS: Final = {FeatureLevel.FIRST: "0004"}
 """The version of the PostgreSQL schema, keyed by the feature level that introduces it."""
 LEVEL_FILE: Final = "level"
 """The file in a node's directory where `gossip.placement.node_folder` stores the active feature level."""
 
 
-def at(level: int, values: Mapping[Level, T]) -> T:
+def at(level: int, values: Mapping[FeatureLevel, T]) -> T:
     """Return the value that applies at this feature level."""
     return values[max(since for since in values if since <= level)]
 
 
-def stored_level(folders: Iterable[Path]) -> int | None:
+def stored_feature_level(folders: Iterable[Path]) -> int | None:
     """Return the highest feature level stored in these node directories, or None if all nodes are new.
 
     The nodes may be running. Damaged files are left for their gossip processes to report.
@@ -73,4 +73,4 @@ def _read_stored_level(folder: Path) -> int | None:
     try:
         return int(json.loads((folder / LEVEL_FILE).read_bytes().partition(b"\n")[0])["level"])
     except (OSError, ValueError, KeyError, TypeError):
-        return Level.FIRST if (folder / "placement").exists() else None
+        return FeatureLevel.FIRST if (folder / "placement").exists() else None

@@ -30,7 +30,7 @@ def groups_without_setting(config: ClusterConfig) -> int:
     return ON_ONE_MACHINE if is_alone and not names_groups else config.cluster.partition_groups
 
 
-def present_groups(config: ClusterConfig) -> int:
+def current_group_count(config: ClusterConfig) -> int:
     """Return the number of partition groups including splits, according to this host's stored placement."""
     return _read_placement(config)[0] or config.cluster.partition_groups
 

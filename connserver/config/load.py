@@ -28,7 +28,7 @@ from connserver.config.reading import InvalidValue, Problem, Reader, absolute, d
 from connserver.config.schema import ClusterConfig, LocalConfig, SecretFiles
 from connserver.errors import ConfigError, Fault
 from connserver.transport.security import read_secrets
-from connserver.util.text_file import decode_text, dsn_of
+from connserver.util.text_file import decode_text, parse_dsn
 
 SECRET_FILE: Final = "cluster.secret"
 """The default file, beside cluster.toml, for the secret that the cluster's machines share."""
@@ -288,7 +288,7 @@ def _with_files_read(
             )
         if isinstance(content, bytes) and key == "dsn_file":
             try:
-                dsn = dsn_of(content)
+                dsn = parse_dsn(content)
             except UnicodeDecodeError:
                 content = f"{path} is not valid UTF-8; save it as UTF-8"
         if isinstance(content, bytes):

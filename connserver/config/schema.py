@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from connserver.config.changes import FOLLOWED, PLUGINS, ROLLING, STOPPED, Change, change_of, rolling, stopped
 from connserver.config.file_headers import is_header_rule
-from connserver.limits import KEPT_REPLIES, Limits
+from connserver.limits import MAX_CACHED_REPLIES, Limits
 from connserver.protocol.ids import MAX_GROUPS, Groups, even_groups
 from connserver.util.addresses import is_host, is_loopback, is_network, is_origin
 
@@ -421,7 +421,7 @@ LIMIT_RANGES: Final = {
     "unsent_bytes": Range(4_096, 1_024 * MEBIBYTE),
     "connections": Range(1, 1_000_000),
     "connections_per_address": Range(1, 1_000_000),
-    "requests_in_flight": Range(1, KEPT_REPLIES),
+    "requests_in_flight": Range(1, MAX_CACHED_REPLIES),
     "worker_memory_mb": Range(0, 1_048_576),
     "logins_per_minute": Range(0, 100_000_000),
     "new_users_per_hour": Range(0, 100_000_000),

@@ -11,8 +11,8 @@ from connserver.console.access import Access
 from connserver.console.caller import Console
 from connserver.console.server import ConsoleServer
 from connserver.runtime.process import Lifeline, ProcessOptions, run_spawned
-from connserver.supervisor.wanted_console import keep, read_wanted
-from connserver.transport.driver import process_loop
+from connserver.supervisor.wanted_console import keep, read_console_request
+from connserver.transport.driver import create_process_loop
 from gateway.certificate import server_context
 
 log = telemetry.get_logger(__name__)
@@ -23,7 +23,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
     lifeline = Lifeline(loop, options, stop.set_result)
     listen, folder = Endpoint.parse(options.listen), options.locations.cluster_dir
     try:
-        wanted = read_wanted(folder)
+        wanted = read_console_request(folder)
         if wanted is None:
             log.info("console.not_wanted")  # the supervisor will stop this process
         else:
@@ -47,7 +47,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
 
 def main(options: ProcessOptions) -> int:
     """Serve until the supervisor stops this process; returns the exit status."""
-    loop = process_loop()
+    loop = create_process_loop()
     return loop.run_until_complete(_serve(loop, options))
 
 

@@ -29,7 +29,7 @@ from connserver.console.operations import OPERATIONS
 from connserver.errors import ConnServerError
 from connserver.protocol.model import unique_map
 from connserver.runtime.web_files import find, media_type
-from connserver.runtime.web_server import REQUEST_S, WebHandler, WebServer
+from connserver.runtime.web_server import REQUEST_TIMEOUT_S, WebHandler, WebServer
 from connserver.util.resolver import RESOLVER
 
 PAGE: Final = Path(__file__).parent / "page"
@@ -94,7 +94,7 @@ class ConsoleServer(WebServer):
         if context is None:
             super().finish_request(request, client_address)
             return
-        request.settimeout(REQUEST_S)
+        request.settimeout(REQUEST_TIMEOUT_S)
         with context.wrap_socket(request, server_side=True) as encrypted:
             super().finish_request(encrypted, client_address)
 

@@ -27,7 +27,7 @@ from connserver.config import ClusterConfig, Locations
 from connserver.devtools.plugin_output import PluginOutput
 from connserver.devtools.saved_files import SavedFiles, Snapshot, snapshot
 from connserver.errors import ClusterError
-from connserver.limits import COMPILER_S
+from connserver.limits import COMPILER_TIMEOUT_S
 from connserver.native.build import sources_of
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField
@@ -144,7 +144,7 @@ class Reloader:
 
     async def _reload(self, supervisor: Supervisor, saved_names: Sequence[str]) -> None:
         may_compile = any(sources_of(folder) for folder in self._folders)
-        problem = await supervisor.run_task(CHECK_TASK, CHECK_TIMEOUT_S + may_compile * COMPILER_S)
+        problem = await supervisor.run_task(CHECK_TASK, CHECK_TIMEOUT_S + may_compile * COMPILER_TIMEOUT_S)
         if problem:
             self._report_failure(problem.partition(LAST_LINE)[2] or problem)
             return

@@ -26,7 +26,7 @@ from msgspec import Struct
 
 from connserver import system
 from connserver.errors import PluginLoadError
-from connserver.limits import COMPILER_OUTPUT_CHARS, COMPILER_S
+from connserver.limits import COMPILER_OUTPUT_CHARS, COMPILER_TIMEOUT_S
 
 HERE: Final = Path(__file__).parent
 """The folder of connserver.h and connserver.hpp, which plugins include."""
@@ -242,11 +242,11 @@ def _run(command: list[str], building: Path | None) -> str:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            timeout=COMPILER_S,
+            timeout=COMPILER_TIMEOUT_S,
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise PluginLoadError(f"{command[0]} did not end within {COMPILER_S} s{purpose}") from None
+        raise PluginLoadError(f"{command[0]} did not end within {COMPILER_TIMEOUT_S} s{purpose}") from None
     output = result.stdout.decode(errors="replace").strip()
     if len(output) > COMPILER_OUTPUT_CHARS:
         # the beginning is kept, because later errors often follow from the first

@@ -20,7 +20,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.board_rows import (
     check_player,
@@ -107,7 +107,7 @@ class Leaderboard(Part):
 
     def remove(self, ctx: Context, player: str) -> None:
         """Remove a player from the board, for example for cheating."""
-        if ctx.level >= Level.PRIVACY:
+        if ctx.level >= FeatureLevel.PRIVACY:
             # Going through the filter keeps the removal from overtaking a score that was just submitted.
             ctx.call(self._filter(ctx, _checksum(player)), self._filter_removal, player=player)
         else:
@@ -140,7 +140,7 @@ class Leaderboard(Part):
     @part.hook("profile-changed", "on_profile")
     def _on_profile_changed(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
         shown, picture = name_and_picture(profile)
-        if shown and ctx.level >= Level.PRIVACY:
+        if shown and ctx.level >= FeatureLevel.PRIVACY:
             score_filter = self._filter(ctx, _checksum(me.named))
             ctx.call(score_filter, self._filter_profile, player=me.named, shown=shown, picture=picture)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import ClassVar, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.blocks import ON_BLOCK
 from connserver.parts.mentions import Holder, LoginName, Mentions
@@ -147,7 +147,7 @@ class Presence(Part):
 
     def _send_status(self, ctx: Context, me: Object, name: str, online: bool | None) -> None:
         recipient = ctx.objects.user(name)
-        if ctx.level < Level.PRIVACY:
+        if ctx.level < FeatureLevel.PRIVACY:
             ctx.call(recipient, self._receive_status, friend=me.named, online=online)
         else:
             ctx.call(

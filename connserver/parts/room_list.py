@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, Final
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result, RoomObject
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.part import Part
 from connserver.protocol.model import pack
@@ -110,7 +110,7 @@ class RoomList(Part):
     @part.internal("read", create=True)
     def _read(self, ctx: Context, me: _Rooms, count: int, after: int, only: str | None) -> dict[str, Any]:
         self._reindex(me)
-        if ctx.now >= me.probed_at + PROBE_INTERVAL_S and me.numbers and ctx.level >= Level.PRIVACY:
+        if ctx.now >= me.probed_at + PROBE_INTERVAL_S and me.numbers and ctx.level >= FeatureLevel.PRIVACY:
             self._probe_next_rooms(ctx, me)
         numbers, values = me.numbers, me.values
         page: list[str] = []

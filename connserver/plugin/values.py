@@ -11,7 +11,7 @@ from math import isfinite
 from typing import Any
 
 from connserver.errors import ClientError
-from connserver.limits import LARGEST_INTEGER, OUTGOING_BYTES, OUTGOING_LEVELS, OUTGOING_VALUES, Limits
+from connserver.limits import LARGEST_INTEGER, OUTGOING_BYTES, OUTGOING_DEPTH, OUTGOING_VALUES, Limits
 from connserver.protocol.model import RESERVED, Message, Value, bad_key, check_value, is_key, is_name
 from connserver.protocol.objects import Object
 
@@ -32,7 +32,7 @@ def outgoing(value: Any) -> Value:
     """
     if type(value) is str and len(value) <= OUTGOING_BYTES and value.isprintable():
         return value
-    return _Copier().copy(value, OUTGOING_LEVELS, "")
+    return _Copier().copy(value, OUTGOING_DEPTH, "")
 
 
 def outgoing_fields(fields: Mapping[str, Any], what: str) -> Message:
@@ -42,7 +42,7 @@ def outgoing_fields(fields: Mapping[str, Any], what: str) -> Message:
     for name, value in fields.items():
         if type(name) is not str or not is_name(name):
             raise ValueError(f"{what}: {name!r} cannot be the name of a field: {NAME_RULE}")
-        result[name] = copier.copy(value, OUTGOING_LEVELS, name)
+        result[name] = copier.copy(value, OUTGOING_DEPTH, name)
     return result
 
 
@@ -101,7 +101,7 @@ class _Copier:
         if self.values_left < 0:
             raise ValueError(f"{_prefix(path)}the message has more than {OUTGOING_VALUES} values")
         if levels == 0:
-            raise ValueError(f"{_prefix(path)}maps and lists are nested more than {OUTGOING_LEVELS} levels")
+            raise ValueError(f"{_prefix(path)}maps and lists are nested more than {OUTGOING_DEPTH} levels")
         if not value:
             return {} if isinstance(value, dict) else []
         path = path if len(path) <= MAX_PATH_CHARS else path[:MAX_PATH_CHARS] + "…"

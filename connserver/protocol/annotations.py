@@ -61,7 +61,7 @@ class Boundable:
 
 
 @dataclass(frozen=True, slots=True)
-class Word(Boundable):
+class Primitive(Boundable):
     """A primitive type: text, integer, number, boolean, bytes, null, any, reference (`Ref`) or id
     (`ObjectId`).
     """
@@ -132,27 +132,27 @@ class Unknown(Struct, frozen=True):
     advice: str
 
     def __str__(self) -> str:
-        return shown_annotation(self.annotation)
+        return format_annotation(self.annotation)
 
 
-Type: TypeAlias = Word | ListOf | TupleOf | MapOf | OneOf | Choice | Record | Unknown
+Type: TypeAlias = Primitive | ListOf | TupleOf | MapOf | OneOf | Choice | Record | Unknown
 
-_PRIMITIVES: Final[dict[Any, Word]] = {
-    str: Word("text"),
-    int: Word("integer"),
-    float: Word("number"),
-    bool: Word("boolean"),
-    bytes: Word("bytes"),
-    None: Word("null"),
-    type(None): Word("null"),
-    Any: Word("any"),
-    object: Word("any"),
-    inspect.Parameter.empty: Word("any"),
-    "Value": Word("any"),
-    typing.ForwardRef("Value"): Word("any"),
-    ObjectId: Word("id"),
+_PRIMITIVES: Final[dict[Any, Primitive]] = {
+    str: Primitive("text"),
+    int: Primitive("integer"),
+    float: Primitive("number"),
+    bool: Primitive("boolean"),
+    bytes: Primitive("bytes"),
+    None: Primitive("null"),
+    type(None): Primitive("null"),
+    Any: Primitive("any"),
+    object: Primitive("any"),
+    inspect.Parameter.empty: Primitive("any"),
+    "Value": Primitive("any"),
+    typing.ForwardRef("Value"): Primitive("any"),
+    ObjectId: Primitive("id"),
 }
-_ANY: Final = Word("any")
+_ANY: Final = Primitive("any")
 _MEMBER_QUALIFIERS: Final = ("Required", "NotRequired", "ReadOnly")
 """By name, because `typing.ReadOnly` needs Python 3.13."""
 MAX_ALIAS_DEPTH: Final = 4
@@ -192,7 +192,7 @@ def read_annotation(annotation: Any, enclosing: tuple[Any, ...] = ()) -> Type:
     return _reference(annotation, origin)
 
 
-def shown_annotation(annotation: Any) -> str:
+def format_annotation(annotation: Any) -> str:
     """Format an annotation for an error message."""
     return annotation.__name__ if isinstance(annotation, type) else str(annotation).replace("typing.", "")
 
@@ -224,7 +224,7 @@ def _reference(annotation: Any, origin: Any) -> Type:
     from connserver.protocol.references import Ref
 
     if annotation is Ref or origin is Ref:
-        return Word("reference")
+        return Primitive("reference")
     advice = (
         "use str, int, float, bool, bytes, None, Ref, list[…], dict[str, …], TypedDict, Literal or a union"
     )

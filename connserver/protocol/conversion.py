@@ -38,11 +38,11 @@ from connserver.protocol.annotations import (
     ListOf,
     MapOf,
     OneOf,
+    Primitive,
     Record,
     TupleOf,
     Type,
     Unknown,
-    Word,
     read_annotation,
 )
 from connserver.protocol.ids import named_id, parse_oid
@@ -235,7 +235,7 @@ def _compile_cached(annotation: Any) -> _Compiled:
 def _compile(type_: Type) -> _Compiled:
     kind = _compile_unbounded(type_)
     bounds = type_.bounds if isinstance(type_, Boundable) else None
-    return kind if bounds is None or type_ == Word("reference") else _add_bounds(kind, bounds)
+    return kind if bounds is None or type_ == Primitive("reference") else _add_bounds(kind, bounds)
 
 
 def _add_bounds(kind: _Compiled, bounds: Bounds) -> _Compiled:
@@ -260,9 +260,9 @@ def _violated_bound(number: float, lowest: float | None, highest: float | None) 
 
 def _compile_unbounded(type_: Type) -> _Compiled:
     match type_:
-        case Word("reference"):
+        case Primitive("reference"):
             return _compile_reference()
-        case Word(name):
+        case Primitive(name):
             return _PRIMITIVES[name]
         case OneOf(options):
             return _compile_union([_compile(option) for option in options])

@@ -96,7 +96,7 @@ SPLIT_ERA = 2
 """The first era of a group created by a split."""
 
 
-def op_before(group: int) -> int:
+def split_base_op(group: int) -> int:
     """Return the op after which the log of a group created by a split starts.
 
     No earlier group ever reaches this op, so the ops of an object's changes keep increasing across splits. It

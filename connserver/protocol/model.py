@@ -32,7 +32,7 @@ RESERVED: Final = frozenset(
 )
 """Names with a meaning in the protocol. Results and fields of rooms cannot use them."""
 
-MAX_LEVELS: Final = 100
+MAX_NESTING_DEPTH: Final = 100
 """Upper limit for `nesting_levels`: it keeps recursion shallow, and orjson writes at most 254 levels."""
 
 LARGE_FLOAT: Final = 1 << 40
@@ -80,11 +80,13 @@ def check_message(message: Any, limits: Limits, require_msg: bool = True) -> int
     `require_msg` is False for replies, which need no method.
     """
     if type(message) is not dict:
-        raise ClientError("bad_message", f"a message must be a map of fields, not {type_word(message)}")
+        raise ClientError("bad_message", f"a message must be a map of fields, not {describe_type(message)}")
     levels = limits.nesting_levels
     if not require_msg and type(message.get("id")) is int and abs(message["id"]) > LARGEST_INTEGER:
         message = {**message, "id": 0}  # the reply echoes the out-of-range `id` for which it was rejected
-    members = measure(message, levels if levels < MAX_LEVELS else MAX_LEVELS, limits.fields, True)
+    members = measure(
+        message, levels if levels < MAX_NESTING_DEPTH else MAX_NESTING_DEPTH, limits.fields, True
+    )
     if require_msg:
         method = message.get("msg")
         if type(method) is not str:
@@ -96,7 +98,7 @@ def check_message(message: Any, limits: Limits, require_msg: bool = True) -> int
 
 def check_value(value: Any, limits: Limits) -> None:
     """Check one value, such as a result or a field of a room; ClientError as in `check_message`."""
-    measure([value], min(limits.nesting_levels, MAX_LEVELS) + 1, limits.fields)
+    measure([value], min(limits.nesting_levels, MAX_NESTING_DEPTH) + 1, limits.fields)
 
 
 def measure(container: Any, levels: int, fields: int, is_message: bool = False) -> int:
@@ -141,7 +143,7 @@ def measure(container: Any, levels: int, fields: int, is_message: bool = False) 
         elif not (value is None or kind is bool or kind is bytes):
             raise ClientError(
                 "bad_message",
-                f"{_describe_position(container, value)} is {type_word(value)}, outside the model",
+                f"{_describe_position(container, value)} is {describe_type(value)}, outside the model",
             )
     return members
 
@@ -186,7 +188,7 @@ def _describe_position(container: Any, value: object) -> str:
 def bad_name(name: object) -> str:
     """The error message for an invalid name."""
     if type(name) is not str:
-        return f"the name of a field must be text, not {type_word(name)}"
+        return f"the name of a field must be text, not {describe_type(name)}"
     return (
         f"{shown(name)} is not a valid name: use at most {NAME_CHARS} letters, digits, '_', '.' and '-', "
         "beginning with a letter or '_'"
@@ -196,7 +198,7 @@ def bad_name(name: object) -> str:
 def bad_key(key: object) -> str:
     """The error message for an invalid key."""
     if type(key) is not str:
-        return f"a key of a map must be text, not {type_word(key)}"
+        return f"a key of a map must be text, not {describe_type(key)}"
     if len(key) > KEY_CHARS:
         return f"the key {shown(key)} has {len(key)} characters; at most {KEY_CHARS} are allowed"
     return f"the key {shown(key)} {bad_text(key)}"
@@ -212,11 +214,11 @@ def bad_text(text: str) -> str:
 def shown(value: object) -> str:
     """Format a value for an error message, briefly and on one line."""
     if type(value) is not str:
-        return type_word(value)
+        return describe_type(value)
     return ascii(value if len(value) <= 40 else value[:37] + "...")
 
 
-def type_word(value: object) -> str:
+def describe_type(value: object) -> str:
     """Name a value's type in the protocol's terms."""
     return _TYPE_NAMES.get(type(value)) or f"a {type(value).__name__}"
 
@@ -242,7 +244,7 @@ def _pack_extension(value: object) -> msgpack.ExtType:
     if type(value) is Siblings:
         items = msgpack.packb(list(value), strict_types=True, default=_pack_extension)
         return msgpack.ExtType(_SIBLINGS_CODE, items)
-    raise TypeError(f"{type_word(value)} cannot be part of a message")
+    raise TypeError(f"{describe_type(value)} cannot be part of a message")
 
 
 pack: Callable[[Message], bytes] = reusable_packer(strict_types=True, default=_pack_extension)
@@ -260,11 +262,11 @@ def unpack(data: bytes) -> Message:
             f"{len(data)} bytes are no packed message: {error or type(error).__name__}"
         ) from error
     if type(message) is not dict:
-        raise WireError(f"expected a packed message, found {type_word(message)}")
+        raise WireError(f"expected a packed message, found {describe_type(message)}")
     return message
 
 
-def unpack_checked(data: bytes) -> Message:
+def unpack_trusted(data: bytes) -> Message:
     """Unpack a message that another process has validated.
 
     It is twice as fast as `unpack`, because it does not detect duplicate names.

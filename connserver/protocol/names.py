@@ -19,8 +19,8 @@ LEGACY_NAME_CHARS: Final = 64
 
 MAX_NORMALIZED_CHARS: Final = 4 * USER_NAME_CHARS
 
-BENCH_ROOMS: Final = "bench-"
-DRILL_ROOMS: Final = "drill-"
+BENCH_ROOM_PREFIX: Final = "bench-"
+DRILL_ROOM_PREFIX: Final = "drill-"
 """The prefixes of the rooms of `cs-cluster bench` and `cs-cluster drill`, which any client may join."""
 
 JUDGE: Final = "judge-player"
@@ -79,7 +79,7 @@ def folded(name: str) -> str:
     return _normalize("NFKC", name.strip()).casefold()
 
 
-def forms_of(name: str) -> list[str]:
+def name_forms(name: str) -> list[str]:
     """Return the forms under which a user may be stored, in lookup order. A new user gets the last one."""
     if name.isascii():
         return [name]
@@ -97,7 +97,7 @@ def user_name_problem(name: str) -> str:
 
 
 def new_user_problem(name: str) -> str:
-    """Why no user with this name can be created, or "". `name` is the last of its `forms_of`."""
+    """Why no user with this name can be created, or "". `name` is the last of its `name_forms`."""
     if len(name) > USER_NAME_CHARS:
         return f"the name of a new user must have at most {USER_NAME_CHARS} characters, also in the form NFC"
     invisible = invisible_in(name)

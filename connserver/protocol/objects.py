@@ -12,7 +12,7 @@ from connserver.protocol.references import Ref
 
 T = TypeVar("T")
 
-UNCHANGEABLE = frozenset({str, int, float, bool, bytes, type(None), Ref})
+IMMUTABLE_TYPES = frozenset({str, int, float, bool, bytes, type(None), Ref})
 """Types whose values cannot change in place."""
 
 
@@ -135,7 +135,7 @@ def sensitive(default: T) -> T:
 def copied(value: Any) -> Any:
     """A deep copy of lists and maps; other values are returned as they are."""
     if isinstance(value, dict):
-        return {name: item if type(item) in UNCHANGEABLE else copied(item) for name, item in value.items()}
+        return {name: item if type(item) in IMMUTABLE_TYPES else copied(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [item if type(item) in UNCHANGEABLE else copied(item) for item in value]
+        return [item if type(item) in IMMUTABLE_TYPES else copied(item) for item in value]
     return value

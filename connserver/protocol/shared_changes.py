@@ -98,7 +98,7 @@ def _same(left: Any, right: Any) -> bool:
     return True
 
 
-class Combined:
+class MergedDelta:
     """Merges consecutive deltas into one. None of them may contain `splice`."""
 
     def __init__(self) -> None:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-CATCH_UP: Final = 0.05
+MAX_SLEW_RATE: Final = 0.05
 """The maximum slew rate, as a fraction of real time."""
 
 
@@ -30,7 +30,7 @@ class SteadyClock:
 
     def __call__(self) -> float:
         steady = self._steady()
-        limit = CATCH_UP * (steady - self._last_call)
+        limit = MAX_SLEW_RATE * (steady - self._last_call)
         difference = self._wall() - steady - self._offset
         self._offset += min(max(difference, -limit), limit)
         self._last_call = steady

@@ -8,7 +8,7 @@ from typing import Final
 
 from connserver.system import CGROUP
 
-MIN_BYTES: Final = 16 << 20
+MIN_FREE_BYTES: Final = 16 << 20
 """A disk with less free space is full: replicated logs and PostgreSQL write files of this size."""
 DISK_FULL: Final = "no room on the disk of"
 """The start of the message with which a node reports that it cannot write its log."""
@@ -35,7 +35,7 @@ def free_memory(cgroup: Path = CGROUP) -> tuple[int, int, str]:
     return free, limit, scope
 
 
-def full_disk(folder: Path) -> str:
+def disk_full_problem(folder: Path) -> str:
     """Return an error message if the disk that holds this directory is full, otherwise "".
 
     The directory need not exist yet.
@@ -47,12 +47,12 @@ def full_disk(folder: Path) -> str:
     except OSError:
         return ""
     # f_blocks is 0 if the file system reports no sizes
-    if disk.f_blocks == 0 or disk.f_bavail * disk.f_frsize >= MIN_BYTES:
+    if disk.f_blocks == 0 or disk.f_bavail * disk.f_frsize >= MIN_FREE_BYTES:
         return ""
     return f"the disk of {folder} is full: make room there"
 
 
-def disk_of(folder: Path) -> int:
+def device_of(folder: Path) -> int:
     """Return the device number of the disk that holds, or would hold, this directory."""
     while not folder.exists() and folder != folder.parent:
         folder = folder.parent

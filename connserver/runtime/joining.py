@@ -27,7 +27,7 @@ from connserver.errors import ClusterError, WireError
 from connserver.runtime.process import ProcessOptions
 from connserver.transport import sockets
 from connserver.transport.security import Keyring
-from connserver.transport.sockets import Peer, PeerMonitor, Sent
+from connserver.transport.sockets import Peer, PeerMonitor, SendResult
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
 JOIN_TIMEOUT_S: Final = 5.0
@@ -82,7 +82,7 @@ def _exchange(dealer: sockets.Socket, monitor: PeerMonitor, node: str) -> Config
             event = sockets.receive(monitor.socket)
             if event is not None and monitor.read(event) is Peer.OTHER_SECRET:
                 reason = "it has another secret"
-        if ready.get(dealer, 0) & zmq.POLLOUT and sockets.send(dealer, request) is Sent.YES:
+        if ready.get(dealer, 0) & zmq.POLLOUT and sockets.send(dealer, request) is SendResult.YES:
             poller.modify(dealer, zmq.POLLIN)
             reason = "it does not answer; see the log of its gossip process"
         frames = sockets.receive(dealer)

@@ -10,7 +10,7 @@ from math import ceil
 from typing import Generic, TypeVar
 
 from connserver.errors import ClientError
-from connserver.limits import BUCKETS_KEPT
+from connserver.limits import BUCKET_SWEEP_THRESHOLD
 from connserver.util.addresses import is_limited
 
 K = TypeVar("K")
@@ -28,7 +28,7 @@ class Buckets(Generic[K]):
 
     def __init__(self) -> None:
         self._empty_at: dict[K, float] = {}
-        self._sweep_at = BUCKETS_KEPT
+        self._sweep_at = BUCKET_SWEEP_THRESHOLD
 
     def __len__(self) -> int:
         return len(self._empty_at)
@@ -44,7 +44,7 @@ class Buckets(Generic[K]):
         """Set the level."""
         if len(self._empty_at) >= self._sweep_at:
             self._empty_at = {key: empty_at for key, empty_at in self._empty_at.items() if empty_at > now}
-            self._sweep_at = max(BUCKETS_KEPT, 2 * len(self._empty_at))
+            self._sweep_at = max(BUCKET_SWEEP_THRESHOLD, 2 * len(self._empty_at))
         self._empty_at[key] = now + level
 
 

@@ -16,7 +16,7 @@ ROUNDING_S = 0.0005
 """uvloop rounds a delay to milliseconds; this makes it round up, so that no timer ends early."""
 
 
-def until_next(now: float, period_s: float) -> float:
+def until_next_multiple(now: float, period_s: float) -> float:
     """Return the seconds until the next multiple of the period, for periodic work that other processes
     answer.
 
@@ -25,7 +25,7 @@ def until_next(now: float, period_s: float) -> float:
     return period_s - now % period_s + 2 * ROUNDING_S
 
 
-class JoinedTimers:
+class CoalescedTimers:
     """One-shot timers that share wake-ups. An action can schedule itself again."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -1,7 +1,7 @@
 """A small HTTP server for operators and tools, built on `http.server` with one thread per connection.
 
 Invariant: a slow or idle client cannot block others for long. The number of threads is limited, a request
-must arrive within REQUEST_S, and the client must accept each write of the response within the same time.
+must arrive within REQUEST_TIMEOUT_S, and the client must accept each write of the response within the same time.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 MAX_CONNECTIONS: Final = 32
 """Default limit on concurrent connections. Further ones are closed immediately."""
-REQUEST_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 10.0
 
 log = telemetry.get_logger(__name__)
 
@@ -115,7 +115,7 @@ class WebHandler(BaseHTTPRequestHandler):
 
     def handle_one_request(self) -> None:
         """Receive a request and respond."""
-        self._reader.deadline = time.monotonic() + REQUEST_S
+        self._reader.deadline = time.monotonic() + REQUEST_TIMEOUT_S
         super().handle_one_request()
 
     @property
@@ -159,8 +159,8 @@ class WebHandler(BaseHTTPRequestHandler):
             self.wfile.write(content)
 
     def flush_headers(self) -> None:
-        """Send the headers, and give the client REQUEST_S to accept each further write."""
-        self.connection.settimeout(REQUEST_S)
+        """Send the headers, and give the client REQUEST_TIMEOUT_S to accept each further write."""
+        self.connection.settimeout(REQUEST_TIMEOUT_S)
         super().flush_headers()
 
     def version_string(self) -> str:

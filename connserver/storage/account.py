@@ -59,7 +59,7 @@ class Account(Struct, frozen=True):
         )
 
 
-def this_account() -> Account:
+def current_account() -> Account:
     """Return this process's account, even if it is root, which only the server itself refuses."""
     uid = os.geteuid()
     try:
@@ -72,7 +72,7 @@ def this_account() -> Account:
 def own_account() -> Account:
     """Return the server's account: this process's or, for root, the system account, created on demand."""
     if os.geteuid() != 0:
-        return this_account()
+        return current_account()
     for _ in range(ACCOUNT_ATTEMPTS):
         try:
             entry = pwd.getpwnam(ACCOUNT_NAME)

@@ -76,7 +76,7 @@ class Bounds(Struct, frozen=True):
         )
 
 
-def use_system_authorities() -> None:
+def use_system_certificates() -> None:
     """Make `sslrootcert=system` use the certificate authorities that this machine trusts.
 
     The OpenSSL bundled in psycopg's wheels looks for them in a nonexistent directory unless these environment
@@ -88,7 +88,7 @@ def use_system_authorities() -> None:
             os.environ.setdefault(name, path)
 
 
-use_system_authorities()  # at import, before other threads can read the environment
+use_system_certificates()  # at import, before other threads can read the environment
 
 
 class BoundedConnection(psycopg.Connection[TupleRow]):
@@ -117,7 +117,7 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
 
     The limits are settings of the session, so a connection pooler must pool sessions, not transactions.
     """
-    where = whereabouts(dsn)
+    where = describe_dsn(dsn)
     try:
         options = CONNECTION_OPTIONS | conninfo_to_dict(dsn) | {"application_name": f"connserver {name}"}
         connection = BoundedConnection.connect(
@@ -167,10 +167,10 @@ def storage_errors(dsn: str) -> Iterator[None]:
     try:
         yield
     except (psycopg.Error, OSError) as error:
-        raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): {describe(error)}") from None
+        raise StorageError(f"PostgreSQL ({describe_dsn(dsn)}): {describe(error)}") from None
 
 
-def whereabouts(dsn: str) -> str:
+def describe_dsn(dsn: str) -> str:
     """Host, port and database of a DSN, for messages; StorageError if it is invalid."""
     try:
         parts = conninfo_to_dict(dsn)

@@ -32,7 +32,7 @@ from connserver import system
 from connserver.errors import StorageError
 from connserver.storage.account import ENVIRONMENT, Account, death_signal_program, own_account
 from connserver.storage.lock import StateLock
-from connserver.storage.orphans import clear_orphans, names_unknown_process
+from connserver.storage.orphans import names_unknown_process, terminate_orphans
 from connserver.storage.programs import FETCHED_PREFIX, MAJOR, find_programs, initdb_for_nameless
 
 USER: Final = "connserver"
@@ -214,7 +214,7 @@ class EmbeddedPostgres:
                     break
             self.exit_status = process.poll()
         if self.exit_status:  # after a forced stop, backend processes may remain
-            clear_orphans(self._work_folders(), self._account)
+            terminate_orphans(self._work_folders(), self._account)
         if self._unfinished is not None:
             shutil.rmtree(self._unfinished, ignore_errors=True)
             self._unfinished = None
@@ -234,7 +234,7 @@ class EmbeddedPostgres:
 
     def _prepare(self) -> None:
         self._sockets = self._create_socket_folder()
-        clear_orphans(self._work_folders(), self._account)
+        terminate_orphans(self._work_folders(), self._account)
         self._remove_temporary()
         # No server uses this directory now: orphans were just terminated, and the lock keeps out new ones.
         # The pid in these files is therefore stale, and may have been reused. If that process cannot be

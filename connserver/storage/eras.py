@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from connserver.errors import StorageError
-from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors, whereabouts
+from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.ownership import ArchiveAccess, Owner, read_owner
 
 BOUNDS: Final = Bounds(statement_ms=3_000, lock_ms=2_000, idle_in_transaction_ms=3_000, transaction_ms=5_000)
@@ -52,6 +52,6 @@ def _read(connection: BoundedConnection, access: ArchiveAccess, group: int) -> A
         "SELECT era, view, archived_op FROM partition_groups WHERE group_id = %s", (group,)
     ).fetchone()
     if row is None:
-        raise StorageError(f"PostgreSQL ({whereabouts(access.dsn)}) has no row of partition group {group}")
+        raise StorageError(f"PostgreSQL ({describe_dsn(access.dsn)}) has no row of partition group {group}")
     era, view, op = map(int, row)
     return ArchivedGroup(era, view, op, read_owner(connection, access.dsn, access.cluster_id))

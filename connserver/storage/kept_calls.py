@@ -18,7 +18,7 @@ group, the sequence numbers of the last message sent and the last message receiv
 """
 
 
-class CutCalls(Struct, frozen=True):
+class PartialCalls(Struct, frozen=True):
     """Partially applied calls from group `source` to group `target`.
 
     `without` is "cause" if the target applied calls that the source has not sent, and "effect" if the source
@@ -31,7 +31,9 @@ class CutCalls(Struct, frozen=True):
     without: str
 
 
-def cut_calls(objects: Iterable[tuple[str, int, dict[str, Any]]], groups: Groups) -> list[CutCalls]:
+def find_partial_calls(
+    objects: Iterable[tuple[str, int, dict[str, Any]]], groups: Groups
+) -> list[PartialCalls]:
     """Find the partially applied calls, given (kind, id, fields) of all outbox objects of the groups."""
     last: Counter[tuple[int, int]] = Counter()
     unconfirmed: Counter[tuple[int, int]] = Counter()
@@ -48,7 +50,7 @@ def cut_calls(objects: Iterable[tuple[str, int, dict[str, Any]]], groups: Groups
     for pair in sorted(last.keys() | received.keys()):
         confirmed = last[pair] - unconfirmed[pair]
         if received[pair] > last[pair]:
-            partial_calls.append(CutCalls(*pair, received[pair] - last[pair], "cause"))
+            partial_calls.append(PartialCalls(*pair, received[pair] - last[pair], "cause"))
         elif received[pair] < confirmed:
-            partial_calls.append(CutCalls(*pair, confirmed - received[pair], "effect"))
+            partial_calls.append(PartialCalls(*pair, confirmed - received[pair], "effect"))
     return partial_calls

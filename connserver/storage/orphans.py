@@ -29,7 +29,7 @@ POLL_INTERVAL_S: Final = 0.02
 """Exits are detected by polling, because waiting for a pid would hang on an unreaped zombie."""
 
 
-def clear_orphans(folders: Iterable[Path], account: Account) -> int:
+def terminate_orphans(folders: Iterable[Path], account: Account) -> int:
     """Terminate every server whose working directory is in `folders`, and return the number of processes.
 
     Raises StorageError if a process does not exit.

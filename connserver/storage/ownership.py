@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from connserver.errors import StorageError
 from connserver.protocol.ids import to_bigint
-from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors, whereabouts
+from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.ranges import bigint_ranges
 from connserver.storage.tables import own_tables
 from connserver.storage.world import go_back
@@ -103,7 +103,7 @@ def read_owner(connection: BoundedConnection, dsn: str, caller_id: str) -> Owner
     """Read the archive's owner. `caller_id` is the id of the calling cluster."""
     row = connection.execute(READ_OWNER).fetchone()
     if row is None:
-        raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): the table cluster is empty; restore a backup")
+        raise StorageError(f"PostgreSQL ({describe_dsn(dsn)}): the table cluster is empty; restore a backup")
     return Owner(row[0] or "", row[1] or "", _other_archivers(connection, caller_id))
 
 

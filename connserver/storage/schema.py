@@ -16,7 +16,7 @@ from typing import Final
 import psycopg
 from msgspec import Struct
 
-from connserver.cluster.feature_levels import KNOWN, SCHEMAS, Level, at
+from connserver.cluster.feature_levels import KNOWN, SCHEMAS, FeatureLevel, at
 from connserver.errors import StorageError
 from connserver.protocol.ids import PARTITIONS, even_groups
 from connserver.storage.connection import (
@@ -24,8 +24,8 @@ from connserver.storage.connection import (
     Bounds,
     connect,
     describe,
+    describe_dsn,
     storage_errors,
-    whereabouts,
 )
 from connserver.storage.migrations import statements_between
 
@@ -73,7 +73,7 @@ def ensure_schema(
         _check_server(connection, dsn)
         current = _read_version(connection)
         _refuse_newer(current, dsn)
-        needed = at(KNOWN if level is None and current is None else level or Level.FIRST, SCHEMAS)
+        needed = at(KNOWN if level is None and current is None else level or FeatureLevel.FIRST, SCHEMAS)
         if current is not None and current >= needed:
             _check_cluster(connection, dsn, cluster_name, groups)
             return SchemaInfo(current, cluster_name, groups, created=False, migrated_from=None)
@@ -88,13 +88,13 @@ def ensure_schema(
 def _check_server(connection: BoundedConnection, dsn: str) -> None:
     if connection.info.server_version < OLDEST_SERVER:
         raise StorageError(
-            f"PostgreSQL ({whereabouts(dsn)}) is version {connection.info.server_version // 10_000}; "
+            f"PostgreSQL ({describe_dsn(dsn)}) is version {connection.info.server_version // 10_000}; "
             f"ConnServer needs {OLDEST_SERVER // 10_000} or newer"
         )
     (encoding,) = connection.execute("SHOW server_encoding").fetchone() or ("",)
     if encoding != "UTF8":
         raise StorageError(
-            f"PostgreSQL ({whereabouts(dsn)}): the database has the encoding {encoding}; create one with UTF8"
+            f"PostgreSQL ({describe_dsn(dsn)}): the database has the encoding {encoding}; create one with UTF8"
         )
 
 
@@ -110,20 +110,20 @@ def _read_version(connection: BoundedConnection) -> str | None:
 def _check_cluster(connection: BoundedConnection, dsn: str, name: str, groups: int) -> None:
     row = connection.execute("SELECT name, format, partition_groups FROM cluster").fetchone()
     if row is None:
-        raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): the table cluster is empty; restore a backup")
+        raise StorageError(f"PostgreSQL ({describe_dsn(dsn)}): the table cluster is empty; restore a backup")
     if row[0] != name:
         raise StorageError(
-            f"PostgreSQL ({whereabouts(dsn)}) belongs to the cluster {row[0]!r}, not {name!r}; use another "
+            f"PostgreSQL ({describe_dsn(dsn)}) belongs to the cluster {row[0]!r}, not {name!r}; use another "
             "database or state_dir for this cluster"
         )
     if row[1] != FORMAT:
         raise StorageError(
-            f"PostgreSQL ({whereabouts(dsn)}) has objects of format {row[1]}, but this program needs format "
+            f"PostgreSQL ({describe_dsn(dsn)}) has objects of format {row[1]}, but this program needs format "
             f"{FORMAT}; run the version of ConnServer that has written them"
         )
     if row[2] != groups:
         raise StorageError(
-            f"PostgreSQL ({whereabouts(dsn)}) was set up with partition_groups = {row[2]}, but cluster.toml "
+            f"PostgreSQL ({describe_dsn(dsn)}) was set up with partition_groups = {row[2]}, but cluster.toml "
             f"has {groups}; the number cannot change after the first start: write partition_groups = {row[2]}"
         )
 
@@ -140,7 +140,7 @@ def _create(dsn: str, name: str, groups: int, needed: str, on_progress: Callable
             create_version_table(session, needed)
         except psycopg.errors.DuplicateTable as error:
             raise StorageError(
-                f"PostgreSQL ({whereabouts(dsn)}): {describe(error)}, and it is not ConnServer's; use "
+                f"PostgreSQL ({describe_dsn(dsn)}): {describe(error)}, and it is not ConnServer's; use "
                 "another database for the cluster"
             ) from None
         _enter_cluster(session, name, groups)
@@ -175,7 +175,7 @@ def _migrate(dsn: str, name: str, groups: int, needed: str, on_progress: Callabl
         current = _read_version(session)
         if current is None:
             raise StorageError(
-                f"PostgreSQL ({whereabouts(dsn)}): the tables were dropped during the start; start again"
+                f"PostgreSQL ({describe_dsn(dsn)}): the tables were dropped during the start; start again"
             )
         _refuse_newer(current, dsn)
         _check_cluster(session, dsn, name, groups)
@@ -196,7 +196,7 @@ def _migration_session(dsn: str) -> BoundedConnection:
 def _refuse_newer(current: str | None, dsn: str) -> None:
     if current is not None and current > VERSION:
         raise StorageError(
-            f"PostgreSQL ({whereabouts(dsn)}) has schema {current}, written by a newer ConnServer; this one "
+            f"PostgreSQL ({describe_dsn(dsn)}) has schema {current}, written by a newer ConnServer; this one "
             f"supports schemas up to {VERSION}: run the newer one"
         )
 

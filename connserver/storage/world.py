@@ -14,8 +14,8 @@ from msgspec import Struct
 
 from connserver.errors import StorageError
 from connserver.protocol.ids import from_bigint
-from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors, whereabouts
-from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, CutCalls, cut_calls
+from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
+from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, PartialCalls, find_partial_calls
 from connserver.storage.ranges import stored_groups
 
 BOUNDS: Final = Bounds(statement_ms=300_000, transaction_ms=300_000)
@@ -50,7 +50,7 @@ class ArchivedWorld(Struct, frozen=True):
     write. `groups`: the number of groups.
     """
 
-    cut: list[CutCalls]
+    cut: list[PartialCalls]
     complete_at: str
     behind_s: float
     groups: int = 1
@@ -67,11 +67,13 @@ def read_world(connection: BoundedConnection, dsn: str) -> ArchivedWorld:
     """Read the archive's recoverable states in the current transaction."""
     row = connection.execute(READ_SNAPSHOT_TIME).fetchone()
     if row is None:
-        raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): the table cluster is empty; restore a backup")
+        raise StorageError(f"PostgreSQL ({describe_dsn(dsn)}): the table cluster is empty; restore a backup")
     is_complete, snapshot_time, behind_s = row
     groups = stored_groups(connection)
     rows = connection.execute(NEWEST, {"kinds": [OUTBOX_MESSAGE, OUTBOX, CURSOR]}) if len(groups) > 1 else ()
-    cut = cut_calls(((kind, from_bigint(oid), msgpack.unpackb(data)) for kind, oid, data in rows), groups)
+    cut = find_partial_calls(
+        ((kind, from_bigint(oid), msgpack.unpackb(data)) for kind, oid, data in rows), groups
+    )
     if not is_complete:
         return ArchivedWorld(cut, "", 0.0, len(groups))
     return ArchivedWorld(cut, str(snapshot_time), max(0.0, float(behind_s or 0.0)), len(groups))

@@ -17,7 +17,7 @@ from msgspec.structs import asdict
 from connserver import telemetry
 from connserver.config.schema import Endpoint
 from connserver.errors import ClusterError
-from connserver.supervisor.followed_file import FollowedFile, replace_file
+from connserver.supervisor.followed_file import ControlFile, replace_file
 
 log = telemetry.get_logger(__name__)
 
@@ -42,7 +42,7 @@ class AddedGateways:
     def __init__(self, folder: Path) -> None:
         self.gateways: tuple[AddedGateway, ...] = ()
         self._folder = folder
-        self._file = FollowedFile(folder / FILE)
+        self._file = ControlFile(folder / FILE)
         self._read()
 
     def has_changed(self) -> bool:

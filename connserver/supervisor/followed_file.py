@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 
-class FollowedFile:
+class ControlFile:
     """Detects that a file was replaced or removed."""
 
     def __init__(self, file: Path) -> None:

@@ -17,7 +17,7 @@ from connserver import telemetry
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import GetRoutes, ProcessRecord, ProcessTable, RestartNode, Routes
 from connserver.errors import WireError
-from connserver.runtime.timers import until_next
+from connserver.runtime.timers import until_next_multiple
 from connserver.supervisor.metrics.process import table_endpoint
 from connserver.supervisor.plan import STORAGE, GroupNodes
 from connserver.transport import sockets
@@ -80,7 +80,7 @@ class ProcessReporter:
             for endpoint in endpoints
         ]
         self._flush = Flush(loop, self._send, CHANGE_DELAY_MS)
-        self._timer = loop.call_later(until_next(loop.time(), RESEND_INTERVAL_S), self._resend)
+        self._timer = loop.call_later(until_next_multiple(loop.time(), RESEND_INTERVAL_S), self._resend)
 
     def changed(self) -> None:
         """The table has changed: send it soon."""
@@ -95,7 +95,9 @@ class ProcessReporter:
         self._context.term()
 
     def _resend(self) -> None:
-        self._timer = self._loop.call_later(until_next(self._loop.time(), RESEND_INTERVAL_S), self._resend)
+        self._timer = self._loop.call_later(
+            until_next_multiple(self._loop.time(), RESEND_INTERVAL_S), self._resend
+        )
         self._send()
 
     def _send(self) -> None:

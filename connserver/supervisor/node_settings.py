@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver import telemetry
-from connserver.cluster.feature_levels import KNOWN, Level
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.release import release
 from connserver.config.checks import is_one_machine
 from connserver.config.in_force import begin, store_settings, stored_settings
@@ -24,8 +24,8 @@ from connserver.config.machine import has_moved
 from connserver.config.serialization import from_text, to_text, without_secrets
 from connserver.config.shared import nodes_in, shared_text, with_shared
 from connserver.errors import ClusterError
-from connserver.supervisor.followed_file import FollowedFile, replace_file
-from connserver.util.text_file import dsn_of
+from connserver.supervisor.followed_file import ControlFile, replace_file
+from connserver.util.text_file import parse_dsn
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
@@ -48,7 +48,7 @@ class NodeConfigs:
         self._nodes = {node.name: config for node in config.host_nodes}
         self._locations = locations
         self._folder = locations.cluster_dir
-        self._file = FollowedFile(self._folder / FILE)
+        self._file = ControlFile(self._folder / FILE)
         self._pending: dict[str, ClusterConfig] = {}
         self._untested: set[str] = set()
         """Nodes whose gossip process has not yet become ready with its new settings."""
@@ -187,7 +187,7 @@ def read_settings(folder: Path) -> dict[str, ClusterConfig]:
     try:
         document = json.loads(file.read_bytes())
         version, nodes = document["version"], document["nodes"]
-        if document.get("level", 0) >= Level.FIRST:
+        if document.get("level", 0) >= FeatureLevel.FIRST:
             return {str(node): from_text(text) for node, text in nodes.items()}
     except FileNotFoundError:
         version = "an earlier version"
@@ -212,6 +212,6 @@ def with_dsn(config: ClusterConfig) -> ClusterConfig:
     if file is None:
         return config
     try:
-        return replace(config, storage=replace(config.storage, dsn=dsn_of(file.read_bytes())))
+        return replace(config, storage=replace(config.storage, dsn=parse_dsn(file.read_bytes())))
     except (OSError, UnicodeDecodeError) as error:
         raise ClusterError(f"{file} cannot be read: {error}") from None

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Final, assert_never
 from msgspec import Struct
 
 from connserver import system, telemetry
-from connserver.cluster.feature_levels import KNOWN, SCHEMAS, at, stored_level
+from connserver.cluster.feature_levels import KNOWN, SCHEMAS, at, stored_feature_level
 from connserver.cluster.messages import ProcessRecord
 from connserver.protocol.records import replace
-from connserver.runtime.free_space import disk_of, full_disk
+from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.runtime.process import ENTRY_MODULES, describe_exit
-from connserver.runtime.timers import until_next
+from connserver.runtime.timers import until_next_multiple
 from connserver.supervisor.added_gateways import AddedGateways
 from connserver.supervisor.events import (
     LEFT_DOWN,
@@ -54,7 +54,7 @@ from connserver.supervisor.plan import (
 from connserver.supervisor.rotation import rotate
 from connserver.supervisor.shortages import low_disk, low_memory
 from connserver.supervisor.tree import ProcessTree
-from connserver.supervisor.wanted_console import FollowedConsole
+from connserver.supervisor.wanted_console import ConsoleWatcher
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
@@ -123,7 +123,7 @@ class Supervisor:
         """The reason for the shutdown if this host's nodes were removed from the cluster, else ""."""
         self._placement = default_placement(config)
         self._added = AddedGateways(locations.cluster_dir)
-        self._console = FollowedConsole(locations.cluster_dir)
+        self._console = ConsoleWatcher(locations.cluster_dir)
         self._schema = self._needed_schema()
         self._tree = ProcessTree(self._plan(), STARTS_PER_CORE * system.usable_cores())
         self._events: deque[SupervisorEvent] = deque()
@@ -142,7 +142,7 @@ class Supervisor:
             on_demand = [f"{role}={module}" for role, module in modules.items() if role in ON_DEMAND_ROLES]
             self._launcher = ForkLauncher(loop, locations, loads, on_demand, self._handle)
         else:
-            self._launcher = SpawnLauncher(loop, locations, started_as(modules), self._handle)
+            self._launcher = SpawnLauncher(loop, locations, spawn_modules(modules), self._handle)
 
     async def run(self) -> None:
         """Start all processes, and return when all have stopped."""
@@ -235,16 +235,16 @@ class Supervisor:
     def _needed_schema(self) -> str:
         """Return the database schema of the cluster's feature level."""
         nodes = self._configs.host.host_nodes
-        level = stored_level(self._locations.node_dir(node.name) for node in nodes)
+        level = stored_feature_level(self._locations.node_dir(node.name) for node in nodes)
         return at(level or KNOWN, SCHEMAS)
 
     def _poll_control_files(self) -> None:
-        """Apply changes to the control files (see AddedGateways, FollowedConsole and NodeConfigs).
+        """Apply changes to the control files (see AddedGateways, ConsoleWatcher and NodeConfigs).
 
         Also restarts the storage process if the feature level needs a newer schema: it migrates at startup.
         """
         self._poll_timer = self._loop.call_later(
-            until_next(self._loop.time(), POLL_INTERVAL_S), self._poll_control_files
+            until_next_multiple(self._loop.time(), POLL_INTERVAL_S), self._poll_control_files
         )
         schema_before, self._schema = self._schema, self._needed_schema()
         if self._schema > schema_before:
@@ -377,8 +377,8 @@ class Supervisor:
         except OSError as error:
             log.warning("log.rotation_failed", reason=str(error))
         folder = self._locations.log_dir
-        has_own_disk = disk_of(folder) != disk_of(self._locations.cluster_dir)  # else the nodes report it
-        full = full_disk(folder) if has_own_disk else ""
+        has_own_disk = device_of(folder) != device_of(self._locations.cluster_dir)  # else the nodes report it
+        full = disk_full_problem(folder) if has_own_disk else ""
         if full != self._full_disk:
             self._full_disk = full
             self._perform(TableChanged())
@@ -402,7 +402,7 @@ def loading_order(modules: dict[str, str], provider: str = "") -> list[str]:
     return [*first, *(f"={module}" for module in preloaded), *others]
 
 
-def started_as(modules: dict[str, str]) -> dict[str, str]:
+def spawn_modules(modules: dict[str, str]) -> dict[str, str]:
     """The argument of `python -m` for each role; for gossip, worker and gateway it is their package."""
     return {
         role: module.partition(".")[0] if module == ENTRY_MODULES.get(role) else module

@@ -19,9 +19,9 @@ from concurrent.futures import Future
 from typing import Final
 
 from connserver import telemetry
-from connserver.cluster.feature_levels import stored_level
+from connserver.cluster.feature_levels import stored_feature_level
 from connserver.errors import StorageError
-from connserver.runtime.free_space import full_disk
+from connserver.runtime.free_space import disk_full_problem
 from connserver.runtime.process import Lifeline, ProcessOptions, run_spawned
 from connserver.storage.embedded import EmbeddedPostgres, Stage
 from connserver.storage.lock import StateLock
@@ -103,7 +103,7 @@ class StorageProcess:
                 return dsn
             except StorageError as error:
                 # Check the error too: a failed initdb frees its space, so the disk no longer looks full.
-                if NO_SPACE not in str(error) and not full_disk(server.state):
+                if NO_SPACE not in str(error) and not disk_full_problem(server.state):
                     raise
                 log.error("storage.disk_full", reason=str(error))
                 self._lifeline.waiting(
@@ -139,7 +139,7 @@ class StorageProcess:
     # --- a configured server --------------------------------------------------------------------
 
     async def _watch_external(self, dsn: str) -> None:
-        from connserver.storage.connection import Bounds, connect, storage_errors, whereabouts
+        from connserver.storage.connection import Bounds, connect, describe_dsn, storage_errors
 
         def check() -> None:
             with connect(dsn, "supervisor", Bounds()) as connection, storage_errors(dsn):
@@ -153,10 +153,10 @@ class StorageProcess:
                     await self._run_in_thread(check)
                 else:
                     await self._ensure_schema(dsn)
-                    log.info("storage.ready", where=whereabouts(dsn))
+                    log.info("storage.ready", where=describe_dsn(dsn))
                     ensured = True
                 failures = 0
-                self._lifeline.ready(whereabouts(dsn))
+                self._lifeline.ready(describe_dsn(dsn))
                 if self._options.config.storage.idle_s:
                     # Each check would wake the server. The archivers report an outage.
                     await self._stopped.wait()
@@ -175,7 +175,7 @@ class StorageProcess:
         from connserver.storage.schema import ensure_schema
 
         config, locations = self._options.config, self._options.locations
-        level = stored_level(locations.node_dir(node.name) for node in config.host_nodes)
+        level = stored_feature_level(locations.node_dir(node.name) for node in config.host_nodes)
 
         cluster = config.cluster
         await self._run_in_thread(

@@ -25,30 +25,30 @@ FILE: Final = "console.json"
 IDLE_S: Final = 3_600.0
 
 
-class WantedConsole(Struct, frozen=True):
+class ConsoleRequest(Struct, frozen=True):
     """The console's address (`listen`) and the secret that signs its logins (`key`)."""
 
     listen: str
     key: str
 
 
-def read_wanted(folder: Path) -> WantedConsole | None:
+def read_console_request(folder: Path) -> ConsoleRequest | None:
     """Return the current request, or None if there is none or it has expired."""
     file = folder / FILE
     try:
         if time.time() - file.stat().st_mtime > IDLE_S:
             return None
         row = json.loads(file.read_bytes())
-        return WantedConsole(str(Endpoint.parse(row["listen"])), str(row["key"]))
+        return ConsoleRequest(str(Endpoint.parse(row["listen"])), str(row["key"]))
     except (OSError, ValueError, TypeError, KeyError):  # a damaged file is replaced by the next command
         return None
 
 
-def want(folder: Path, listen: str) -> WantedConsole:
+def want(folder: Path, listen: str) -> ConsoleRequest:
     """Request a console at this address, or renew the existing request."""
-    request = read_wanted(folder)
+    request = read_console_request(folder)
     if request is None or request.listen != listen:
-        request = WantedConsole(listen, secrets.token_hex(32))
+        request = ConsoleRequest(listen, secrets.token_hex(32))
     replace_file(folder / FILE, json.dumps(asdict(request)) + "\n")
     return request
 
@@ -61,17 +61,17 @@ def keep(folder: Path) -> None:
 
 def end(folder: Path) -> bool:
     """Withdraw the request, which stops the console and logs everyone out. Returns whether there was one."""
-    existed = read_wanted(folder) is not None
+    existed = read_console_request(folder) is not None
     (folder / FILE).unlink(missing_ok=True)
     return existed
 
 
-class FollowedConsole:
+class ConsoleWatcher:
     """Tracks the console request for the supervisor."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._request = read_wanted(folder)
+        self._request = read_console_request(folder)
 
     @property
     def listen(self) -> str:
@@ -80,5 +80,5 @@ class FollowedConsole:
 
     def has_changed(self) -> bool:
         """Read the request again, and return whether it changed."""
-        before, self._request = self._request, read_wanted(self._folder)
+        before, self._request = self._request, read_console_request(self._folder)
         return self._request != before

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.transport.pipes import Pipe, PipeServer
-from connserver.transport.sockets import Context, Sent
+from connserver.transport.sockets import Context, SendResult
 
 PIPE: Final = "pipe://"
 """The prefix of the endpoint of a worker that listens on a pipe."""
@@ -25,7 +25,7 @@ PIPE: Final = "pipe://"
 class Channel(Protocol):
     """A connection to a worker that reconnects automatically."""
 
-    def send(self, payload: bytes) -> Sent:
+    def send(self, payload: bytes) -> SendResult:
         """Send without waiting."""
 
     def close(self) -> None:
@@ -35,7 +35,7 @@ class Channel(Protocol):
 class Listener(Protocol):
     """The worker's end of all connections to it."""
 
-    def send(self, identity: bytes, payload: bytes) -> Sent:
+    def send(self, identity: bytes, payload: bytes) -> SendResult:
         """Send to the newest connection of this identity, without waiting."""
 
     def set_reading(self, reading: bool) -> None:
@@ -100,7 +100,7 @@ class _Dealer:
         self._port = Port(loop, socket, lambda frames: on_message(frames[-1]), lambda frames: on_chunk())
         self.close = self._port.close
 
-    def send(self, payload: bytes) -> Sent:
+    def send(self, payload: bytes) -> SendResult:
         return self._port.send([payload])
 
 
@@ -118,7 +118,7 @@ class _Router:
         self._port = Port(loop, socket, self._on_frames, lambda frames: on_chunk(frames[0]))
         self.set_reading, self.close = self._port.set_reading, self._port.close
 
-    def send(self, identity: bytes, payload: bytes) -> Sent:
+    def send(self, identity: bytes, payload: bytes) -> SendResult:
         return self._port.send([identity, payload])
 
     def _on_frames(self, frames: list[bytes]) -> None:

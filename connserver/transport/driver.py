@@ -19,7 +19,7 @@ from connserver import telemetry
 from connserver.limits import FLUSH_DELAY_MS
 from connserver.transport import sockets
 from connserver.transport.security import Keyring
-from connserver.transport.sockets import Context, Sent, Socket
+from connserver.transport.sockets import Context, SendResult, Socket
 
 MAX_DRAIN_MESSAGES = 256
 MAX_DRAIN_S = 0.02
@@ -43,7 +43,7 @@ _EVENTS, _POLLIN = zmq.EVENTS, int(zmq.POLLIN)
 log = telemetry.get_logger(__name__)
 
 
-def process_loop() -> asyncio.AbstractEventLoop:
+def create_process_loop() -> asyncio.AbstractEventLoop:
     """Create the event loop of a gateway, worker or gossip process. Call it once, before creating any state.
 
     Full garbage collections are slow with many objects, so this also makes them rare and freezes the objects
@@ -126,11 +126,11 @@ class Port:
         loop.add_reader(self._descriptor, self._drain)
         self._drain_soon()
 
-    def send(self, frames: list[bytes]) -> Sent:
+    def send(self, frames: list[bytes]) -> SendResult:
         """Send without blocking. Sending may clear the event of a received message, so the socket is checked
         afterwards."""
         if self._closed:
-            return Sent.UNREACHABLE
+            return SendResult.UNREACHABLE
         outcome = sockets.send(self.socket, frames)
         if not self._pending and self._is_readable():
             self._drain_soon()

@@ -19,7 +19,7 @@ from typing import Any
 
 from connserver.limits import PIPE_UNREAD_BYTES, WIRE_MESSAGE_BYTES
 from connserver.transport.links import RECONNECT_MS
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 
 MAX_NAME_BYTES = 255
 """Maximum size of a connecting process's name."""
@@ -96,19 +96,19 @@ class _Connection(asyncio.Protocol):
         else:
             self._transport.pause_reading()
 
-    def send(self, payload: bytes, before: bytes = b"") -> Sent:
+    def send(self, payload: bytes, before: bytes = b"") -> SendResult:
         """Send `before` and `payload` as one message, without waiting."""
         transport = self._transport
         if transport is None or transport.is_closing():
-            return Sent.UNREACHABLE
+            return SendResult.UNREACHABLE
         if transport.get_write_buffer_size() > PIPE_UNREAD_BYTES:
-            return Sent.FULL
+            return SendResult.FULL
         head = _LENGTH.pack(len(before) + len(payload)) + before
         if len(payload) < _LARGE_BYTES:
             transport.write(head + payload)
         else:
             transport.writelines((head, payload))  # without a copy
-        return Sent.YES
+        return SendResult.YES
 
     def close(self) -> None:
         """Close at once; unsent messages are lost."""
@@ -155,10 +155,10 @@ class PipeServer:
         self._unnamed.add(connection)
         return connection
 
-    def send(self, name: bytes, payload: bytes) -> Sent:
+    def send(self, name: bytes, payload: bytes) -> SendResult:
         """Send to the connection of this name, without waiting."""
         connection = self._connections.get(name)
-        return Sent.UNREACHABLE if connection is None else connection.send(payload)
+        return SendResult.UNREACHABLE if connection is None else connection.send(payload)
 
     def set_reading(self, reading: bool) -> None:
         """Pause or resume reading. While paused, messages queue in the sockets and then at their senders."""
@@ -229,9 +229,9 @@ class Pipe:
         self._timer: asyncio.Handle = loop.call_soon(self._start_connecting)
         self._connecting: asyncio.Task[None] | None = None
 
-    def send(self, payload: bytes, before: bytes = b"") -> Sent:
+    def send(self, payload: bytes, before: bytes = b"") -> SendResult:
         """Send `before` and `payload` as one message, without waiting."""
-        return Sent.UNREACHABLE if self._connection is None else self._connection.send(payload, before)
+        return SendResult.UNREACHABLE if self._connection is None else self._connection.send(payload, before)
 
     def close(self) -> None:
         """Close permanently. Idempotent."""

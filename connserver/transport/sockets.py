@@ -81,7 +81,7 @@ class Context(zmq.Context[Socket]):
     links: Links
 
 
-class Sent(Enum):
+class SendResult(Enum):
     """The result of sending a message."""
 
     YES = "in the queue of the peer"
@@ -296,22 +296,22 @@ class PeerMonitor:
         self._watched.disable_monitor()
 
 
-def send(socket: Socket, frames: list[bytes]) -> Sent:
+def send(socket: Socket, frames: list[bytes]) -> SendResult:
     """Send without blocking, in chunks if necessary. Expected failures are returned, not raised."""
     if len(frames[-1]) > CHUNK_BYTES:
         outcomes = (send(socket, [*frames[:-1], chunk]) for chunk in split(frames[-1]))
-        return next((outcome for outcome in outcomes if outcome is not Sent.YES), Sent.YES)
+        return next((outcome for outcome in outcomes if outcome is not SendResult.YES), SendResult.YES)
     try:
         for frame in frames[:-1]:
             socket.send(frame, _MORE)
         socket.send(frames[-1], _NOW)
     except zmq.Again:
-        return Sent.FULL
+        return SendResult.FULL
     except zmq.ZMQError as error:
         if error.errno == zmq.EHOSTUNREACH:
-            return Sent.UNREACHABLE
+            return SendResult.UNREACHABLE
         raise
-    return Sent.YES
+    return SendResult.YES
 
 
 def receive(socket: Socket) -> list[bytes] | None:

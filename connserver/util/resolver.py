@@ -33,7 +33,7 @@ RETRY_BACKOFF_S: Final = Backoff(1.0, 15.0)
 """Backoff between lookups of an unreachable host."""
 REFRESH_INTERVAL_S: Final = 60.0
 """Interval between lookups of a reachable host, for all processes of this machine together."""
-FAILED_S: Final = 1.0
+NEGATIVE_CACHE_S: Final = 1.0
 """How long a failure is cached, so that successive callers do not each wait for it."""
 MAX_ADDRESSES: Final = 16
 """Maximum number of addresses used per host."""
@@ -88,7 +88,9 @@ class Resolver:
         If the host has several addresses, one that accepts connections on `port` is put first.
         """
         last = self._lookups.get(name)
-        if last is not None and (not last.answer.done() or time.monotonic() - last.failed_at < FAILED_S):
+        if last is not None and (
+            not last.answer.done() or time.monotonic() - last.failed_at < NEGATIVE_CACHE_S
+        ):
             return last.answer
         lookup = self._lookups[name] = _Lookup(time.monotonic())
         # A daemon, so that it does not keep the process from exiting.

@@ -56,7 +56,7 @@ def unquoted(text: str) -> str:
     return text[1:-1].strip() if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"" else text
 
 
-def dsn_of(content: bytes) -> str:
+def parse_dsn(content: bytes) -> str:
     """Extract the DSN from a file, where it may be quoted or follow a name such as `DSN=`.
 
     Raises UnicodeDecodeError if the file is not text.

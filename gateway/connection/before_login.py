@@ -15,11 +15,11 @@ from connserver.auth.identity import UserIdentity
 from connserver.auth.resume_tokens import hashed
 from connserver.cluster.messages import RequestKind
 from connserver.errors import ClientError
-from connserver.limits import KEPT_REPLIES, LOGIN_LIMIT, Limits
+from connserver.limits import LOGIN_LIMIT, MAX_CACHED_REPLIES, Limits
 from connserver.protocol.encodings import Encoding
 from connserver.protocol.ids import Groups
 from connserver.protocol.model import Message, pack
-from connserver.protocol.names import forms_of
+from connserver.protocol.names import name_forms
 from connserver.runtime.clock import SteadyClock
 from connserver.runtime.rate_limits import AddressLimit
 from connserver.system import HAS_RECEIVE_LOW_WATER
@@ -53,7 +53,7 @@ class Rules:
     def __post_init__(self) -> None:
         self.rates = ClientRates.of(self.limits)
         # with more requests in flight than kept replies, some could run twice after a failover
-        self.in_flight = min(self.limits.requests_in_flight, KEPT_REPLIES)
+        self.in_flight = min(self.limits.requests_in_flight, MAX_CACHED_REPLIES)
         per_minute = self.limits.logins_per_minute
         self.logins = AddressLimit(LOGIN_LIMIT, "logins", per_s=per_minute / 60, burst=per_minute)
 
@@ -159,7 +159,7 @@ def prepare_relogin(message: Message, address: str, rules: Rules) -> Message:
 
 def identity_fields(identity: UserIdentity, address: str) -> Message:
     """The fields that describe an identity and its client's address to a worker."""
-    name, *others = forms_of(identity.user)
+    name, *others = name_forms(identity.user)
     fields: Message = {"user": name, "roles": [*identity.roles], "address": address}
     if others:
         fields["other_names"] = [*others]

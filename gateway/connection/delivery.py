@@ -13,9 +13,9 @@ from msgspec.msgpack import Decoder
 
 from connserver.limits import ROOM_STATE_BYTES
 from connserver.protocol.encodings import Encoding, encode, json
-from connserver.protocol.model import Message, Value, pack, unpack_checked
+from connserver.protocol.model import Message, Value, pack, unpack_trusted
 from connserver.protocol.records import pack_record
-from connserver.protocol.shared_changes import Combined
+from connserver.protocol.shared_changes import MergedDelta
 from gateway.connection import earlier_clients
 from gateway.connection.websocket import frame
 
@@ -54,7 +54,7 @@ class Broadcast:
     def message(self) -> Message:
         """The decoded message; WireError if the bytes are not a message."""
         if self._message is None:
-            self._message = unpack_checked(self.body)
+            self._message = unpack_trusted(self.body)
         return self._message
 
     @property
@@ -130,7 +130,7 @@ def _size(difference: Message) -> int:
     return len(pack(difference)) + VALUE_BYTES * (1 + len(values))
 
 
-class _MissedChanges(Combined):
+class _MissedChanges(MergedDelta):
     """The latest changes of a room's volatile values or fast fields. `head`: other fields of the message."""
 
     def __init__(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from gossip.membership.cluster_state import ClusterState
 
@@ -19,13 +19,17 @@ def refuse_older(cluster: ClusterState, level: int) -> None:
         )
 
 
-def refuse_unfinished(level: int, needed: Level = Level.RECONFIGURATION) -> None:
+def refuse_unfinished(level: int, needed: FeatureLevel = FeatureLevel.RECONFIGURATION) -> None:
     """Raise ClusterError if the active `level` is below `needed`, so that an earlier release may still run.
 
-    `needed` is `Level.RECONFIGURATION` for moving groups between nodes, and `Level.SPLIT` for splitting them.
+    `needed` is `FeatureLevel.RECONFIGURATION` for moving groups between nodes, and `FeatureLevel.SPLIT` for splitting them.
     """
     if level < needed:
-        what = "groups can be divided" if needed == Level.SPLIT else "the nodes that have groups can change"
+        what = (
+            "groups can be divided"
+            if needed == FeatureLevel.SPLIT
+            else "the nodes that have groups can change"
+        )
         raise ClusterError(
             f"{what} when the upgrade is finished: run `cs-cluster upgrade` of the new version on each "
             "machine, then `cs-cluster upgrade --finish`"

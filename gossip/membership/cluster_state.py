@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import NodeRecord, ProcessRecord, SettingsUse, WorkerRecord
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
@@ -49,7 +49,7 @@ class ClusterState:
     """Why gossip processes had to exit, for nodes that have not started again since."""
     cuts: tuple[Cut, ...] = ()
     """Live nodes that cannot reach each other (`gossip.routing.partial_outages`)."""
-    level: int = Level.FIRST
+    level: int = FeatureLevel.FIRST
     """The active feature level (`connserver.cluster.feature_levels`)."""
     leaving: frozenset[str] = frozenset()
     """Nodes that must give up their replicas."""
@@ -76,7 +76,7 @@ class ClusterState:
     @cached_property
     def move(self) -> Move | None:
         """The group to reconfigure now, and its target nodes."""
-        if self.placement is None or self.is_isolated or self.level < Level.RECONFIGURATION:
+        if self.placement is None or self.is_isolated or self.level < FeatureLevel.RECONFIGURATION:
             return None
         holders = [name for name in self.states if name not in self.leaving]
         able = [name for name in holders if self._can_take(name)]

@@ -11,7 +11,7 @@ from typing import Any
 from msgspec import Struct, field
 
 from connserver.cluster.messages import GatewayReport, ProcessRecord, ProcessTable
-from connserver.limits import GATEWAYS_PER_NODE, REPORTER_SILENT_MS
+from connserver.limits import GATEWAYS_PER_NODE, REPORT_TIMEOUT_MS
 from gossip.workers.worker_processes import Urgency
 
 
@@ -63,8 +63,8 @@ class LocalReports(Struct):
         return [self._gateways[name][1] for name in sorted(self._gateways)]
 
     def tick(self, now: float) -> bool:
-        """Expire the reports older than REPORTER_SILENT_MS. Returns whether there were any."""
-        limit_s = REPORTER_SILENT_MS / 1000
+        """Expire the reports older than REPORT_TIMEOUT_MS. Returns whether there were any."""
+        limit_s = REPORT_TIMEOUT_MS / 1000
         silent = [name for name, (at, _) in self._gateways.items() if now - at >= limit_s]
         for name in silent:
             self._silent[name] = self._gateways.pop(name)[1]
@@ -82,7 +82,7 @@ class LocalReports(Struct):
     def supervisor_silent(self, now: float) -> bool:
         """Whether the supervisor has reported before and does not any more."""
         at = self._supervisor_at
-        return at is not None and now - at >= REPORTER_SILENT_MS / 1000
+        return at is not None and now - at >= REPORT_TIMEOUT_MS / 1000
 
     def discount_pause(self, late_s: float) -> None:
         """Discount `late_s` seconds for which this process was blocked, so they do not count as silence."""

@@ -15,8 +15,8 @@ from connserver.cluster.messages import (
     RecordVersion,
 )
 from connserver.limits import (
-    GOSSIP_ASK_MS,
     GOSSIP_RECORD_MS,
+    GOSSIP_RETRY_MS,
     INCARNATION_LIMIT,
 )
 from connserver.protocol.ids import MAX_GROUPS, Groups
@@ -90,7 +90,7 @@ class PeerRecords:
 
     def to_request(self, sender: str, versions: Iterable[RecordVersion], now: float) -> list[str]:
         """The nodes whose records to request from `sender`, which has newer ones; each once per
-        GOSSIP_ASK_MS.
+        GOSSIP_RETRY_MS.
 
         After an unanswered request, other senders are preferred. The previous one may not be receiving
         requests, or may ignore them because its cluster.toml does not list this node yet.
@@ -101,7 +101,7 @@ class PeerRecords:
             if version.node not in self._peers or (known and _order(version) <= _order(known)):
                 continue
             asked_at, asked = self._asked.get(version.node, (float("-inf"), set()))
-            if now - asked_at >= GOSSIP_ASK_MS / 1000 * (1 + (sender in asked)):
+            if now - asked_at >= GOSSIP_RETRY_MS / 1000 * (1 + (sender in asked)):
                 self._asked[version.node] = now, {sender} if sender in asked else asked | {sender}
                 outdated.append(version.node)
         return outdated

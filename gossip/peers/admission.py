@@ -22,7 +22,7 @@ from math import inf
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Heartbeat, Introduction
 from connserver.config.schema import CLUSTER_SECTIONS
-from connserver.limits import FAILURE_CHARS, GOSSIP_ASK_MS, INCARNATION_LIMIT, RECORD_ROWS
+from connserver.limits import FAILURE_CHARS, GOSSIP_RETRY_MS, INCARNATION_LIMIT, RECORD_ROWS
 from gossip.alerts.registry import Alert
 from gossip.membership.membership import Membership, NodeState
 from gossip.peers import handshake
@@ -203,7 +203,7 @@ class Peering:
     def to_ask(self, peers: Iterable[str], now: float) -> list[str]:
         """Select the peers that may be asked for an Introduction now, and record the request."""
         asked = [
-            peer for peer in peers if now - self._asked_at.get(peer, float("-inf")) >= GOSSIP_ASK_MS / 1000
+            peer for peer in peers if now - self._asked_at.get(peer, float("-inf")) >= GOSSIP_RETRY_MS / 1000
         ]
         self._asked_at.update(dict.fromkeys(asked, now))
         return asked

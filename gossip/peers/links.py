@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from connserver.transport import sockets
 from connserver.transport.driver import Port
-from connserver.transport.sockets import Peer, PeerMonitor, Sent
+from connserver.transport.sockets import Peer, PeerMonitor, SendResult
 from gossip.peers.handshake import PREFIX, Handshake
 
 if TYPE_CHECKING:
@@ -103,20 +103,20 @@ class PeerLinks:
         is_for_peers = topic in self._topics
         sockets.send(self._publisher, [topic, self._handshake, payload] if is_for_peers else [topic, payload])
 
-    def send(self, peer: str, topic: bytes, payload: bytes) -> Sent:
+    def send(self, peer: str, topic: bytes, payload: bytes) -> SendResult:
         """Send to one peer, over the connection that works.
 
         A node that is still in a log but not in cluster.toml any more is unreachable.
         """
         if peer not in self._dealers:
-            return Sent.UNREACHABLE
+            return SendResult.UNREACHABLE
         outcome = self._dealers[peer].send([topic, payload])
-        if outcome is not Sent.YES:
+        if outcome is not SendResult.YES:
             caller = self._callers.get(peer, b"")
             outcome = self._router.send([caller, topic, self._handshake, payload])
         return outcome
 
-    def send_gateway(self, identity: bytes, payload: bytes) -> Sent:
+    def send_gateway(self, identity: bytes, payload: bytes) -> SendResult:
         """Send to a gateway that has joined from another machine."""
         return self._router.send([identity, payload])
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from connserver.transport import sockets
 from connserver.transport.pipes import Pipe, PipeServer
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 from gossip.peers.handshake import PREFIX, Handshake
 from gossip.peers.links import PeerEvents, PeerLinks
 
@@ -65,15 +65,15 @@ class PeerPipes:
         else:
             sockets.send(self._publisher, [topic, payload])
 
-    def send(self, peer: str, topic: bytes, payload: bytes) -> Sent:
+    def send(self, peer: str, topic: bytes, payload: bytes) -> SendResult:
         """Send to one peer. A node that is still in a log but not in cluster.toml any more is unreachable."""
         if peer not in self._pipes:
-            return Sent.UNREACHABLE
+            return SendResult.UNREACHABLE
         return self._pipes[peer].send(payload, bytes((len(topic),)) + topic)
 
-    def send_gateway(self, identity: bytes, payload: bytes) -> Sent:
+    def send_gateway(self, identity: bytes, payload: bytes) -> SendResult:
         """Gateways on machines without a node cannot reach this one."""
-        return Sent.UNREACHABLE
+        return SendResult.UNREACHABLE
 
     def reconnect(self, peer: str, locations: Locations) -> None:
         """Replace the pipe to a peer. What it has not read is lost."""

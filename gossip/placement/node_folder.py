@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from connserver import system
-from connserver.cluster.feature_levels import KNOWN, LEVEL_FILE, Level
+from connserver.cluster.feature_levels import KNOWN, LEVEL_FILE, FeatureLevel
 from connserver.cluster.release import release
 from connserver.errors import ClusterError
 from connserver.limits import INCARNATION_LIMIT
@@ -79,8 +79,8 @@ class NodeFolder:
         path = self.path / LEVEL_FILE
         try:
             document = _read(path)
-            level = document["level"] if document else Level.FIRST
-            if not isinstance(level, int) or level < Level.FIRST:
+            level = document["level"] if document else FeatureLevel.FIRST
+            if not isinstance(level, int) or level < FeatureLevel.FIRST:
                 raise DamagedFile(f"{level!r} is not a level")
         except (DamagedFile, KeyError) as error:
             raise ClusterError(

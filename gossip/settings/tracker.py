@@ -20,7 +20,7 @@ from connserver.config.in_force import InForce, NodeSettings
 from connserver.config.schema import ClusterConfig
 from connserver.config.shared import changes, digest_of, holders_in, leaving_in, nodes_in, with_shared
 from connserver.errors import ClusterError
-from connserver.limits import GOSSIP_ASK_MS, RECORD_TEXT_CHARS
+from connserver.limits import GOSSIP_RETRY_MS, RECORD_TEXT_CHARS
 from gossip.alerts.registry import Alert
 from gossip.membership.cluster_state import ClusterState
 
@@ -72,7 +72,7 @@ class SettingsTracker:
         """Whether to ask a node for its settings, which have this number and hash."""
         self._numbers[peer] = number
         is_newer = number > 0 and (number, digest) > self.in_force.rank and not self._started.is_fixed
-        if not is_newer or now - self._asked_at < GOSSIP_ASK_MS / 1000:
+        if not is_newer or now - self._asked_at < GOSSIP_RETRY_MS / 1000:
             return False
         self._asked_at = now
         return True

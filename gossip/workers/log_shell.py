@@ -20,7 +20,7 @@ from random import SystemRandom
 from typing import Any, Protocol, assert_never
 
 from connserver import telemetry
-from connserver.cluster.activity_page import NoteReader, Source, end_leases, note_path
+from connserver.cluster.activity_page import ActivityReader, Source, activity_page_path, revoke_leases
 from connserver.cluster.admin_api.status import NodeUsage
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import ProcessRecord
@@ -28,7 +28,7 @@ from connserver.config.schema import ReplicationConfig
 from connserver.errors import WireError
 from connserver.runtime.free_space import DISK_FULL, free_memory
 from connserver.runtime.process import abort_with_traceback
-from connserver.runtime.timers import JoinedTimers
+from connserver.runtime.timers import CoalescedTimers
 from connserver.system import boot_clock_ns, boot_id, is_suspended
 from gossip.consensus.protocol import ConfigId, LogDiscarded, Publish, ReplicaNodes, SendTo, Write
 from gossip.consensus.records import Boot
@@ -108,7 +108,7 @@ class LogShell:
         folder: Path,
         config: ReplicationConfig,
         owner: LogOwner,
-        timers: JoinedTimers,
+        timers: CoalescedTimers,
     ) -> None:
         power = config.durability == "power"
         opened = WalFiles.open(folder / LOG_FOLDER, Boot(boot_id(), power, cluster, name), level)
@@ -136,8 +136,8 @@ class LogShell:
         self._encoder = Encoder(name)
         self._decoder = Decoder(name)
         # Rule 12: the previous process's leases end before this one sends anything.
-        end_leases(folder)
-        self._notes: dict[int, NoteReader] = {}
+        revoke_leases(folder)
+        self._notes: dict[int, ActivityReader] = {}
         self._hangs = HangDetection(now)
         self._hanging: dict[int, Source | None] = {}
         """By group: the cause of the hang for which its worker is being aborted."""
@@ -295,9 +295,9 @@ class LogShell:
             log.warning("worker.silent", group=group, pid=pid)
             self._flush_soon()
 
-    def _note(self, group: int) -> NoteReader:
+    def _note(self, group: int) -> ActivityReader:
         if group not in self._notes:
-            self._notes[group] = NoteReader(note_path(self._folder, group))
+            self._notes[group] = ActivityReader(activity_page_path(self._folder, group))
         return self._notes[group]
 
     def _take_source(self, group: int) -> Source | None:

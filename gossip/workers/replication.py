@@ -35,8 +35,8 @@ from connserver.cluster.messages import (
     Submit,
     WorkerReport,
 )
-from connserver.limits import REPORTER_SILENT_MS, ROLE_MS
-from connserver.protocol.ids import SPLIT_ERA, GroupId, op_before
+from connserver.limits import REPORT_TIMEOUT_MS, ROLE_MS
+from connserver.protocol.ids import SPLIT_ERA, GroupId, split_base_op
 from gossip.consensus import protocol
 from gossip.consensus.protocol import FIRST_CONFIG, ConfigId, ReplicaNodes
 from gossip.consensus.records import DurableNode
@@ -144,7 +144,7 @@ class Replication:
         self._touched: set[GroupId] = set()
         self._positions_due = self._all_positions_due = now
         self._roles = StaggeredSends(ROLE_MS / 1000, now)
-        self._stalls = HangDetection(now, REPORTER_SILENT_MS / 1000)
+        self._stalls = HangDetection(now, REPORT_TIMEOUT_MS / 1000)
         self._rows: dict[GroupId, GroupPosition] = {}
         self._positions: list[GroupPosition] = []
 
@@ -174,7 +174,7 @@ class Replication:
         """Give each replica its target configuration. The primaries carry out the reconfigurations."""
         for group, replica in list(self.host.replicas.items()):
             if self._is_unused(replica) and replica.era == FIRST_ERA:
-                self.host.begin_era(group, now, op_before(group), (SPLIT_ERA - 1, replica.view))
+                self.host.begin_era(group, now, split_base_op(group), (SPLIT_ERA - 1, replica.view))
             if group in self._wanted:
                 self.host.set_target_config(group, self._wanted[group], now)
 
@@ -251,7 +251,7 @@ class Replication:
     def _is_unused(self, replica: Replica) -> bool:
         """Whether this node leads a group that is created by a split and still has an empty log."""
         is_new = replica.group >= self._initial_groups and replica.leads
-        return is_new and replica.log.head in (0, op_before(replica.group))
+        return is_new and replica.log.head in (0, split_base_op(replica.group))
 
     def _send_role(self, worker: WorkerProcess) -> None:
         replica = self.host.replicas.get(GroupId(worker.group))
@@ -284,7 +284,7 @@ class Replication:
             self.exited(pid, now)
 
     def detach_stalled(self, progress: Mapping[int, int], now: float) -> list[tuple[int, int]]:
-        """Detach backups' workers that have neither reported nor progressed for REPORTER_SILENT_MS.
+        """Detach backups' workers that have neither reported nor progressed for REPORT_TIMEOUT_MS.
 
         That keeps groups from being handed off to them. They are not killed, because the machine may only be
         overloaded: a worker that resumes sees in its next Role that it is detached, and attaches again.

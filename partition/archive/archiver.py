@@ -222,7 +222,7 @@ class Archiver:
                     self._expire()
                 case Check():
                     assert self._connection is not None
-                    self._on_round(sql.present_round(self._connection))
+                    self._on_round(sql.current_round(self._connection))
                     self._expire()
                 case _:
                     assert isinstance(action, Close)
@@ -242,10 +242,10 @@ class Archiver:
         with self._changed:
             connection.give_up_at = self._give_up_at
             self._connection = connection
-        row, present = sql.read_group(connection, self._group), sql.present_round(connection)
+        row, present = sql.read_group(connection, self._group), sql.current_round(connection)
         with self._changed:
             self._machine.opened(row, time.monotonic())
-            self._machine.present_round(present, time.monotonic())
+            self._machine.current_round(present, time.monotonic())
 
     def _write(self, request: Write) -> None:
         assert self._connection is not None
@@ -275,7 +275,7 @@ class Archiver:
             progress = rounds.advance(self._connection)
             present, lacks = progress.round, progress.lacks
         with self._changed:
-            self._machine.present_round(present, time.monotonic(), lacks)
+            self._machine.current_round(present, time.monotonic(), lacks)
 
     def _disconnect(self) -> None:
         with self._changed:

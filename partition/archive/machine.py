@@ -261,7 +261,7 @@ class ArchiveMachine:
         self.phase = Phase.OPEN
         self._check_row(row, now)
 
-    def present_round(self, number: int, now: float, lacks: str = "") -> None:
+    def current_round(self, number: int, now: float, lacks: str = "") -> None:
         """Record the cluster's round as read from PostgreSQL.
 
         `lacks` describes the changes that no complete round contains, or is "".

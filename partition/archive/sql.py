@@ -22,7 +22,7 @@ from connserver.protocol.ids import (
     from_bigint,
     local_of,
     object_id,
-    op_before,
+    split_base_op,
     to_bigint,
 )
 from connserver.storage.connection import GRACE_S, BoundedConnection, Bounds, storage_errors
@@ -143,7 +143,7 @@ def lacks_split(connection: BoundedConnection) -> bool:
     return bool(oids) and connection.execute(COUNT_KNOWN, {"oids": oids}).fetchone() != (len(oids),)
 
 
-def present_round(connection: BoundedConnection) -> int:
+def current_round(connection: BoundedConnection) -> int:
     """Return the cluster's current round, or 0 if it has a single group."""
     row = connection.execute("SELECT round FROM cluster").fetchone()
     return int(row[0]) if row else 0
@@ -172,7 +172,7 @@ def write(
             fenced_row = connection.execute(FENCE, fence).fetchone()
             if fenced_row is None:
                 return Refused(read_group(connection, group))
-            previous_op, first, last, present_round, previous_at = fenced_row
+            previous_op, first, last, current_round, previous_at = fenced_row
             if previous_op < request.expected_op:
                 raise _Rollback(previous_op)
             _write_rows(connection, request, bigint_ranges(first, last))
@@ -183,7 +183,7 @@ def write(
         return WentBack(rollback.archived_op)
     if request.whole:
         set_bounds(connection, WRITE_BOUNDS)
-    return Written(present_round)
+    return Written(current_round)
 
 
 def _insert_new_groups(connection: BoundedConnection, group: int, last: int, images: Sequence[Image]) -> None:
@@ -199,7 +199,7 @@ def _insert_new_groups(connection: BoundedConnection, group: int, last: int, ima
         return
     for new in groups:
         if now_last < groups.firsts[new] <= last:
-            begin = op_before(new)
+            begin = split_base_op(new)
             connection.execute(INSERT_GROUP, (new, SPLIT_ERA, begin, *groups.partitions(new), group))
             connection.execute(INSERT_HISTORY_GROUP, (new, begin, group))
     connection.execute(SHRINK_GROUP, (now_last, group))

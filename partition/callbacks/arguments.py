@@ -23,7 +23,7 @@ from connserver.plugin.values import outgoing
 from connserver.protocol.conversion import converter, type_name
 from connserver.protocol.ids import ObjectId, format_oid
 from connserver.protocol.model import RESERVED, Message, Value, is_name
-from connserver.protocol.objects import UNCHANGEABLE, Object, copied
+from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
 
 RESULT = "result"
 """The parameter of a `then` callback that receives the result of the call."""
@@ -125,7 +125,7 @@ class Signature(Struct, frozen=True):
                 value = parameter.default
                 if value is _MISSING:
                     raise ClientError("bad_argument", self._missing(parameter))
-                if type(value) not in UNCHANGEABLE:
+                if type(value) not in IMMUTABLE_TYPES:
                     value = copied(value)
             else:
                 used += 1

@@ -71,15 +71,15 @@ class Causes:
         self._causes: list[Cause] = []
         self.size = 0
         """An upper estimate of the causes' size in bytes."""
-        store.formers = {}
+        store.previous_images = {}
 
     def add(self, caller: Caller, called: str) -> Caller:
         """Attribute all changes since the previous call to this cause. Return the caller for its effects."""
         now = self._clock()
         action = caller.action or self._begin_action(now)
-        formers, self._store.formers = self._store.formers, {}
-        if formers:
-            whole, patches = self._differences(formers)
+        previous_images, self._store.previous_images = self._store.previous_images, {}
+        if previous_images:
+            whole, patches = self._differences(previous_images)
             if whole or patches:
                 cause = Cause(action, caller.depth, now, caller.user, caller.name, called, whole, patches)
                 self._causes.append(cause)
@@ -100,9 +100,9 @@ class Causes:
         self._causes, self.size = [], 0
         return causes if size <= max_bytes else []
 
-    def _differences(self, formers: dict[int, Image | None]) -> tuple[list[Image], list[Patch]]:
+    def _differences(self, previous_images: dict[int, Image | None]) -> tuple[list[Image], list[Patch]]:
         whole, patches = [], []
-        for oid, previous in formers.items():
+        for oid, previous in previous_images.items():
             current = self._store.image(oid)
             if previous is None:
                 if current is not None:

@@ -14,7 +14,7 @@ from typing import Any, TypeVar, cast
 
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import Refused, WrongPartition
 from connserver.limits import (
     CALLBACK_EFFECTS,
@@ -317,7 +317,7 @@ class RunContext(Context):
     def _require_user(self, user: Object, what: str) -> None:
         if not isinstance(user, Object) or not is_user(user):
             raise TypeError(f"{what} needs a user object, such as `me` in a client method")
-        if self.level < Level.PRIVACY:
+        if self.level < FeatureLevel.PRIVACY:
             raise Refused("upgrading", "this is not possible until the server's upgrade is finished")
 
     def call(

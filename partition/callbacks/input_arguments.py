@@ -15,7 +15,7 @@ from msgspec.structs import astuple
 
 from connserver.errors import ClientError, WireError
 from connserver.limits import LARGEST_INTEGER, Limits
-from connserver.protocol.annotations import Word, read_annotation
+from connserver.protocol.annotations import Primitive, read_annotation
 from connserver.protocol.encodings import Encoding, decode
 from connserver.protocol.model import check_message, unpack
 from partition.callbacks.arguments import Parameter, Signature
@@ -77,7 +77,7 @@ def _record_type(signature: Signature) -> type[msgspec.Struct] | None:
 
 def _scalar_type(parameter: Parameter) -> Any:
     word = read_annotation(parameter.annotation)
-    if not isinstance(word, Word):
+    if not isinstance(word, Primitive):
         return None
     if word.name == "boolean":
         return bool

@@ -11,7 +11,7 @@ from math import inf
 from random import Random
 
 from connserver.cluster.admin_api.objects import BeginUndo
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.errors import ClientError
 from connserver.limits import Limits
@@ -221,7 +221,7 @@ class Group:
 
     def set_level(self, level: int) -> None:
         """Adopt the cluster's feature level."""
-        if self.dispatcher.level < Level.INPUTS <= level:
+        if self.dispatcher.level < FeatureLevel.INPUTS <= level:
             self.sync.shared.inputs_enabled(self.plugins)
         self.dispatcher.level = level
         self.inputs.refresh()

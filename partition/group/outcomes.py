@@ -137,5 +137,5 @@ class Outcomes:
         caller = outcome.caller or caller
         for effect in outcome.effects:
             self._handlers[type(effect)](effect, caller, request)
-        if self.dispatcher.store.formers and self.dispatcher.causes is not None:
+        if self.dispatcher.store.previous_images and self.dispatcher.causes is not None:
             self.dispatcher.causes.add(caller, "ctx.timer")

@@ -14,7 +14,7 @@ from collections import defaultdict
 from itertools import groupby
 from typing import Any, ClassVar, Final
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.limits import SNAPSHOT_BYTES, SNAPSHOT_ENTRY_BYTES
 from connserver.protocol.ids import format_oid, partition_of
@@ -96,7 +96,7 @@ class Transients:
                 continue  # only snapshots are affected, and `DelayedWrites` spreads them over log entries
             # A value that has moved between an image and a snapshot must not be lost between two log entries.
             self.save(partition, retry=True)
-            if self._store.formers and self._dispatcher.causes is not None:
+            if self._store.previous_images and self._dispatcher.causes is not None:
                 # Otherwise the history would attribute the new images to the next player who calls a method.
                 self._dispatcher.causes.add(SYSTEM_CALLER, "plugin reload")
         for problem in problems.values():
@@ -155,7 +155,7 @@ class Transients:
             self._too_large.discard(oid)
             return
         data = pack_record(StoredSnapshot(oid, values, self._store.schema_of(live)))
-        if MAX_UNPAGED_BYTES < len(data) <= SNAPSHOT_BYTES and self._dispatcher.level >= Level.INPUTS:
+        if MAX_UNPAGED_BYTES < len(data) <= SNAPSHOT_BYTES and self._dispatcher.level >= FeatureLevel.INPUTS:
             self._delete_unpaged(oid)
             self._save_parts(oid, self._start_paging(oid), live, values)
         elif data != self._stored_data(snapshot) and self._check_size(oid, len(data), len(data)):

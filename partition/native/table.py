@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from connserver.errors import PluginLoadError, Refused
-from connserver.limits import NATIVE_TYPE_LEVELS
+from connserver.limits import NATIVE_TYPE_DEPTH
 from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Result
 from connserver.plugin.rooms import RoomObject
@@ -95,10 +95,10 @@ def _text(data: bytes, what: str) -> str:
         raise ValueError(f"{what} must be text in UTF-8, not {data[:40]!r}") from None
 
 
-def read_type(text: str, levels: int = NATIVE_TYPE_LEVELS) -> Any:
+def read_type(text: str, levels: int = NATIVE_TYPE_DEPTH) -> Any:
     """The annotation for a type like "list of integer"; ValueError if there is no such type."""
     if levels == 0:
-        raise ValueError(f"the type is nested more than {NATIVE_TYPE_LEVELS} levels deep")
+        raise ValueError(f"the type is nested more than {NATIVE_TYPE_DEPTH} levels deep")
     for prefix, wrap in (("list of ", _list_of), ("map of ", _map_of)):
         if text.startswith(prefix):
             return wrap(read_type(text.removeprefix(prefix), levels - 1))

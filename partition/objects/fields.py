@@ -27,22 +27,22 @@ from connserver.protocol.annotations import (
     ListOf,
     MapOf,
     OneOf,
+    Primitive,
     Record,
     TupleOf,
     Type,
     Unknown,
-    Word,
     read_annotation,
 )
 from connserver.protocol.model import (
-    MAX_LEVELS,
+    MAX_NESTING_DEPTH,
     bad_key,
     bad_text,
+    describe_type,
     is_key,
     is_name,
     measure,
     shown,
-    type_word,
 )
 from connserver.protocol.objects import copied
 from connserver.protocol.references import Ref
@@ -130,9 +130,9 @@ def field_type(annotation: Any) -> FieldType:
 
 def _prepare(type_: Type) -> FieldType:
     match type_:
-        case Word("id"):
+        case Primitive("id"):
             raise TypeError("ObjectId cannot be stored; write Ref")
-        case Word(name):
+        case Primitive(name):
             return _WORDS[name]
         case OneOf(options):
             return _union([_prepare(option) for option in options])
@@ -205,7 +205,7 @@ def _anything(value: Any) -> None:
     if type(value) is Ref:
         value = str(value)
     try:
-        measure([value], MAX_LEVELS, OBJECT_BYTES)
+        measure([value], MAX_NESTING_DEPTH, OBJECT_BYTES)
     except ClientError as error:
         if error.error != "too_large":  # such a value may contain itself
             _explain(value)
@@ -232,7 +232,7 @@ def _explain(value: Any) -> None:
     else:
         plain = next((name for base, name in _PLAIN_FORMS if isinstance(value, base)), "")
         remedy = f"convert it with {plain}(…)" if plain else "use numbers, text, bytes, lists and dicts"
-        raise ValueError(f"{getattr(kind, 'DESCRIPTION', type_word(value))} cannot be stored; {remedy}")
+        raise ValueError(f"{getattr(kind, 'DESCRIPTION', describe_type(value))} cannot be stored; {remedy}")
 
 
 _PLAIN_FORMS: Final = ((str, "str"), (bytearray, "bytes"), (Mapping, "dict"), (Iterable, "list"))
@@ -254,7 +254,12 @@ _WORDS: Final = {
     "null": FieldType("None", _null, schema=type(None)),
     "reference": FieldType("Ref", _reference, Ref, schema=Ref),
     "any": FieldType(
-        "any value", _anything, container=True, nested=True, levels=MAX_LEVELS, members=((ANY_MEMBER, ""),)
+        "any value",
+        _anything,
+        container=True,
+        nested=True,
+        levels=MAX_NESTING_DEPTH,
+        members=((ANY_MEMBER, ""),),
     ),
 }
 

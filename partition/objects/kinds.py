@@ -21,7 +21,7 @@ from connserver.limits import OBJECT_BYTES
 from connserver.plugin.declarations import UndoPolicy
 from connserver.plugin.rooms import Shared
 from connserver.protocol.ids import format_oid
-from connserver.protocol.objects import UNCHANGEABLE, Object, copied
+from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
 from connserver.protocol.packing import reusable_packer
 from partition.objects.fields import FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
@@ -71,7 +71,7 @@ class Field(Struct, frozen=True):
     def make_default(self) -> Any:
         """A copy of the default."""
         default = self.default
-        return default if type(default) in UNCHANGEABLE else copied(default)
+        return default if type(default) in IMMUTABLE_TYPES else copied(default)
 
     def from_stored(self, value: Any) -> Any:
         """Convert and check a stored value.

@@ -11,10 +11,10 @@ from itertools import chain
 from sys import getrefcount
 from typing import Any
 
-from connserver.protocol.objects import UNCHANGEABLE
+from connserver.protocol.objects import IMMUTABLE_TYPES
 
 _CONTAINERS = frozenset({list, dict})
-_STORABLE = _CONTAINERS | UNCHANGEABLE
+_STORABLE = _CONTAINERS | IMMUTABLE_TYPES
 
 
 def owns_field(attributes: Mapping[str, Any], before: Mapping[str, Any], name: str) -> bool:

@@ -10,11 +10,11 @@ from connserver.protocol.annotations import (
     ListOf,
     MapOf,
     OneOf,
+    Primitive,
     Record,
     Type,
-    Word,
+    format_annotation,
     read_annotation,
-    shown_annotation,
 )
 
 
@@ -30,7 +30,7 @@ def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:
     for name in ("fast", "owner"):
         if getattr(shared, name) and not isinstance(type_, MapOf):
             raise TypeError(
-                f"`{name}` needs a map, such as dict[str, Pawn], not {shown_annotation(annotation)}"
+                f"`{name}` needs a map, such as dict[str, Pawn], not {format_annotation(annotation)}"
             )
     if shared.deadline:
         _check_deadline(shared, type_)
@@ -45,7 +45,7 @@ def _check_deadline(shared: Shared, type_: Type) -> None:
     while isinstance(type_, (MapOf, ListOf)):
         type_ = type_.item
     options = type_.options if isinstance(type_, OneOf) else (type_,)
-    if not {Word("integer"), Word("number"), Word("null")}.issuperset(options):
+    if not {Primitive("integer"), Primitive("number"), Primitive("null")}.issuperset(options):
         raise TypeError("`deadline` needs a float, or a map or list of them")
 
 
@@ -70,5 +70,5 @@ def _check_place(shared: Shared, entry: Type) -> None:
         raise TypeError(f"`at` needs entries of a TypedDict with the numbers {names[0]!r} and {names[1]!r}")
     always = {member.name: member.type for member in entry.members if not member.is_optional}
     for name in names:
-        if always.get(name) not in (Word("integer"), Word("number")):
+        if always.get(name) not in (Primitive("integer"), Primitive("number")):
             raise TypeError(f"`at` names {name!r}, which is not a number in every {entry.name}")

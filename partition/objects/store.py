@@ -82,7 +82,7 @@ class Store:
         """The login names of deleted users whose deletion handlers have not run yet."""
         self.shared_changes: list[SharedChange] = []
         """Changes of objects whose kind has shared fields, since the group last sent them."""
-        self.formers: dict[int, Image | None] | None = None
+        self.previous_images: dict[int, Image | None] | None = None
         """The previous images of changed plugin objects and timers; None if no history is kept."""
         self._scan: tuple[str, int, Iterator[list[Image]]] | None = None
         """The unfinished scan of `batches`: its kind, the last id returned, and the remaining batches."""
@@ -249,8 +249,8 @@ class Store:
         if self._suspect_images:
             self._suspect_images.pop(oid, None)
         former = self._images.get(oid)
-        if self.formers is not None and (image.kind == TIMER or not image.kind.startswith(SYSTEM)):
-            self.formers.setdefault(oid, former)
+        if self.previous_images is not None and (image.kind == TIMER or not image.kind.startswith(SYSTEM)):
+            self.previous_images.setdefault(oid, former)
         self.size += len(image.data or b"") - (len(former.data or b"") if former is not None else 0)
         is_relisted = former is not None and (
             image.data is None or former.kind != image.kind or former.schema != image.schema

@@ -114,7 +114,7 @@ class Backup:
     def resume(self, commit: int) -> None:
         """Continue as a backup after being the primary, with the state as of op `commit`."""
         self.applied = self.after = commit
-        self.store.formers = None  # the entries have the causes of further changes
+        self.store.previous_images = None  # the entries have the causes of further changes
 
     def check_invariants(self) -> None:
         """Assert that the positions are valid and the retained outputs are consistent."""

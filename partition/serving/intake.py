@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TypeVar
 
-from connserver.cluster.activity_page import RunningNote
+from connserver.cluster.activity_page import ActivityWriter
 from connserver.cluster.messages import OutboxBatch, OutputBatch, OutputKind, RequestKind, Requests
 from connserver.errors import ClientError
 from connserver.protocol.model import unpack
@@ -54,7 +54,7 @@ class Intake:
     def __init__(
         self,
         group: Group,
-        note: RunningNote,
+        note: ActivityWriter,
         quarantine: Quarantine,
         deadline: Deadline,
         clock: Callable[[], float],

@@ -13,7 +13,7 @@ from typing import Final
 from connserver.cluster.admin_api import objects, players, plugins, status, topology
 from connserver.cluster.admin_api.base import Empty, Request
 from connserver.cluster.admin_api.server import Arguments, Handlers, parse_request
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import AdminRequest
 from connserver.errors import ClientError, ClusterError, NotFound
 from connserver.limits import ADMIN_ROWS, ROOM_WHO_PAGE
@@ -224,7 +224,7 @@ def _change_roles(request: players.ChangeRoles, group: Group, now: float) -> pla
 def _erase_user(request: players.EraseUser, group: Group, now: float) -> Empty:
     if not group.router.is_local(named_id("user", request.user)):
         raise ValueError("`user` must be the name of a user of this group")
-    if group.dispatcher.level < Level.PRIVACY:
+    if group.dispatcher.level < FeatureLevel.PRIVACY:
         raise ValueError("users cannot be erased during an upgrade: run `cs-cluster upgrade --finish` first")
     group.set_time(now)
     group.session_services.erasures.begin(request.user, request.operator)

@@ -25,7 +25,7 @@ from connserver.cluster.messages import (
 from connserver.cluster.stream import Duplex
 from connserver.errors import WireError
 from connserver.transport import channels, sockets
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 
 REOPEN_S = 0.2
 """An OpenStream without a reply is repeated after this time."""
@@ -128,7 +128,7 @@ class OutboxStream:
         if self._duplex is None:
             if now - self._opening_at >= REOPEN_S:
                 opening = OpenStream(f"group:{self._group}", self._boot, self.route.grant, 0)
-                if self._channel.send(encode(opening)) is Sent.YES:
+                if self._channel.send(encode(opening)) is SendResult.YES:
                     self._opening_at = now
             return
         heartbeat = now - self._heartbeat_at >= HEARTBEAT_S

@@ -6,14 +6,14 @@ from typing import Final
 
 from connserver.cluster.admin_api.base import Empty, Handler
 from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRemoved, Secrets, SetSecret
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.secrets import NAME_RULE, is_secret_name
 from partition.group.administration.plugin_secrets import EncryptedSecret
 from partition.group.group import Group
 
 
 def _set_secret(request: SetSecret, group: Group, now: float) -> Empty:
-    if group.dispatcher.level < Level.PRIVACY:
+    if group.dispatcher.level < FeatureLevel.PRIVACY:
         raise ValueError("secrets can be set when the upgrade is finished: run `cs-cluster upgrade --finish`")
     _check_name(request.name)
     group.set_time(now)

@@ -14,7 +14,7 @@ from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
 from connserver.plugin import Object
 from connserver.protocol.ids import format_oid, named_id
-from connserver.protocol.model import Message, Value, pack, unpack_checked
+from connserver.protocol.model import Message, Value, pack, unpack_trusted
 from connserver.protocol.shared_changes import apply
 from partition.testing.gateway_checks import check_request
 
@@ -175,7 +175,7 @@ class Client:
         """Return to the state of a `_checkpoint`."""
         self.__dict__.update(
             {
-                name: unpack_checked(value) if name == "_shared" else copy(value)
+                name: unpack_trusted(value) if name == "_shared" else copy(value)
                 for name, value in checkpoint.items()
             }
         )

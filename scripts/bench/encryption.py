@@ -16,7 +16,7 @@ from pathlib import Path
 from connserver.admin.cluster_secret import create_secret_file
 from connserver.transport import sockets
 from connserver.transport.security import Keyring
-from connserver.transport.sockets import Sent, Socket
+from connserver.transport.sockets import SendResult, Socket
 
 BURST = 50
 RUNS = 7
@@ -33,7 +33,7 @@ def connected(kind: str, keyring: Keyring | None) -> tuple[Socket, Socket]:
     else:
         target = sockets.router(far)
         source = sockets.dealer(near, b"me", sockets.bind(target, "tcp://127.0.0.1:*"))
-    while sockets.send(source, [b"?"]) is not Sent.YES or not target.poll(10):
+    while sockets.send(source, [b"?"]) is not SendResult.YES or not target.poll(10):
         pass
     while target.poll(50):
         sockets.receive(target)

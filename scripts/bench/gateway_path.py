@@ -28,7 +28,7 @@ from connserver.protocol.model import pack, unpack
 from connserver.runtime.process import ProcessOptions
 from connserver.telemetry import configure
 from connserver.transport import channels, sockets
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 from gateway import gossip_link
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.server import Gateway
@@ -101,9 +101,9 @@ class Port:
         self.sent: list[bytes] = []
         Port.made.append(self)
 
-    def send(self, frames: list[bytes]) -> Sent:
+    def send(self, frames: list[bytes]) -> SendResult:
         self.sent.append(frames[-1])
-        return Sent.YES
+        return SendResult.YES
 
     def close(self) -> None:
         pass

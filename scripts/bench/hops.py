@@ -67,7 +67,7 @@ async def round_trips(connect: Callable[..., Send], path: str, rounds: int, rate
     """The sorted durations of round trips, in seconds."""
     back = asyncio.Event()
     send = connect(asyncio.get_running_loop(), path, back.set)
-    while send(PAYLOAD) is not sockets.Sent.YES:
+    while send(PAYLOAD) is not sockets.SendResult.YES:
         await asyncio.sleep(0.01)
     await back.wait()
     took = []

@@ -12,7 +12,7 @@ import pytest
 
 from connserver import Plugin, parts
 from connserver.auth.player_keys import player_of
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import named_id
 from partition.testing import TestWorld
 from tests.compatibility.releases import Release, output_of, run_python
@@ -48,7 +48,7 @@ def test_accounts_survive_an_upgrade_a_rollback_and_the_finished_upgrade(
     ) == ["ok", ANN, "ok"]
     assert play(
         None,
-        ("", "", "level", {"level": Level.SPLIT}),
+        ("", "", "level", {"level": FeatureLevel.SPLIT}),
         ("phone", "", "enter", {"name": "ann", "password": "password"}),
         ("bob", "", "register", {"name": "bob", "password": PASSWORD}),
         ("bob", "", "change", {"old": PASSWORD, "new": NEW}),
@@ -89,7 +89,7 @@ def test_players_sign_in_while_groups_run_different_releases(
     parts.Accounts(plugin, "account", providers=[parts.IdentityProvider("issuer", "web", provider.address)])
     world = TestWorld([plugin], partitions=16)
     cluster, old = world._cluster, TestWorld([released_plugin(release, provider)])._cluster.plugins
-    cluster.set_level(Level.SPLIT)
+    cluster.set_level(FeatureLevel.SPLIT)
     names = {"user": ANN, "account-name": "ann", "account-identity": "issuer ann"}
     for kind in old_kinds.split():
         cluster.groups[cluster.group_of(named_id(kind, names[kind]))].use(old)

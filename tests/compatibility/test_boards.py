@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts.ranking import boards as ranking_boards
 from tests.compatibility.releases import Release, output_of, run_python
 from tests.support import boards
@@ -87,7 +87,7 @@ def test_a_streak_continues_even_with_another_schedule(stored: Path, reward_at: 
 
 def test_the_release_continues_after_a_rollback(release: Release, stored: Path, tmp_path: Path) -> None:
     world = load(game(), stored)
-    world._cluster.set_level(Level.SPLIT)
+    world._cluster.set_level(FeatureLevel.SPLIT)
     start = len(world.steps)
     call(world, "player-9", "game.score", points=100)
     call(world, "player-1", "profile.set", name="Renamed")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from tests.compatibility import drift
 from tests.compatibility.releases import Release, output_of, run_python
 from tests.support import boards
@@ -27,7 +27,7 @@ def test_snapshots_load_in_both_directions(release: Release, tmp_path: Path) -> 
         "save(world, file)"
     )
     world = boards.load(drift.drift, file)
-    world._cluster.set_level(Level.PRIVACY)
+    world._cluster.set_level(FeatureLevel.PRIVACY)
     ann = world.login("ann")
     assert world.fields(ann)["nets"] == {f"net{number}": number for number in range(1000)}
     ann.call("boat.cast", count=10_000)

@@ -15,7 +15,7 @@ from connserver.admin.usage import BOUNDS, MethodTimes, merge_histograms
 from connserver.console.jobs import Job, Jobs
 from connserver.console.live import Rates
 from connserver.errors import ClusterError
-from connserver.supervisor.wanted_console import IDLE_S, FollowedConsole, end, keep, read_wanted, want
+from connserver.supervisor.wanted_console import IDLE_S, ConsoleWatcher, end, keep, read_console_request, want
 
 ANNA = Operator("anna", OPERATOR)
 
@@ -77,7 +77,7 @@ def test_the_timeline_of_a_drill_shows_its_pause() -> None:
 
 
 def test_the_console_keeps_running_for_an_hour_after_its_last_use(tmp_path: Path) -> None:
-    followed = FollowedConsole(tmp_path)
+    followed = ConsoleWatcher(tmp_path)
     assert followed.listen == "" and not followed.has_changed()
     request = want(tmp_path, "127.0.0.1:1")
     assert followed.has_changed() and followed.listen == "127.0.0.1:1"
@@ -85,8 +85,8 @@ def test_the_console_keeps_running_for_an_hour_after_its_last_use(tmp_path: Path
     assert (tmp_path / "console.json").stat().st_mode & 0o077 == 0, "it has the key"
     old = time.time() - IDLE_S - 1
     os.utime(tmp_path / "console.json", (old, old))
-    assert read_wanted(tmp_path) is None
+    assert read_console_request(tmp_path) is None
     keep(tmp_path)
-    assert read_wanted(tmp_path) == request
+    assert read_console_request(tmp_path) == request
     assert end(tmp_path) and followed.has_changed() and followed.listen == ""
     assert not end(tmp_path)

@@ -20,7 +20,7 @@ from typing import Any
 
 import zmq
 
-from connserver.cluster.activity_page import RunningNote, note_path
+from connserver.cluster.activity_page import ActivityWriter, activity_page_path
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import (
     AdminReply,
@@ -149,7 +149,7 @@ class Peer(Voice):
     def send(self, payload: bytes) -> None:
         """See Voice."""
         assert self.socket.poll(int(DEADLINE_S * 1000), zmq.POLLOUT), "no connection"
-        assert sockets.send(self.socket, [payload]) is sockets.Sent.YES
+        assert sockets.send(self.socket, [payload]) is sockets.SendResult.YES
 
     def receive(self, seconds: float) -> bytes:
         """See Voice."""
@@ -235,7 +235,7 @@ class Worker(Voice):
         self.node, self.group, self.pid = node, group, self.process.pid
         self.endpoint = f"ipc:///nowhere/w-{node}-{group}-{self.pid}"
         self.model = ModelWorker(group, self.pid, self.endpoint, time.monotonic())
-        self.note = RunningNote(note_path(cluster.locations.node_dir(node), group))
+        self.note = ActivityWriter(activity_page_path(cluster.locations.node_dir(node), group))
         self.pipe = BlockingPipe(cluster.locations.gossip_pipe(node), self.model.identity)
 
     def send(self, payload: bytes) -> None:

@@ -9,9 +9,9 @@ import psycopg
 import pytest
 
 from connserver.cluster.messages import Image
-from connserver.protocol.ids import even_groups, object_id, op_before
+from connserver.protocol.ids import even_groups, object_id, split_base_op
 from connserver.protocol.records import replace
-from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, cut_calls
+from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, find_partial_calls
 from connserver.storage.ownership import ArchiveAccess, take_over
 from connserver.storage.schema import ensure_schema
 from connserver.storage.world import archived_world
@@ -58,7 +58,7 @@ class Groups:
 
     def advance(self) -> int:
         """Begin the next round without waiting for its time; returns it, or 0 if it cannot begin."""
-        before = sql.present_round(self.connection)
+        before = sql.current_round(self.connection)
         self.connection.execute("UPDATE cluster SET round_at = round_at - interval '2 seconds'")
         number = rounds.advance(self.connection).round
         return number if number != before else 0
@@ -184,7 +184,8 @@ def test_partially_executed_calls_are_detected() -> None:
             (CURSOR, oid[2], {"source": 2, "number": 3}),
         ]
         return [
-            (cut.source, cut.target, cut.count, cut.without) for cut in cut_calls(rows, even_groups(GROUPS))
+            (cut.source, cut.target, cut.count, cut.without)
+            for cut in find_partial_calls(rows, even_groups(GROUPS))
         ]
 
     assert [found(number) for number in (3, 4, 5)] == [[], [], []]
@@ -208,11 +209,11 @@ def test_a_split_moves_the_last_partitions_to_the_new_group(postgres: str) -> No
             return snapshot.archived_op, {image.oid for batch in snapshot.batches() for image in batch}
 
     write(0, 1, 0, Image(low, "thing", 1, b"1"))
-    begin = op_before(1)
+    begin = split_base_op(1)
     new_groups = replace(groups, oid=object_id(32_768, GROUPS_LOCAL))
     write(0, 2, 2, Image(high, "thing", 1, b"2"), groups, new_groups)
     assert stored(0) == (2, {low, groups.oid}) and stored(1) == (begin, {high, new_groups.oid})
-    assert sql.present_round(connection) == 2
+    assert sql.current_round(connection) == 2
     write(1, begin + 1, 2, Image(high, "thing", 1, None), era=2)
     write(0, 3, 2, Image(low, "thing", 1, b"3"), groups, whole=True)
     assert stored(0) == (3, {low, groups.oid}) and stored(1) == (begin + 1, {new_groups.oid})

@@ -16,7 +16,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from connserver.errors import StorageError
-from connserver.storage.connection import Bounds, connect, use_system_authorities
+from connserver.storage.connection import Bounds, connect, use_system_certificates
 
 pytestmark = pytest.mark.integration
 SSL_REQUEST = bytes.fromhex("0000000804d2162f")
@@ -84,7 +84,7 @@ def test_system_certificate_authorities_are_trusted(
     names = ssl.get_default_verify_paths()
     paths: Any = SimpleNamespace(**{**names._asdict(), "cafile": str(tmp_path / "cert"), "capath": None})
     monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths)
-    use_system_authorities()
+    use_system_certificates()
     with connect(managed, "test", Bounds()) as connection:
         assert connection.pgconn.ssl_in_use
         assert connection.execute("SELECT 1").fetchone() == (1,)

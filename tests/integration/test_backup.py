@@ -26,10 +26,10 @@ from connserver.admin.client import Admin
 from connserver.admin.host.stored_state import database_problem
 from connserver.cli.output import TerminalProgress
 from connserver.client import Client
-from connserver.cluster.feature_levels import KNOWN, stored_level
+from connserver.cluster.feature_levels import KNOWN, stored_feature_level
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
 from connserver.errors import ClusterError, StorageError
-from connserver.storage.account import this_account
+from connserver.storage.account import current_account
 from connserver.storage.backup_file import BackupFile
 from connserver.storage.connection import Bounds, connect
 from connserver.storage.ownership import drop_archive, drop_tables
@@ -171,7 +171,7 @@ def backup(postgres: str, tmp_path: Path) -> Path:
 
 
 def programs(folder: Path) -> Path:
-    return find_programs(this_account(), folder)
+    return find_programs(current_account(), folder)
 
 
 def write(dsn: str, file: Path) -> None:
@@ -245,7 +245,7 @@ def test_an_interrupted_start_can_be_retried(
         assert objects() == [(7,)]
         assert pending_restore(config) is not None, "each start continues from here"
         (node,) = config.nodes
-        assert stored_level([Locations(config).node_dir(node.name)]) == KNOWN, (
+        assert stored_feature_level([Locations(config).node_dir(node.name)]) == KNOWN, (
             "it can do what a new cluster can"
         )
         refused = cluster.cli("up", "--from", str(tmp_path / "another"))

@@ -51,7 +51,7 @@ MISTAKES: dict[str, tuple[Any, str, Any]] = {
     "repeats calls under new ids": (Session, "resumed", _under_new_ids),
     "does not say that a call may have run": (session_module, "UNKNOWN_OUTCOME", frozenset()),
     "passes on events twice": (Stream, "number", lambda self, number, event: self.put(event, number, number)),
-    "does not know which calls are open": (session_module, "CLIENT_SAY_OPEN_IDS", 1 << 60),
+    "does not know which calls are open": (session_module, "CLIENT_REPORT_PENDING_EVERY", 1 << 60),
     "draws a jump as a glide": (smoothing, "FAR", 1e9),
 }
 

@@ -11,7 +11,7 @@ import pytest
 from connserver.admin.backup.loading import READ_MOMENT, _become
 from connserver.cluster.messages import Image
 from connserver.errors import AwaitingSplit, StorageError
-from connserver.protocol.ids import SPLIT_ERA, Groups, even_groups, object_id, op_before
+from connserver.protocol.ids import SPLIT_ERA, Groups, even_groups, object_id, split_base_op
 from connserver.storage.kept_calls import CURSOR
 from connserver.storage.ownership import ArchiveAccess, take_over
 from connserver.storage.schema import ensure_schema
@@ -52,7 +52,7 @@ class ArchivedBank(Bank):
         changed = [image for image in images if self.stored.get(image.oid) != image]
         self.ops[group] += 1
         is_new = group >= len(self.mesh.begun)
-        op = self.ops[group] + (op_before(group) if is_new else 0)
+        op = self.ops[group] + (split_base_op(group) if is_new else 0)
         order = Write(op, 1, 0, [*changed, *gone], False, round_)
         written = sql.write(self.connection, group, SPLIT_ERA if is_new else 1, order)
         assert isinstance(written, sql.Written)
@@ -125,7 +125,9 @@ def test_another_cluster_can_start_from_the_cut(postgres: str, groups: int) -> N
         _become(bank.connection, postgres, name="other", groups=groups, cluster_id="c" * 16)
     bank.mesh.begun = even_groups(groups)
     row = bank.connection.execute("SELECT max(archived_op) FROM partition_groups").fetchone()
-    assert row is not None and 0 < row[0] < op_before(1), "so that the ops of objects grow when it is split"
+    assert row is not None and 0 < row[0] < split_base_op(1), (
+        "so that the ops of objects grow when it is split"
+    )
     bank.load(even_groups(groups))
     bank.check()
 
@@ -178,7 +180,7 @@ def test_a_new_group_is_preloaded_before_the_split(postgres: str, is_late: bool)
     bank.mesh.split(0)
     bank.write(0, 6, bank.mesh.images())
     loaded = loader.read()
-    assert isinstance(loaded, LoadedState) and loaded.op == op_before(1) and loader.prepared
+    assert isinstance(loaded, LoadedState) and loaded.op == split_base_op(1) and loader.prepared
     assert (loaded.store is kept) != is_late
     assert list(loaded.store.images()) == list(bank.mesh.members[1].store.images())
 

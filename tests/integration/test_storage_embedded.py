@@ -23,7 +23,7 @@ from connserver.errors import StorageError
 from connserver.storage import account
 from connserver.storage.embedded import EmbeddedPostgres, Stage
 from connserver.storage.lock import StateLock
-from connserver.storage.orphans import clear_orphans
+from connserver.storage.orphans import terminate_orphans
 from tests.support.shared import give_database
 
 pytestmark = pytest.mark.integration
@@ -85,7 +85,7 @@ def stopped(state: Path) -> Iterator[EmbeddedPostgres]:
         yield server
         server.stop()
         if hasattr(server, "_account"):
-            clear_orphans([server._data], server._account)  # whatever a failed test left
+            terminate_orphans([server._data], server._account)  # whatever a failed test left
 
 
 class Supervisors:

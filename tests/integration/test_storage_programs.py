@@ -19,7 +19,7 @@ import pytest
 
 from connserver.errors import StorageError
 from connserver.storage import programs
-from connserver.storage.account import own_account, this_account
+from connserver.storage.account import current_account, own_account
 from connserver.storage.embedded import EmbeddedPostgres
 from connserver.storage.fetch import fetch
 from connserver.storage.lock import StateLock
@@ -111,7 +111,7 @@ def test_programs_in_a_private_folder_are_not_used(machine: Machine, monkeypatch
     assert stat.S_IMODE(machine.environment.stat().st_mode) == 0o700, "nothing was opened for it"
 
     assert machine.find() == fetched / "bin"
-    assert find_programs(this_account(), machine.state) == fetched / "bin", "for the commands of root"
+    assert find_programs(current_account(), machine.state) == fetched / "bin", "for the commands of root"
     os.chown(fetched, 12_345, 12_345)  # root does not run what another account can change
     with pytest.raises(StorageError, match="belongs to another user"):
         machine.find()

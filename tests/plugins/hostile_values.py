@@ -6,7 +6,17 @@ from base64 import urlsafe_b64encode
 from typing import Any, Final, assert_never
 
 from connserver.limits import KEY_CHARS, LARGEST_INTEGER, ROOM_NAME_CHARS, Limits
-from connserver.protocol.annotations import Choice, ListOf, MapOf, OneOf, Record, TupleOf, Type, Unknown, Word
+from connserver.protocol.annotations import (
+    Choice,
+    ListOf,
+    MapOf,
+    OneOf,
+    Primitive,
+    Record,
+    TupleOf,
+    Type,
+    Unknown,
+)
 
 LIMITS: Final = Limits()
 SPACE: Final = LIMITS.message_bytes - 1_000
@@ -89,7 +99,7 @@ _WORDS: Final[dict[str, tuple[Any, ...]]] = {
 def hostile_values(type_: Type, plausible: Any = None) -> list[Any]:
     """Values of this type. Containers are built around a `plausible` one, to get past the first checks."""
     match type_:
-        case Word(name):
+        case Primitive(name):
             return [*_WORDS[name], *_at_bounds(type_)]
         case Choice(values):
             return list(values)
@@ -119,7 +129,7 @@ def hostile_values(type_: Type, plausible: Any = None) -> list[Any]:
             assert_never(type_)
 
 
-def _at_bounds(word: Word) -> list[Any]:
+def _at_bounds(word: Primitive) -> list[Any]:
     """The most expensive values that declared `Bounds` allow."""
     if word.bounds is None:
         return []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import BACKUP, PRIMARY, BarrierPassed, Rebase, Role
 from gossip.consensus.protocol import CurrentConfig, GetView, Higher, Status
 from tests.simulation.directed import formed
@@ -288,7 +288,7 @@ def an_unfinished_upgrade_tells_no_config() -> None:
     question = GetView(GROUP, 1, 0, stage.replica("n1").log.outline(0))
     assert stage.begin_era("n1") == ""
     stage.run(600)
-    for level, answer in ((Level.FIRST, Higher), (Level.RECONFIGURATION, CurrentConfig)):
+    for level, answer in ((FeatureLevel.FIRST, Higher), (FeatureLevel.RECONFIGURATION, CurrentConfig)):
         stage.run(200)
         stage.sets["n1"].level = level
         stage.receive("n2", "n1", stage.sets["n2"].generation, (question,))

@@ -5,14 +5,14 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from gossip.consensus import learner
 from gossip.consensus.protocol import NOWHERE, CurrentConfig
 from gossip.consensus.replica_state import ReplicaState
 from tests.simulation import planner, upgrades
 from tests.simulation.mutation_table import Patch, mutation
 
-ANY_LEVEL = SimpleNamespace(RECONFIGURATION=Level.FIRST)
+ANY_LEVEL = SimpleNamespace(RECONFIGURATION=FeatureLevel.FIRST)
 
 
 @mutation(
@@ -34,7 +34,7 @@ def _() -> list[Patch]:
     "upgrade",
 )
 def _() -> list[Patch]:
-    return [(planner, "Level", ANY_LEVEL), (upgrades.UpgradeWorld, "may_move", True)]
+    return [(planner, "FeatureLevel", ANY_LEVEL), (upgrades.UpgradeWorld, "may_move", True)]
 
 
 @mutation("new_format_early", "the log has the newest format before the level has risen", "upgrade")
@@ -44,4 +44,4 @@ def _() -> list[Patch]:
 
 @mutation("level_ignored", "a late question of an earlier era is answered with a configuration at any level")
 def _() -> list[Patch]:
-    return [(learner, "Level", ANY_LEVEL)]
+    return [(learner, "FeatureLevel", ANY_LEVEL)]

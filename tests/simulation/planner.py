@@ -9,7 +9,7 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import ReplicaNodes, Status, config_number
 
@@ -105,7 +105,7 @@ class Planner:
 
     def _tell(self, node: Node, replicas: ReplicaHost, now: float) -> None:
         for group, ((era, view, config), wanted) in self._seen[node.name].items():
-            if replicas.level < Level.RECONFIGURATION:
+            if replicas.level < FeatureLevel.RECONFIGURATION:
                 wanted = config
             if node.name in config or node.name in wanted:
                 replicas.add_group(group, config, now, (era, config_number(view)))

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from connserver.cluster.feature_levels import LOG_FORMATS, Level, at
+from connserver.cluster.feature_levels import LOG_FORMATS, FeatureLevel, at
 from connserver.cluster.messages import Deliver
 from connserver.errors import WireError
 from connserver.protocol.ids import GroupId
@@ -82,7 +82,7 @@ class UpgradeWorld(World):
     def lose_disk(self, node: Node) -> None:
         """Lose the disk, and with it the stored feature level."""
         super().lose_disk(node)
-        self.rollout.levels[node.name] = Level.FIRST
+        self.rollout.levels[node.name] = FeatureLevel.FIRST
 
     # --- what a process reads and writes ---
 

@@ -16,7 +16,7 @@ from math import inf
 from random import Random
 from typing import Any
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import BarrierPassed, Committed
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import (
@@ -251,7 +251,7 @@ class World:
     def make_replicas(self, node: Node, state: DurableNode, rng: Random, now: float) -> ReplicaHost:
         """Create the replication core of a starting gossip process."""
         replicas = ReplicaHost(node.name, state, self.timing, rng, now)
-        replicas.level = Level.RECONFIGURATION if self.moves else Level.FIRST
+        replicas.level = FeatureLevel.RECONFIGURATION if self.moves else FeatureLevel.FIRST
         return replicas
 
     def staff(self, node: Node) -> None:

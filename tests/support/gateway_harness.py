@@ -27,7 +27,7 @@ from connserver.cluster.messages.streams import StreamAck
 from connserver.config import Locations
 from connserver.protocol.ids import named_id
 from connserver.runtime.process import ProcessOptions
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.routing import home_of_user
 from gateway.server import Gateway
@@ -92,19 +92,19 @@ class Worker:
         self._loop, self._receive = loop, receive
         self._grant = self._sent = self._acked = 0
 
-    def send(self, data: bytes) -> Sent:
+    def send(self, data: bytes) -> SendResult:
         message = decode(data)
         if isinstance(message, OpenStream):
             self._grant = message.grant
             self._loop.call_soon(self._receive, encode(StreamOpened(self._grant)))
-            return Sent.YES
+            return SendResult.YES
         if isinstance(message, Requests):
             columns = message.connections, message.kinds, message.sequences, message.bodies
             self.rows += [Row(self._loop.now, *row) for row in zip(*columns, strict=True)]
             if not self.is_stuck:
                 self._acked = message.number
         self._loop.call_soon(self._receive, encode(StreamAck(self._grant, self._acked)))
-        return Sent.YES
+        return SendResult.YES
 
     def close(self) -> None:
         pass

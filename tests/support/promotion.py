@@ -7,7 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from connserver.cluster.activity_page import NoteReader, RunningNote
+from connserver.cluster.activity_page import ActivityReader, ActivityWriter
 from connserver.cluster.messages import PRIMARY, Role, RouteEntry
 from connserver.config import AuthConfig
 from connserver.config.schema import ReplicationConfig, StorageConfig
@@ -39,7 +39,7 @@ class Promoted:
         vars(self.loop)["call_soon_threadsafe"] = lambda call, *arguments: self.loop.call_soon(
             lambda: call(*arguments)
         )
-        self.note = NoteReader(folder / "note")
+        self.note = ActivityReader(folder / "note")
         backup = backup or Backup(Store(), 0, 1, 10, Archive())
         role = Role(0, GRANT, PRIMARY, 1, 1, True, backup.applied, 10, 1)
         services = self._services(folder, table, route)
@@ -62,7 +62,16 @@ class Promoted:
             report=lambda text: "",
         )
         plugins = SimpleNamespace(current=SimpleNamespace(table=table, time_limits=TimeLimits({}, 0.05)))
-        services: Any = (self.loop, None, config, "n1", 0, plugins, incidents, RunningNote(folder / "note"))
+        services: Any = (
+            self.loop,
+            None,
+            config,
+            "n1",
+            0,
+            plugins,
+            incidents,
+            ActivityWriter(folder / "note"),
+        )
         nothing = lambda *_: None  # noqa: E731
         more: Any = (nothing, 1, route, lambda: 1000.0, SimpleNamespace(), self.reading.append, nothing)
         return WorkerServices(*services, *more)

@@ -49,7 +49,7 @@ def test_limits() -> None:
     assert given["key_characters"] == limits.KEY_CHARS
     assert given["room_name_characters"] == limits.ROOM_NAME_CHARS
     assert given["user_name_characters"] == limits.USER_NAME_CHARS
-    assert given["kept_replies"] == limits.KEPT_REPLIES
+    assert given["kept_replies"] == limits.MAX_CACHED_REPLIES
     assert given["history_events"] == limits.ROOM_HISTORY
     assert given["input_bytes"] == MAX_INPUT_BYTES
 
@@ -75,7 +75,7 @@ def test_constants_of_the_python_client() -> None:
     pauses = limits.CLIENT_BACKOFF_S
     assert SPECIFICATION["client"] == {
         "calls_in_flight": limits.CLIENT_IN_FLIGHT,
-        "say_open_every_ids": limits.CLIENT_SAY_OPEN_IDS,
+        "say_open_every_ids": limits.CLIENT_REPORT_PENDING_EVERY,
         "connections_per_call": limits.CLIENT_CONNECTIONS,
         "silence_ms": limits.CLIENT_SILENCE_S * 1000,
         "live_silence_ms": limits.CLIENT_LIVE_SILENCE_S * 1000,

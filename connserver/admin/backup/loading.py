@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from connserver.errors import ClusterError
-from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors, whereabouts
+from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 
 if TYPE_CHECKING:
     from connserver.storage.backup_file import BackupFile
@@ -94,21 +94,21 @@ def _owner(connection: BoundedConnection) -> str | None:
 
 def _has_world(dsn: str) -> ClusterError:
     return ClusterError(
-        f"PostgreSQL ({whereabouts(dsn)}) has a world already: name an empty database in [storage] dsn, or "
+        f"PostgreSQL ({describe_dsn(dsn)}) has a world already: name an empty database in [storage] dsn, or "
         "move the state folder away if it is the embedded one"
     )
 
 
 def _become(connection: BoundedConnection, dsn: str, *, name: str, groups: int, cluster_id: str) -> None:
     """Assign the loaded world to another cluster, with all groups consistent as of one point in time."""
-    from connserver.protocol.ids import even_groups, op_before
+    from connserver.protocol.ids import even_groups, split_base_op
     from connserver.storage.schema import enter_groups
     from connserver.storage.world import read_world
     from partition.archive.rounds import MOVE
     from partition.archived_groups import regroup
 
     # Reduce op numbers to the range below those of groups that future splits will create.
-    last = connection.execute(READ_LAST, (op_before(1),)).fetchone()
+    last = connection.execute(READ_LAST, (split_base_op(1),)).fetchone()
     era, op, last_round, moment, initial_groups = last or (1, 0, 0, None, 1)
     world = read_world(connection, dsn)
     if world.cut and world.complete_at:

@@ -50,10 +50,10 @@ class RestoredBackup(AdminRecord):
 
 def open_backup(file: Path, folder: Path, cluster: str, show: Callable[[str], None]) -> BackupFile:
     """Read the header of a backup. See `find_programs` for `folder`, and `BackupFile.open` for `cluster`."""
-    from connserver.storage.account import this_account
+    from connserver.storage.account import current_account
     from connserver.storage.backup_file import BackupFile
 
-    return BackupFile.open(file, postgres_programs(this_account(), folder, show), cluster)
+    return BackupFile.open(file, postgres_programs(current_account(), folder, show), cluster)
 
 
 def restore_backup(

@@ -63,7 +63,7 @@ def write_backup(admin: Admin, file: Name, *, progress: Progress) -> WrittenBack
 
     An earlier backup is replaced only when the new one is complete.
     """
-    from connserver.storage.account import this_account
+    from connserver.storage.account import current_account
     from connserver.storage.embedded import embedded_dsn
     from connserver.storage.programs import find_programs
 
@@ -72,7 +72,7 @@ def write_backup(admin: Admin, file: Name, *, progress: Progress) -> WrittenBack
     if not folder.is_dir():
         raise ClusterError(f"{name} has no world: {folder} does not exist")
     path = backup_path(file, name)
-    programs = find_programs(this_account(), locations.storage_dir, progress.show)
+    programs = find_programs(current_account(), locations.storage_dir, progress.show)
     if size := replaced_bytes(path, programs):
         progress.say(f"This replaces the earlier backup in {path} ({megabytes(size)}).")
     is_online, as_of = is_running(config), ""
@@ -186,14 +186,14 @@ def dump_database(
     """
     from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-    from connserver.storage.connection import Bounds, connect, storage_errors, whereabouts
+    from connserver.storage.connection import Bounds, connect, describe_dsn, storage_errors
     from connserver.storage.tables import own_tables
 
     with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
         tables = own_tables(connection)
     if not tables:
         raise ClusterError(
-            f"PostgreSQL ({whereabouts(dsn)}) has no world to back up; start the cluster first, or correct "
+            f"PostgreSQL ({describe_dsn(dsn)}) has no world to back up; start the cluster first, or correct "
             "[storage] dsn"
         )
     selection = [f"--table={qualified}" for qualified in tables.values()]

@@ -30,7 +30,7 @@ from connserver.cluster.admin_api.status import Status
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError
 from connserver.protocol.ids import Groups
-from connserver.system import runs_here
+from connserver.system import is_local_process
 
 SENDERS_PER_ROOM: Final = 4
 OPERATIONS_PER_SENDER: Final = 25.0
@@ -75,7 +75,7 @@ def prepare_drill(
     if fault:
         raise ClusterError(f"the drill needs a healthy cluster, but {fault}")
     victim = choose_victim(status, kill, group)
-    remote = [name for name, pid in victim.processes if not runs_here(name, pid)]
+    remote = [name for name, pid in victim.processes if not is_local_process(name, pid)]
     if remote:
         raise ClusterError(f"{', '.join(remote)} does not run on this host; run the drill on its host")
     return _plan(admin.config, status, victim, per_s, seconds), victim
@@ -102,7 +102,7 @@ def run_drill(
 
 def kill_process(name: str, pid: int) -> bool:
     """Kill the process unless it has exited or its pid was reused. Return whether it was killed."""
-    if not runs_here(name, pid):
+    if not is_local_process(name, pid):
         return False
     try:
         os.kill(pid, signal.SIGKILL)

@@ -10,7 +10,7 @@ from typing import Final, Literal, TypeAlias
 from connserver.cluster.admin_api.status import Status
 from connserver.errors import ClusterError
 from connserver.protocol.ids import Groups, named_id
-from connserver.protocol.names import DRILL_ROOMS
+from connserver.protocol.names import DRILL_ROOM_PREFIX
 
 KillTarget: TypeAlias = Literal["worker", "gossip", "node", "gateway"]
 NODE_ROLES: Final = ("gossip", "worker", "gateway")
@@ -99,7 +99,7 @@ def gateways_of(status: Status, victim: Victim) -> tuple[list[str], list[str]]:
 
 def room_names(run_id: str, count: int, affected: Sequence[int], groups: Groups) -> list[str]:
     """Return the names of `count` rooms that belong to the `affected` groups, in round-robin order."""
-    candidates = (f"{DRILL_ROOMS}{run_id}-{number}" for number in itertools.count())
+    candidates = (f"{DRILL_ROOM_PREFIX}{run_id}-{number}" for number in itertools.count())
     return [
         next(name for name in candidates if groups.of(named_id("room", name)) == group)
         for group in itertools.islice(itertools.cycle(affected), count)

@@ -14,7 +14,7 @@ from partition.callbacks.effects import Caller
 from partition.group.messaging.calls import Continuation
 from partition.group.messaging.operations import Return, read_operation
 from partition.objects.store import Store
-from partition.regrouping import calls_on_their_way
+from partition.regrouping import calls_in_flight
 
 KINDS: Final = (OUTBOX_MESSAGE, CURSOR)
 
@@ -27,7 +27,7 @@ def unfinished_actions(history: HistoryReader, parked: Iterable[int]) -> set[UUI
     for first in history.groups.firsts:  # a group keeps its outbox in its first partition
         store.load(history.images(object_id(first, 0), object_id(first, LOCALS - 1), KINDS))
     callers: list[Caller | None] = [_caller_of(history, oid) for oid in parked]
-    for _, body in calls_on_their_way(store, history.groups):
+    for _, body in calls_in_flight(store, history.groups):
         operation = read_operation(body)
         if isinstance(operation, Return):
             callers.append(_caller_of(history, operation.continuation))

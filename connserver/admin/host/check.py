@@ -50,7 +50,7 @@ class CheckResult(AdminRecord, omit_defaults=True):
 def check_config(admin: Admin, show: Callable[[str], None] = ignore) -> CheckResult:
     """Check the configuration of `admin`, whether or not the cluster is running. Raises ConfigError."""
     from connserver.config import is_one_machine, node_ports, ranges
-    from connserver.config.groups import present_groups
+    from connserver.config.groups import current_group_count
 
     config = admin.config
     notes = examine(config, show)
@@ -58,7 +58,7 @@ def check_config(admin: Admin, show: Callable[[str], None] = ignore) -> CheckRes
     fault, note = missing_nodes_problem(admin)
     if fault:
         raise ConfigError([Fault(config.file.name, 0, fault)])
-    groups = present_groups(config)
+    groups = current_group_count(config)
     networked = () if is_one_machine(config.nodes) else config.nodes
     return CheckResult(
         faults=[],

@@ -73,14 +73,14 @@ def why_taken(endpoint: Endpoint) -> str:
 
 def _listeners(config: ClusterConfig) -> list[_Listener]:
     from connserver.config import Endpoint, is_one_machine, node_ports
-    from connserver.config.groups import present_groups
+    from connserver.config.groups import current_group_count
 
     listeners: list[_Listener] = []
     for node in config.host_nodes:
         for endpoint in node.gateways:
             listeners.append(_Listener(f"a gateway of node {node.name}", endpoint, "gateways"))
         if not is_one_machine(config.nodes):
-            for port in node_ports(config, node.name, present_groups(config)):
+            for port in node_ports(config, node.name, current_group_count(config)):
                 listeners.append(_Listener(f"node {node.name}", Endpoint(node.host, port), "gossip_port"))
     if config.metrics.listen:
         endpoint = Endpoint.parse(config.metrics.listen)

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, ConfigError, Fault, StorageError
-from connserver.runtime.free_space import disk_of, full_disk
+from connserver.runtime.free_space import device_of, disk_full_problem
 
 SPARE_CONNECTIONS: Final = 4
 """Connections for workers that load their groups, and for operators."""
@@ -47,10 +47,10 @@ def file_faults(config: ClusterConfig) -> list[Fault]:
     except ConfigError as error:
         faults += error.faults
     if config.storage.dsn:
-        from connserver.storage.connection import whereabouts
+        from connserver.storage.connection import describe_dsn
 
         try:
-            whereabouts(config.storage.dsn)
+            describe_dsn(config.storage.dsn)
         except StorageError as error:
             faults.append(Fault(str(config.storage.dsn_file or config.file), 0, str(error)))
     return faults
@@ -153,8 +153,8 @@ def full_disks(config: ClusterConfig) -> str:
     written = [folder, *(node / "log" for node in nodes), folder / "log"]
     if not config.storage.dsn:
         written.append(folder / "storage")
-    disks = {disk_of(path): path for path in reversed(written)}  # the first folder of each disk
-    full = "; ".join(filter(None, map(full_disk, disks.values())))
+    disks = {device_of(path): path for path in reversed(written)}  # the first folder of each disk
+    full = "; ".join(filter(None, map(disk_full_problem, disks.values())))
     if full and not all((node / "incarnation").exists() for node in nodes):
         raise ClusterError(f"{full}, or choose another folder with --state-dir")
     return full and (
@@ -173,7 +173,7 @@ def storage_problem(config: ClusterConfig) -> Finding:
     """Check that the configured PostgreSQL accepts enough connections."""
     if not config.storage.dsn:
         return Finding()
-    from connserver.config.groups import present_groups
+    from connserver.config.groups import current_group_count
     from connserver.storage.connection import Bounds, connect, storage_errors
 
     dsn = config.storage.dsn
@@ -187,7 +187,7 @@ def storage_problem(config: ClusterConfig) -> Finding:
     except StorageError as error:
         return Finding(note=f"not checked: {error}")
     allowed = row[0] if row else 0
-    needed = present_groups(config) + len(config.nodes) + SPARE_CONNECTIONS
+    needed = current_group_count(config) + len(config.nodes) + SPARE_CONNECTIONS
     if allowed >= needed:
         return Finding()
     return Finding(

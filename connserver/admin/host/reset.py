@@ -107,13 +107,13 @@ def _question(
 ) -> str:
     """Build the confirmation question, which says where the world is stored and how large it is."""
     from connserver.storage.amounts import count_contents
-    from connserver.storage.connection import whereabouts
+    from connserver.storage.connection import describe_dsn
     from connserver.storage.ownership import is_owned_by
 
     files = (path for path in _files(folder.resolve()) if not any(map(path.is_relative_to, preserved)))
     places = [f"{folder} ({megabytes(sum(path.stat().st_size for path in files))})"]
     if config.storage.dsn:
-        places.append(f"PostgreSQL ({whereabouts(config.storage.dsn)})")
+        places.append(f"PostgreSQL ({describe_dsn(config.storage.dsn)})")
     cluster_id = _cluster_id(config, folder) if config.storage.dsn else ""
     try:
         with counting(config, show) as connection:
@@ -159,7 +159,7 @@ def stored_id(config: ClusterConfig, folder: Path) -> str:
 def _delete(config: ClusterConfig, folder: Path, preserved: Collection[Path]) -> None:
     from connserver.storage.account import own_account
     from connserver.storage.lock import StateLock
-    from connserver.storage.orphans import clear_orphans
+    from connserver.storage.orphans import terminate_orphans
     from connserver.storage.ownership import drop_archive
 
     with StateLock(folder) as lock:
@@ -167,7 +167,7 @@ def _delete(config: ClusterConfig, folder: Path, preserved: Collection[Path]) ->
             cluster_id = _cluster_id(config, folder)
             if cluster_id:  # before the folder, which holds the id that a retry would need
                 drop_archive(config.storage.dsn, cluster_id)
-        clear_orphans((folder / "storage").glob("pg*"), own_account())
+        terminate_orphans((folder / "storage").glob("pg*"), own_account())
         try:
             _remove(lock.path, preserved)
         except OSError as error:

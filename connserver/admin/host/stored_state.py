@@ -69,7 +69,7 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
     dsn = dsn or config.storage.dsn
     if not dsn:
         return Finding()
-    from connserver.storage.connection import Bounds, connect, storage_errors, whereabouts
+    from connserver.storage.connection import Bounds, connect, describe_dsn, storage_errors
     from connserver.storage.tables import own_tables
 
     name, groups = config.cluster.name, config.cluster.partition_groups
@@ -81,7 +81,7 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
     except StorageError:
         return Finding()  # `storage_problem` reports it
     stored = row[0] if row else {}
-    where = f"PostgreSQL ({whereabouts(dsn)})"
+    where = f"PostgreSQL ({describe_dsn(dsn)})"
     if stored.get("name", name) != name:
         return Finding(
             f"{where} has the world of cluster {stored['name']!r}, not {name!r}: write that `name`, or use "

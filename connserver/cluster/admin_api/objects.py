@@ -119,7 +119,7 @@ class MethodResult(AdminRecord):
 
 
 class CallMethodIfExists(Request[MethodResult]):
-    """Like `CallMethod`, but a missing object is not an error. Needs `Level.PRIVACY`."""
+    """Like `CallMethod`, but a missing object is not an error. Needs `FeatureLevel.PRIVACY`."""
 
     command = Command("worker.call", RunsOn.PRIMARY, mutates=True, flag="if_exists")
     group: int

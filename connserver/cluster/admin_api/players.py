@@ -75,7 +75,7 @@ class ChangeRoles(Request[UserRoles]):
 
 
 class EraseUser(Request[Empty]):
-    """Begin to erase a user's data. Needs `Level.PRIVACY`."""
+    """Begin to erase a user's data. Needs `FeatureLevel.PRIVACY`."""
 
     command = Command("worker.erase", RunsOn.PRIMARY, mutates=True)
     group: int

@@ -212,7 +212,7 @@ class ReportCrash(Request[CrashCounted]):
 
 
 class SetSecret(Request[Empty]):
-    """Store an encrypted secret in a group. `updated` is a Unix time. Needs `Level.PRIVACY`."""
+    """Store an encrypted secret in a group. `updated` is a Unix time. Needs `FeatureLevel.PRIVACY`."""
 
     command = Command("worker.secret.set", RunsOn.PRIMARY, mutates=True)
     group: int

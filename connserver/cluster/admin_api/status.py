@@ -15,7 +15,7 @@ from connserver.cluster.admin_api.base import (
     RequiredText,
     RunsOn,
 )
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.records import fallback
 
 # --- status ---
@@ -172,7 +172,7 @@ class Status(StatusSummary):
     groups: Sequence[GroupStatus]
     storage: StorageStatus
     answered_by: str
-    level: int = fallback(Level.FIRST.value)
+    level: int = fallback(FeatureLevel.FIRST.value)
     """The active feature level."""
     even: bool = fallback(False)
     """Whether groups are spread evenly across the nodes."""

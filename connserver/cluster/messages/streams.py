@@ -45,7 +45,7 @@ class RequestKind(IntEnum):
     GONE = 4
     """The connection is closed. Its session can still be resumed for a while. The body is empty."""
     HTTP = 5
-    """An HTTP request, from `Level.HTTP` on. The body is an `HttpCall`.
+    """An HTTP request, from `FeatureLevel.HTTP` on. The body is an `HttpCall`.
 
     The reply can redirect the request: `elsewhere` names the group that must handle it. If `partition` is
     also set, the group that owns that partition must.
@@ -56,7 +56,7 @@ class RequestKind(IntEnum):
     """
     PLAIN_UPDATES = 7
     """A hint that this connection has the full state of `room` and does not read compact updates, so the
-    worker need not encode them for it. It gets no REPLY and may be lost. From `Level.INPUTS` on.
+    worker need not encode them for it. It gets no REPLY and may be lost. From `FeatureLevel.INPUTS` on.
     """
 
 
@@ -86,7 +86,7 @@ class OutputKind(IntEnum):
     RECEIVED = 8
     """Replies to calls that were sent as inputs; see `connserver.cluster.messages.inputs.Receipts`."""
     STATE = 9
-    """A change of fast fields, from `Level.INPUTS` on; see `connserver.cluster.messages.updates`. For a slow
+    """A change of fast fields, from `FeatureLevel.INPUTS` on; see `connserver.cluster.messages.updates`. For a slow
     client the gateway merges them.
     """
 

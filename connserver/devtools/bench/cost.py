@@ -8,7 +8,7 @@ from typing import Final
 import psutil
 
 from connserver.cluster.admin_api.status import ProcessSummary
-from connserver.system import runs_here
+from connserver.system import is_local_process
 
 KINDS: Final = ("gateway", "worker", "gossip", "storage")
 """The process roles whose CPU time is attributed to messages."""
@@ -54,7 +54,7 @@ def of_cluster(rows: Iterable[ProcessSummary]) -> ServerProcesses:
     pids = {}
     for row in rows:
         if row.pid and row.role in KINDS:
-            if not runs_here(row.name, row.pid):
+            if not is_local_process(row.name, row.pid):
                 return ServerProcesses({})
             pids[row.pid] = row.role
     return ServerProcesses(pids)

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from connserver.devtools.bench.wire import STAMP_PLACEHOLDER
 from connserver.protocol.ids import named_id, partition_of
-from connserver.protocol.names import BENCH_ROOMS
+from connserver.protocol.names import BENCH_ROOM_PREFIX
 
-PREFIX: Final = BENCH_ROOMS
+PREFIX: Final = BENCH_ROOM_PREFIX
 """The prefix of the names of the benchmark's rooms and users."""
 PARTITION_RANGES: Final = 64
 """The `commits` workload divides the partitions into this many ranges, and picks a room in its user's range.

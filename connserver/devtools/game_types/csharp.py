@@ -14,11 +14,11 @@ from connserver.protocol.annotations import (
     MapOf,
     Member,
     OneOf,
+    Primitive,
     Record,
     TupleOf,
     Type,
     Unknown,
-    Word,
 )
 
 HEADER: Final = """\
@@ -285,7 +285,7 @@ def _shape(type_: Type, level: int = 1) -> _Shape:
     """Return the C# type. `level` is the nesting depth, which keeps the lambdas' variables distinct."""
     anything, variable = PRIMITIVE_TYPES["any"], f"one{level}"
     match type_:
-        case Word(name):
+        case Primitive(name):
             return PRIMITIVE_TYPES[name]
         case Record(name):
             return _Shape(_class(name), "Map", f"new {_class(name)}({{}})")
@@ -306,7 +306,7 @@ def _shape(type_: Type, level: int = 1) -> _Shape:
         case Choice(values):
             return PRIMITIVE_TYPES["text"] if all(isinstance(value, str) for value in values) else anything
         case OneOf(options):
-            others = [option for option in options if option != Word("null")]
+            others = [option for option in options if option != Primitive("null")]
             return replace(_shape(others[0], level), can_be_null=True) if len(others) == 1 else anything
         case Unknown():
             return anything

@@ -12,7 +12,7 @@ from typing import Any, Final
 from connserver.devtools.game_types.shapes import ANY, Shapes, one_of, unique_name
 from connserver.plugin import Reply
 from connserver.plugin.rooms import RoomObject
-from connserver.protocol.annotations import MapOf, Member, OneOf, Record, Type, Word
+from connserver.protocol.annotations import MapOf, Member, OneOf, Primitive, Record, Type
 from partition.callbacks.loader import load_plugins
 
 RESERVED_CLASS_NAMES: Final = frozenset(
@@ -86,7 +86,7 @@ class _Reader:
         shapes, table = self._shapes, self._table
         shared = self._shared("User", table.kinds.by_name[table.kinds.user])
         rooms = tuple(self._room(room) for _, room in sorted(table.rooms.items()))
-        time = shapes.add("Time", (Member("time", Word("number")),))
+        time = shapes.add("Time", (Member("time", Primitive("number")),))
         methods = [Method("ping", (), True, MapOf(ANY)), Method("time", (), False, time)]
         for name, method in sorted(table.methods.items()):
             if not method.room:
@@ -105,7 +105,7 @@ class _Reader:
             for member in room.by
             if member.name not in join_arguments
         ]
-        watch = [Member("watch", Word("boolean"), True)] if "on_watch" in room.hooks else []
+        watch = [Member("watch", Primitive("boolean"), True)] if "on_watch" in room.hooks else []
         methods = [
             Method(
                 method.name,
@@ -161,9 +161,9 @@ class _Reader:
         match returned:
             case OneOf(options):
                 return one_of(map(self._result, options))
-            case MapOf() | Record() | Word("any"):
+            case MapOf() | Record() | Primitive("any"):
                 return returned
-            case Word("null"):
+            case Primitive("null"):
                 return self._empty_result()
         return self._shapes.add("Result", (Member("result", returned),))
 

@@ -14,11 +14,11 @@ from connserver.protocol.annotations import (
     MapOf,
     Member,
     OneOf,
+    Primitive,
     Record,
     TupleOf,
     Type,
     Unknown,
-    Word,
 )
 
 HEADER: Final = """\
@@ -214,7 +214,7 @@ def _argument(type_: Type) -> str:
 
 def _type(type_: Type) -> str:
     match type_:
-        case Word(name):
+        case Primitive(name):
             return PRIMITIVE_TYPES[name]
         case Record(name):
             return _class(name)

@@ -15,11 +15,11 @@ from connserver.protocol.annotations import (
     MapOf,
     Member,
     OneOf,
+    Primitive,
     Record,
     TupleOf,
     Type,
     Unknown,
-    Word,
 )
 
 HEADER: Final = '''\
@@ -148,7 +148,7 @@ def _indented(text: str) -> str:
 
 def _type(type_: Type) -> str:
     match type_:
-        case Word(name):
+        case Primitive(name):
             return PRIMITIVE_TYPES[name]
         case Record(name):
             return name

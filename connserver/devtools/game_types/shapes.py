@@ -11,16 +11,16 @@ from connserver.protocol.annotations import (
     MapOf,
     Member,
     OneOf,
+    Primitive,
     Record,
     TupleOf,
     Type,
     Unknown,
-    Word,
     read_annotation,
 )
 from connserver.protocol.objects import Object
 
-ANY: Final = Word("any")
+ANY: Final = Primitive("any")
 
 
 class Shapes:
@@ -58,7 +58,7 @@ class Shapes:
             case MapOf(item):
                 return MapOf(self._named(item))
             case Unknown(annotation) if isinstance(annotation, type) and issubclass(annotation, Object):
-                return Word("reference")  # an object is sent as its id
+                return Primitive("reference")  # an object is sent as its id
         return type_
 
 

@@ -14,11 +14,11 @@ from connserver.protocol.annotations import (
     MapOf,
     Member,
     OneOf,
+    Primitive,
     Record,
     TupleOf,
     Type,
     Unknown,
-    Word,
 )
 
 PRIMITIVE_TYPES: Final = {
@@ -86,7 +86,7 @@ def _key(name: str) -> str:
 
 def _type(type_: Type) -> str:
     match type_:
-        case Word(name):
+        case Primitive(name):
             return PRIMITIVE_TYPES[name]
         case Record(name):
             return name

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.expiry import GuestExpiry
@@ -113,7 +113,7 @@ class Accounts(Part):
                 "not_confirmed", "deletion cannot be undone: ask the player, then send `confirm: true`"
             )
         record = self._records.find(ctx, me.named)
-        if record is None or not record.name or ctx.level < Level.PRIVACY:
+        if record is None or not record.name or ctx.level < FeatureLevel.PRIVACY:
             ctx.erase_user(me)  # refused until the cluster's upgrade is finished
             return None
         if not password:

@@ -8,7 +8,7 @@ from hmac import compare_digest
 from typing import Any, Final
 
 from connserver import Context, Object, Plugin, Ref, Refused, Result
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts import throttle
 from connserver.parts.accounts.kinds import AccountName, Decoy, with_device
@@ -42,7 +42,7 @@ class Credentials(Part):
 
     def scheme_for_new_hash(self, ctx: Context) -> str:
         """Return the scheme for a new hash: empty while the previous release must be able to check it."""
-        return new_scheme() if ctx.level >= Level.PRIVACY else ""
+        return new_scheme() if ctx.level >= FeatureLevel.PRIVACY else ""
 
     def hash(self, name: str, password: str, scheme: str) -> bytes:
         """Hash an account's password. This is slow by design, so call it in the background."""
@@ -139,7 +139,7 @@ class Credentials(Part):
         """
         password, scheme = secrets.token_urlsafe(12), self.scheme_for_new_hash(ctx)
         self._replace_password(ctx, me, self.hash(me.named, password, scheme), scheme)
-        can_sign_out = ctx.level >= Level.PRIVACY
+        can_sign_out = ctx.level >= FeatureLevel.PRIVACY
         if can_sign_out:
             me.expires_at = ctx.now + RESET_LIFETIME_S
             self._request_sign_out(ctx, me, keep_identities)

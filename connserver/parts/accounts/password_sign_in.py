@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Annotated, Any, Final
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Refused, Reply, Result, sensitive
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.identities import MAX_IDENTITIES, provider_of
@@ -103,7 +103,7 @@ class PasswordSignIn(Part):
         """Hash passwords for an account. `then` receives the hashes, and passes them to `submit_hashes`."""
         if len(passwords[0]) not in PASSWORD_LENGTHS:
             raise Refused("wrong", WRONG_CREDENTIALS)
-        if ctx.level < Level.PRIVACY:
+        if ctx.level < FeatureLevel.PRIVACY:
             schemes = [""] * len(passwords)
             return ctx.background(
                 self._hash, then=then, name=name, passwords=passwords, schemes=schemes, **arguments
@@ -200,7 +200,7 @@ class PasswordSignIn(Part):
                 name=sensitive(name),
             )
         # Hashing again only after a success keeps an outdated hash from making wrong guesses slower.
-        to_rehash = passwords[0] if ctx.level >= Level.PRIVACY and not is_current(schemes[0]) else ""
+        to_rehash = passwords[0] if ctx.level >= FeatureLevel.PRIVACY and not is_current(schemes[0]) else ""
         return self.submit_hashes(
             ctx,
             result,

@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from connserver import Context, Login, Object, Ref, Refused
 from connserver.auth.player_keys import is_player_name, player_of
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.kinds import (
     AccountName,
@@ -81,7 +81,7 @@ class Records(Part):
 
     def _hash_devices(self, ctx: Context, record: AccountRecord) -> None:
         """Replace the names of other players' devices, unless the previous release must recognize them."""
-        if ctx.level < Level.PRIVACY:
+        if ctx.level < FeatureLevel.PRIVACY:
             return
         for devices in (record.browsers, *(link["devices"] for link in record.links.values())):
             for position, device in enumerate(devices):

@@ -11,7 +11,7 @@ from math import ceil
 from typing import Final, TypedDict
 
 from connserver import Context, Object, Plugin, Refused
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.moderation.penalties import Penalties
 from connserver.parts.part import Part
@@ -65,7 +65,7 @@ class Activity(Object):
 
 
 class Evidence(Part):
-    """Keeps each player's `Activity`. Below `Level.PRIVACY`, the lines are stored in the conduct instead."""
+    """Keeps each player's `Activity`. Below `FeatureLevel.PRIVACY`, the lines are stored in the conduct instead."""
 
     _Activity = Activity
 
@@ -87,13 +87,15 @@ class Evidence(Part):
         return activity is not None and bool(activity.said)
 
     def predates_index(self, ctx: Context, me: Object) -> bool:
-        """Whether the player last spoke below `Level.PRIVACY`, when holders did not register."""
+        """Whether the player last spoke below `FeatureLevel.PRIVACY`, when holders did not register."""
         conduct = self._penalties.conduct(ctx, me.named)
         return conduct is not None and bool(conduct.said)
 
     def record_speech(self, ctx: Context, me: Object, text: str) -> None:
         """Keep a line of the player `me` as evidence, or raise `Refused` if the player writes too much."""
-        if ctx.level < Level.PRIVACY:  # workers of the previous release look for evidence in the conduct
+        if (
+            ctx.level < FeatureLevel.PRIVACY
+        ):  # workers of the previous release look for evidence in the conduct
             conduct = self._penalties.ensure_conduct(ctx, me)
             conduct.said = [*conduct.said, text][-QUOTED_LINES:]
             return

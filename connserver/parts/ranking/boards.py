@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from connserver import Context, Plugin, Ref, Refused
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.board_rows import window_around
 from connserver.parts.part import Part
@@ -108,7 +108,7 @@ class Boards(Part):
         if epoch != me.epoch or me.paid >= 0:
             return me.epoch
         if self._is_blank(me):
-            me.tracked = ctx.level >= Level.PRIVACY
+            me.tracked = ctx.level >= FeatureLevel.PRIVACY
         if self._seasons is not None and not me.season:
             me.season = season
             ctx.timer("end").set(self._end_season, at=self._seasons.end(season) + GRACE_S)
@@ -198,7 +198,7 @@ class Boards(Part):
         """Raise `Refused` unless players can be removed from this season."""
         if previous and self._seasons is None:
             raise Refused("no_seasons", f"the ranking {self.name} has no seasons")
-        if previous and ctx.level < Level.PRIVACY:
+        if previous and ctx.level < FeatureLevel.PRIVACY:
             reason = "this needs the new release on all nodes; run `cs-cluster upgrade --finish` first"
             raise Refused("upgrading", reason)
 

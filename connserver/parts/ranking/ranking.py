@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import check_player, clamp_count, clamp_score, name_and_picture
@@ -217,7 +217,7 @@ class Ranking(Part):
     @part.hook("profile-changed", "on_profile")
     def _on_profile_changed(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
         shown, picture = name_and_picture(profile)
-        if shown and ctx.level >= Level.PRIVACY:
+        if shown and ctx.level >= FeatureLevel.PRIVACY:
             ctx.call(self._standing(ctx, me.named), self._update_profile, shown=shown, picture=picture)
 
     # --- scores, on a standing ---
@@ -339,7 +339,7 @@ class Ranking(Part):
     # --- prizes ---
 
     def _award(self, ctx: Context, season: float, player: str, place: int, score: int) -> None:
-        if ctx.level >= Level.PRIVACY:
+        if ctx.level >= FeatureLevel.PRIVACY:
             standing = self._standing(ctx, player)
             ctx.call(standing, self._owe_prize, prize_id=f"{season:.0f}", place=place, score=score)
         elif self._prize is not None:

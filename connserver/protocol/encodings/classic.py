@@ -31,7 +31,7 @@ from typing import Final, TypeAlias
 from connserver.errors import ClientError
 from connserver.limits import Limits
 from connserver.protocol.conversion import to_text
-from connserver.protocol.model import MAX_LEVELS, Message, Value, check_message, shown
+from connserver.protocol.model import MAX_NESTING_DEPTH, Message, Value, check_message, shown
 
 _Container: TypeAlias = dict[str, Value] | list[Value]
 
@@ -56,7 +56,7 @@ def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
     if "\r" in text:
         text = text.replace("\r\n", "\n").removesuffix("\r")
     message: Message = {}
-    levels = min(limits.nesting_levels, MAX_LEVELS)
+    levels = min(limits.nesting_levels, MAX_NESTING_DEPTH)
     containers: dict[str, _Container] = {}
     for line in text.strip("\n").split("\n"):
         name, colon, value = line.partition(":")

@@ -30,7 +30,7 @@ from xml.parsers.expat import ExpatError, ParserCreate
 from connserver.errors import ClientError
 from connserver.limits import Limits
 from connserver.protocol.conversion import to_text
-from connserver.protocol.model import MAX_LEVELS, Message, Siblings, Value, check_message, shown
+from connserver.protocol.model import MAX_NESTING_DEPTH, Message, Siblings, Value, check_message, shown
 
 _BLANK: Final = " \t\r\n"
 _MARKS: Final = frozenset({"null", "list", "map"})
@@ -46,7 +46,7 @@ MAX_HEAD_FIELDS: Final = 1_024
 
 def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
     """Decode a message; ClientError says where it is invalid."""
-    reader = _Reader(min(limits.nesting_levels, MAX_LEVELS), limits.fields)
+    reader = _Reader(min(limits.nesting_levels, MAX_NESTING_DEPTH), limits.fields)
     _read(data, reader)
     message = reader.message
     check_message(message, limits, require_msg)
@@ -80,7 +80,7 @@ def head(data: bytes) -> list[tuple[str, Value]]:
     first.
     """
     text = _control(" ", data.decode(errors="replace"), MAX_HEAD_FIELDS)
-    reader = _Reader(MAX_LEVELS, MAX_HEAD_FIELDS)
+    reader = _Reader(MAX_NESTING_DEPTH, MAX_HEAD_FIELDS)
     try:
         _read(_loose_ampersand(" ", text, MAX_HEAD_FIELDS).encode(), reader)
     except ClientError:

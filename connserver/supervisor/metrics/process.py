@@ -18,7 +18,7 @@ from connserver.errors import WireError
 from connserver.runtime.metrics import metrics_socket
 from connserver.runtime.process import Lifeline, ProcessOptions, run_spawned
 from connserver.transport import sockets
-from connserver.transport.driver import Port, process_loop
+from connserver.transport.driver import Port, create_process_loop
 
 if TYPE_CHECKING:
     from connserver.config import Locations
@@ -120,7 +120,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
 
 def main(options: ProcessOptions) -> int:
     """Serve until the supervisor stops this process; returns the exit status."""
-    loop = process_loop()
+    loop = create_process_loop()
     return loop.run_until_complete(_serve(loop, options))
 
 

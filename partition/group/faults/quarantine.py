@@ -18,7 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver import telemetry
-from connserver.cluster.activity_page import RunningNote, Source, WorkerCrash
+from connserver.cluster.activity_page import ActivityWriter, Source, WorkerCrash
 from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.errors import ClientError
 from connserver.protocol.model import unpack
@@ -69,7 +69,7 @@ class Quarantine(HangGuard):
     """Checks requests, outbox messages and timed callbacks before they run. Also implements `CrashGuard`."""
 
     def __init__(
-        self, group: Group, note: RunningNote, suspects: Suspects, store_incident: StoreIncident
+        self, group: Group, note: ActivityWriter, suspects: Suspects, store_incident: StoreIncident
     ) -> None:
         self._group = group
         self._note = note

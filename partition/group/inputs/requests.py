@@ -12,7 +12,7 @@ from typing import Final
 import msgpack
 import msgspec
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S, InputFrame, InputMethods, Receipts
 from connserver.errors import ClientError
@@ -153,7 +153,9 @@ class InputRequests:
     def refresh(self) -> None:
         """Update the input methods after a change of plugins or of the feature level."""
         self._methods.clear()
-        methods = input_methods(self._dispatcher.plugins) if self._dispatcher.level >= Level.INPUTS else {}
+        methods = (
+            input_methods(self._dispatcher.plugins) if self._dispatcher.level >= FeatureLevel.INPUTS else {}
+        )
         if methods != self._announced:
             self._announced = methods
             for gateway in sorted(self._gateways):

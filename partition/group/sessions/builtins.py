@@ -13,8 +13,8 @@ from msgspec import Struct
 
 from connserver.errors import ClientError
 from connserver.limits import (
-    KEPT_REPLIES,
     KEY_CHARS,
+    MAX_CACHED_REPLIES,
     PROTOCOL_VERSION,
     ROOM_HISTORY,
     ROOM_NAME_CHARS,
@@ -26,7 +26,7 @@ from connserver.protocol.conversion import convert
 from connserver.protocol.hello import hello_fields
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import RESERVED, Message, Value, pack
-from connserver.protocol.names import BENCH_ROOMS, DRILL_ROOMS, composed
+from connserver.protocol.names import BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX, composed
 from partition.callbacks.arguments import Parameter, argument, describe_arguments
 from partition.callbacks.plugin_table import PLAIN
 from partition.group.messaging.operations import Send, Update, Who
@@ -103,9 +103,10 @@ def _open_ids(value: Value) -> frozenset[int]:
     except ValueError as error:
         raise ClientError("bad_argument", f"open: {error}") from None
     assert isinstance(ids, list)
-    if len(ids) > KEPT_REPLIES:
+    if len(ids) > MAX_CACHED_REPLIES:
         raise ClientError(
-            "bad_argument", f"open: {len(ids)} ids, but only {KEPT_REPLIES} replies are kept: name the oldest"
+            "bad_argument",
+            f"open: {len(ids)} ids, but only {MAX_CACHED_REPLIES} replies are kept: name the oldest",
         )
     return frozenset(ids)  # type: ignore[arg-type]  # they were converted
 
@@ -248,7 +249,7 @@ def _is_open(group: Group, room: str) -> bool:
     kind = group.plugins.room_kind(room)
     if kind is not PLAIN:
         return kind.declared.open
-    return group.open_rooms or room.startswith((BENCH_ROOMS, DRILL_ROOMS))
+    return group.open_rooms or room.startswith((BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX))
 
 
 def _require_open(group: Group, room: str) -> None:

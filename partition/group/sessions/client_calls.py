@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
-from connserver.protocol.model import Message, Value, unpack_checked
+from connserver.protocol.model import Message, Value, unpack_trusted
 from partition.group.sessions.builtins import BUILTINS, ROOM_METHOD
 from partition.group.sessions.memory_admission import memory_refusal
 from partition.group.sessions.pending_requests import PendingRequest, pack_reply, request_key
@@ -27,7 +27,7 @@ class ClientCalls:
     def is_repeated(self, gateway: int, connection: int, sequence: int, body: bytes) -> bool:
         """Whether this call has run or is in progress, so that it will not run again."""
         group = self._group
-        session, request_id = group.sessions.at(gateway, connection), unpack_checked(body).get("id")
+        session, request_id = group.sessions.at(gateway, connection), unpack_trusted(body).get("id")
         key = request_key(request_id, (gateway, connection, sequence))
         return session is not None and key in session.replies
 
@@ -39,7 +39,7 @@ class ClientCalls:
         if group.held.calls and (gateway, connection) in group.held.calls:
             group.held.hold((gateway, connection), sequence, body)
             return
-        session, message = group.sessions.at(gateway, connection), unpack_checked(body)
+        session, message = group.sessions.at(gateway, connection), unpack_trusted(body)
         msg, request_id = str(message["msg"]), message.get("id")
         if session is None:
             if not group.session_services.connections.awaits_confirmation(gateway, connection):

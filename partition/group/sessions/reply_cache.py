@@ -15,14 +15,14 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Set
 
-from connserver.limits import KEPT_REPLIES, LARGEST_INTEGER
+from connserver.limits import LARGEST_INTEGER, MAX_CACHED_REPLIES
 from partition.group.event_log import EventLog
 from partition.group.system_objects import Fields, SystemObjects
 
 REPLY = "cs.session.reply"
 EVENT = "cs.session.event"
 BLOCK = 256
-MAX_DIRECT_EVENTS = BLOCK - 1 - KEPT_REPLIES
+MAX_DIRECT_EVENTS = BLOCK - 1 - MAX_CACHED_REPLIES
 SMALL_REPLY_BYTES = 512
 CACHE_BYTES = 64 << 10
 """A reply larger than SMALL_REPLY_BYTES to a read-only request is cached only while all replies fit in this
@@ -64,7 +64,7 @@ class ReplyCache:
 
     def _read(self) -> None:
         self._unread = False
-        stored = self._objects.read_block(self._first, KEPT_REPLIES, REPLY)
+        stored = self._objects.read_block(self._first, MAX_CACHED_REPLIES, REPLY)
         for fields in sorted(stored, key=lambda record: record["count"]):
             key: RequestKey = fields["key"] if isinstance(fields["key"], int) else tuple(fields["key"])
             self._replies[key] = fields["body"]
@@ -120,7 +120,7 @@ class ReplyCache:
             self._replies.pop(key, None)
             return
         self._replies[key] = reply
-        moved = self._drop_oldest(key) if len(self._replies) > KEPT_REPLIES else ()
+        moved = self._drop_oldest(key) if len(self._replies) > MAX_CACHED_REPLIES else ()
         if durable or key in self._slots:
             self._write(key, reply)
         for other in moved:
@@ -133,7 +133,7 @@ class ReplyCache:
         self._replies.pop(key, None)
         count = self._slots.pop(key, None)
         if count is not None:
-            self._objects.delete(self._first + count % KEPT_REPLIES, REPLY)
+            self._objects.delete(self._first + count % MAX_CACHED_REPLIES, REPLY)
 
     def _drop_oldest(self, newest: RequestKey) -> list[RequestKey]:
         """Evict the oldest reply that the client has received, and return the logged keys that must be
@@ -173,21 +173,21 @@ class ReplyCache:
         fields: Fields = {"key": key, "body": reply, "count": count, "floor": self._floor}
         if self._open:
             fields["open"] = [*self._open]
-        self._objects.write(self._first + count % KEPT_REPLIES, REPLY, fields)
+        self._objects.write(self._first + count % MAX_CACHED_REPLIES, REPLY, fields)
 
     def delete(self) -> None:
         """Delete the stored replies."""
-        if self._unread or self._count >= KEPT_REPLIES:
-            self._objects.delete_block(self._first, KEPT_REPLIES, REPLY)
+        if self._unread or self._count >= MAX_CACHED_REPLIES:
+            self._objects.delete_block(self._first, MAX_CACHED_REPLIES, REPLY)
         elif self._count:
             self._objects.delete_block(self._first + 1, self._count, REPLY)
 
     def check_invariants(self) -> None:
         """Assert that the cache is within its limit, and that every logged reply is also in memory."""
-        assert len(self._replies) <= KEPT_REPLIES and self._slots.keys() <= self._replies.keys()
+        assert len(self._replies) <= MAX_CACHED_REPLIES and self._slots.keys() <= self._replies.keys()
 
 
 def direct_events(objects: SystemObjects, session: int, *, is_new: bool) -> EventLog:
     """The event log of a session's direct events."""
-    first = session + 1 + KEPT_REPLIES
+    first = session + 1 + MAX_CACHED_REPLIES
     return EventLog(objects, EVENT, first, MAX_DIRECT_EVENTS, number="n", is_new=is_new)

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Set
 from math import inf
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind
 from connserver.errors import PluginLoadError
 from connserver.limits import OBJECT_BYTES
@@ -33,7 +33,7 @@ from partition.objects.kinds import Kind
 from partition.objects.shared_change import SharedChange, shared_state
 from partition.objects.store import Entries
 
-_INPUTS_LEVEL = int(Level.INPUTS)
+_INPUTS_LEVEL = int(FeatureLevel.INPUTS)
 
 
 class RoomStates:
@@ -294,7 +294,7 @@ def _timing(room: RoomKind, level: int) -> Message:
     timing: Message = {"send_hz": _rate(room.declared.send_hz)}
     if room.tick_period_s < inf:
         timing["tick_hz"] = _rate(1 / room.tick_period_s)
-    if level >= Level.INPUTS:
+    if level >= FeatureLevel.INPUTS:
         timing["inputs"] = [*room.inputs]
     return timing
 

@@ -17,8 +17,8 @@ import msgpack
 
 from connserver.cluster.messages import Cause, Image
 from connserver.errors import StorageError
-from connserver.protocol.ids import SPLIT_ERA, even_groups, op_before
-from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, cut_calls
+from connserver.protocol.ids import SPLIT_ERA, even_groups, split_base_op
+from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, find_partial_calls
 from connserver.storage.ownership import ArchiveAccess
 from partition.archive import rounds
 from partition.archive.machine import ArchiveMachine, Phase
@@ -115,7 +115,7 @@ class Archive:
     def _enter_new_groups(self, row: Row, images: list[Image]) -> None:
         known = next((groups_in(image) for image in images if image.kind == GROUPS), self.groups)
         for new in range(len(self.groups), len(known)):
-            begun = replace(row, era=SPLIT_ERA, view=0, archived_op=op_before(new))
+            begun = replace(row, era=SPLIT_ERA, view=0, archived_op=split_base_op(new))
             self.rows[new], self.history[new] = begun, []
             if not self.round:
                 self.round, self.complete = 2, 1
@@ -158,7 +158,7 @@ class Archive:
             for image in self.objects.values()
             if image.kind in (OUTBOX_MESSAGE, OUTBOX, CURSOR)
         ]
-        cut = cut_calls(kept, self.groups)
+        cut = find_partial_calls(kept, self.groups)
         if cut:
             self._world.judge.violation(f"the archived world of round {self.complete} has cut calls: {cut}")
 
@@ -285,7 +285,7 @@ class SimulatedArchiver:
         if self._group == rounds.GROUP:
             archive.advance()
             lacks = archive.lacks()
-        self._machine.present_round(archive.round, self._check_at, lacks)
+        self._machine.current_round(archive.round, self._check_at, lacks)
 
     def _perform(self, action: Open | Write) -> None:
         archive, machine, now = self._world.archive, self._machine, self._process.clock()
@@ -295,7 +295,7 @@ class SimulatedArchiver:
         elif isinstance(action, Open):
             row = archive.rows[self._group]
             machine.opened(GroupRow(row.era, row.view, row.archived_op), now)
-            machine.present_round(archive.round, now)
+            machine.current_round(archive.round, now)
         else:
             result = archive.write(self._group, machine.era, action)
             if not self._process.alive:

@@ -15,7 +15,7 @@ from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import Attach, ProcessRecord
 from connserver.transport import sockets
 from connserver.transport.driver import Port
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 from gossip.consensus.replica import ReplicaStatus
 from gossip.effects import (
     LogNote,
@@ -132,7 +132,7 @@ class Gossip:
 
     def _send_local(self, identity: bytes, message: Any) -> None:
         payload = encode(message)
-        if self._workers.send(identity, payload) is Sent.UNREACHABLE:
+        if self._workers.send(identity, payload) is SendResult.UNREACHABLE:
             self._local.send([identity, payload])
 
     def _perform(self, effects: Iterable[NodeEffect]) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from connserver.transport import sockets
 from connserver.transport.driver import Port
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 
 
 class SimulatedPipe:
@@ -28,7 +28,7 @@ class SimulatedPipe:
         socket.on_connected = lambda: loop.call_soon(on_connected)  # type: ignore[attr-defined]
         self._port = Port(loop, socket, lambda frames: on_message(frames[0]))
 
-    def send(self, payload: bytes) -> Sent:
+    def send(self, payload: bytes) -> SendResult:
         return self._port.send([payload])
 
     def close(self) -> None:
@@ -45,5 +45,5 @@ class SimulatedPipeServer:
         sockets.bind(socket, path)
         self._port = Port(loop, socket, lambda frames: on_message(frames[0], frames[1]))
 
-    def send(self, name: bytes, payload: bytes) -> Sent:
+    def send(self, name: bytes, payload: bytes) -> SendResult:
         return self._port.send([name, payload])

@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from connserver.cluster.activity_page import NoteReader, Source, note_path
+from connserver.cluster.activity_page import ActivityReader, Source, activity_page_path
 from connserver.protocol.ids import GroupId
 from connserver.runtime.process import RESTART_STATUS
 from gateway.connection.client_protocol import ClientProtocol
@@ -62,10 +62,10 @@ class Seat(ProcessSeat):
         self.worker: Worker | None = None
 
     @property
-    def page(self) -> NoteReader:
+    def page(self) -> ActivityReader:
         """The memory that the worker shares with its gossip process."""
         options = self._world.settings.options("worker", self._node.name, "")
-        return NoteReader(note_path(options.locations.node_dir(self._node.name), self._group))
+        return ActivityReader(activity_page_path(options.locations.node_dir(self._node.name), self._group))
 
     @property
     def source(self) -> Source | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 
 from connserver.cluster.messages import AdminRequest
-from connserver.protocol.ids import GroupId, Groups, even_groups, op_before
+from connserver.protocol.ids import GroupId, Groups, even_groups, split_base_op
 from gossip.consensus.replica import Replica
 from tests.simulation.whole.bots import Bot
 from tests.simulation.whole.environment import simulated_environment
@@ -43,7 +43,7 @@ class SplitWorld(WholeWorld):
         if group in self.archive.rows:
             super()._follow_era(group, replica)
         elif replica.era > self.checkers.eras[group][-1].era:
-            self.judge.era_begun(group, replica.era, replica.log, op_before(group))
+            self.judge.era_begun(group, replica.era, replica.log, split_base_op(group))
 
     @property
     def _is_served(self) -> bool:

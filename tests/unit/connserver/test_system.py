@@ -70,9 +70,11 @@ class TestOnEitherSystem:
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
             process.stdout.readline()
             assert system.started_at(process.pid) == system.started_at(process.pid) > 0
-            assert system.runs_here("w-n1-0", process.pid) and not system.runs_here("w-n1-1", process.pid)
+            assert system.is_local_process("w-n1-0", process.pid) and not system.is_local_process(
+                "w-n1-1", process.pid
+            )
             process.kill()
-        assert system.started_at(process.pid) == 0 and not system.runs_here("w-n1-0", process.pid)
+        assert system.started_at(process.pid) == 0 and not system.is_local_process("w-n1-0", process.pid)
 
     def test_the_boot_id_is_stable_and_fits_into_the_log(self) -> None:
         assert system.boot_id() == system.boot_id() and 0 < len(system.boot_id()) <= 36

@@ -11,10 +11,10 @@ import msgpack
 import pytest
 from websockets.frames import Frame, Opcode
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import GatewayAdvice, RequestKind
 from connserver.protocol.ids import Groups, named_id
-from connserver.runtime.clock import CATCH_UP
+from connserver.runtime.clock import MAX_SLEW_RATE
 from connserver.system import HAS_RECEIVE_LOW_WATER
 from gateway import input_router, worker_link
 from gateway.connection.input_frames import MAX_INPUT_BYTES, WAKE_BYTES
@@ -185,7 +185,7 @@ def test_inputs_wait_for_the_feature_level(world: Harness) -> None:
     world.start_worker(0, has_inputs=False)
     world.gateway.inputs.is_enabled = False
     client, _ = world.player()
-    for level, expected in ((Level.INPUTS - 1, 0), (Level.INPUTS, 1)):
+    for level, expected in ((FeatureLevel.INPUTS - 1, 0), (FeatureLevel.INPUTS, 1)):
         world.gateway.advised(GatewayAdvice("", "", level=level))
         client.data_received(line(world.input()))
         assert len(world.workers[0].take()) == expected
@@ -215,7 +215,7 @@ def test_inputs_stay_in_phase_with_the_ticks_after_a_step_of_the_system_clock(
     world.workers[1].take()
     world.loop.run(2.0)
     rounds = {row.at for row in world.workers[1].take()}
-    worker_times = [at + copysign(CATCH_UP, step_s) * (at - stepped_at) for at in rounds]
+    worker_times = [at + copysign(MAX_SLEW_RATE, step_s) * (at - stepped_at) for at in rounds]
     assert len(rounds) >= 38
     assert all(0 < -time % PERIOD_S < 2 * MARGIN_S for time in worker_times)
     assert len({time // PERIOD_S for time in worker_times}) == len(rounds), "one round for each tick"

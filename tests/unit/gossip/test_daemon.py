@@ -20,7 +20,7 @@ from connserver.errors import ClusterError
 from connserver.limits import GOSSIP_MESSAGE_BYTES
 from connserver.protocol.ids import GroupId
 from connserver.runtime.process import ProcessOptions
-from connserver.runtime.timers import JoinedTimers
+from connserver.runtime.timers import CoalescedTimers
 from connserver.system import boot_id
 from connserver.transport import sockets
 from gossip import daemon
@@ -143,7 +143,9 @@ def test_closed_logs_do_nothing_more(tmp_path: Path) -> None:
     """The loop runs on for a turn, when the files and sockets are closed already."""
     loop, owner = asyncio.new_event_loop(), Mock()
     loop.set_exception_handler(owner.exception)
-    logs = LogShell(loop, "demo", "n1", 1, 1, KNOWN, tmp_path, ReplicationConfig(), owner, JoinedTimers(loop))
+    logs = LogShell(
+        loop, "demo", "n1", 1, 1, KNOWN, tmp_path, ReplicationConfig(), owner, CoalescedTimers(loop)
+    )
     logs.place("a" * 16, {0: ("n1", "n2", "n3")}, KNOWN, {}, {})
     logs.close(clean=False)
     owner.reset_mock()

@@ -9,7 +9,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from connserver.cluster.activity_page import RunningNote
+from connserver.cluster.activity_page import ActivityWriter
 from connserver.cluster.codec import decode
 from connserver.cluster.messages import (
     AdminReply,
@@ -188,7 +188,7 @@ class PrimaryHarness:
         )
         self.group.set_time(1000.0)
         self.group.load()
-        self.note = RunningNote(folder / "w-0.running")
+        self.note = ActivityWriter(folder / "w-0.running")
         receipts = Receipts(self.backup.retained)
         suspects = Suspects(self.backup.store)
         self.quarantine = Quarantine(self.group, self.note, suspects, lambda text: "n1-q1")

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from connserver.cluster.activity_page import RunningNote
+from connserver.cluster.activity_page import ActivityWriter
 from connserver.cluster.admin_api.plugins import ChangePlugin, CheckPluginChange
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import AdminReply, AdminRequest, Entry, Image
@@ -132,7 +132,7 @@ class Primary:
             group=0,
             plugins=self.start_versions(store),
             clock=lambda: self.world.now,
-            note=RunningNote(self.folder / "w-0.running"),
+            note=ActivityWriter(self.folder / "w-0.running"),
             memory=None,
             archive=None,
         )

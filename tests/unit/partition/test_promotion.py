@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.cluster.activity_page import NoteReader
+from connserver.cluster.activity_page import ActivityReader
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import Deliver, OpenStream, RequestKind, Requests
 from connserver.plugin import Result
@@ -91,7 +91,7 @@ def test_loading_a_large_group_reports_progress(tmp_path: Path) -> None:
     first = PrimaryHarness(tmp_path)
     for number in range(3 * 4_096):
         first.group.system_objects.write((1 << 30) + number, "cs.cursor", {"source": number, "number": 1})
-    before = NoteReader(tmp_path / "note").progress
+    before = ActivityReader(tmp_path / "note").progress
     worker = Promoted(tmp_path, assemble([]), first.backup)
     worker.active.stop()
     assert worker.note.progress - before >= 3

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, HttpRequest, Object, Plugin
-from connserver.limits import KEPT_REPLIES
+from connserver.limits import MAX_CACHED_REPLIES
 from partition.group.http import budgets as http_budgets
 from partition.group.http.answers import StoredAnswer
 from partition.group.http.requests import HEADER_KEY_RETENTION_S
@@ -126,7 +126,7 @@ def test_new_users_and_anonymous_requests_share_the_budget_of_their_address(
 def test_a_session_keeps_large_replies_only_where_a_repetition_would_do_harm(world: TestWorld) -> None:
     ann = world.login("ann")
     (session,) = world._cluster.groups[0].sessions.of_user(int(ann.oid, 16))
-    for _ in range(KEPT_REPLIES):
+    for _ in range(MAX_CACHED_REPLIES):
         ann.call("game.read", size=20_000)
     assert session.replies.size <= CACHE_BYTES
     assert ann.call("game.count")["id"] in session.replies

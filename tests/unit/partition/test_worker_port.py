@@ -81,7 +81,7 @@ def test_a_worker_waits_for_its_port_and_names_it(tmp_path: Path, reasons: list[
 def test_a_worker_waits_for_the_address_of_its_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reasons: list[str]
 ) -> None:
-    monkeypatch.setattr(resolver, "FAILED_S", 0)
+    monkeypatch.setattr(resolver, "NEGATIVE_CACHE_S", 0)
     names = FakeDns(monkeypatch)
 
     async def story() -> None:

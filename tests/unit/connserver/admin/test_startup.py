@@ -95,7 +95,7 @@ def test_a_full_disk_ends_the_first_start_and_later_only_warns(
 ) -> None:
     config = ClusterConfig(cluster=ClusterSection(name="gems"), local=LocalConfig(state_dir=tmp_path / "new"))
     assert full_disks(config) == ""
-    monkeypatch.setattr(free_space, "MIN_BYTES", 1 << 70)
+    monkeypatch.setattr(free_space, "MIN_FREE_BYTES", 1 << 70)
     with pytest.raises(ClusterError, match=f"^the disk of {tmp_path} is full: make room there, or choose"):
         full_disks(config)
     for node in config.nodes:

@@ -14,7 +14,7 @@ from connserver.admin import groups as operations
 from connserver.admin.groups import groups_after_split
 from connserver.cli import groups as commands
 from connserver.cluster.admin_api.status import RoutingTable
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import AwaitingSplit, ClusterError, OutcomeUnknown
 from connserver.protocol.ids import Groups, even_groups
 from tests.support.admin import FakeAdmin
@@ -51,7 +51,9 @@ class Cluster(FakeAdmin):
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
         self.before.pop(command, lambda: None)()
         if command == "status":
-            return cluster_status(level=Level.SPLIT, processes=[] if self.splits else [self.new_worker])
+            return cluster_status(
+                level=FeatureLevel.SPLIT, processes=[] if self.splits else [self.new_worker]
+            )
         if command == "routes":
             routes = [
                 route(group, first_partition=first, state=self.states.get(group, "ready"), replicas=["n1"])

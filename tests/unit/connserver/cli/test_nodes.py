@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 
 from connserver.cli import group, nodes
 from connserver.cluster.admin_api.base import to_document
-from connserver.cluster.feature_levels import KNOWN, Level
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.config.in_force import InForce, NodeSettings, store_settings
 from connserver.config.shared import changes, digest_of, shared_text
@@ -192,7 +192,7 @@ def test_what_is_refused_leaves_the_file_as_it_was(
     "words", [("add", "n4", "10.77.0.14"), ("remove", "n3"), ("replace", "n3", "n4", "h")]
 )
 def test_during_an_upgrade_the_nodes_stay(world: World, words: tuple[str, ...]) -> None:
-    world.level = Level.FIRST
+    world.level = FeatureLevel.FIRST
     done = world.run(*words, "--yes")
     assert isinstance(done.exception, ClusterError) and not world.applied
     assert "then `cs-cluster upgrade --finish`" in str(done.exception)

@@ -24,7 +24,7 @@ from connserver.supervisor.forkserver import Lines
 from connserver.supervisor.launcher import LAST_LINE_CHARS, last_log_line, status_event
 from connserver.supervisor.link import storage_state
 from connserver.supervisor.rotation import rotate
-from connserver.supervisor.shell import MODULES, loading_order, started_as
+from connserver.supervisor.shell import MODULES, loading_order, spawn_modules
 
 
 def record(name: str, role: str, state: str, reason: str = "", endpoint: str = "") -> ProcessRecord:
@@ -247,8 +247,8 @@ class TestSupervisorParts:
         assert {load.split("=")[0] for load in order} == {"", *MODULES}
 
     def test_without_forking_the_packages_own_entries_are_started(self) -> None:
-        assert started_as(MODULES)["worker"] == "partition"
-        assert started_as({"worker": "fake"})["worker"] == "fake"
+        assert spawn_modules(MODULES)["worker"] == "partition"
+        assert spawn_modules({"worker": "fake"})["worker"] == "fake"
 
     @pytest.mark.parametrize(
         ("state", "reason", "wanted"),

@@ -24,7 +24,7 @@ from connserver.errors import (
     SessionKicked,
     SessionReplaced,
 )
-from connserver.limits import CLIENT_CONNECTIONS, CLIENT_ENTER_S, CLIENT_SILENCE_S, KEPT_REPLIES
+from connserver.limits import CLIENT_CONNECTIONS, CLIENT_LOGIN_TIMEOUT_S, CLIENT_SILENCE_S, MAX_CACHED_REPLIES
 from connserver.protocol.model import Message
 from tests.support.client_machine import LIMITS, Story
 
@@ -86,13 +86,13 @@ def test_an_old_pending_call_is_reported_before_its_reply_is_evicted(story: Stor
     """The server then keeps that call's reply, however many later calls complete."""
     slow = story.call("slow")
     sent = story.said()
-    for number in range(2, 4 * KEPT_REPLIES):
+    for number in range(2, 4 * MAX_CACHED_REPLIES):
         story.call("quick")
         sent += story.said()
         story.hear({"msg": "quick", "id": number, "status": 0})
         story.hear({"msg": "hello", "status": 0, "keepalive_ms": 4000, "limits": LIMITS})
     places = [index for index, one in enumerate(sent) if one["msg"] == "hello"]
-    assert len(places) >= 14 and max(b - a for a, b in itertools.pairwise(places)) < KEPT_REPLIES // 2
+    assert len(places) >= 14 and max(b - a for a, b in itertools.pairwise(places)) < MAX_CACHED_REPLIES // 2
     assert all(sent[place]["open"] == [1, sent[place + 1]["id"]] for place in places)
     assert [one["msg"] for one in sent].count("slow") == 1
     assert story.hear({"msg": "slow", "id": 1, "status": 0, "value": 7}) == [Answered(slow, {"value": 7})]
@@ -173,7 +173,7 @@ def test_a_login_may_take_longer_while_the_gateway_shows_that_it_is_alive() -> N
         story.now = min(story.now + 1, story.machine.deadline)
         story.take(story.machine.tick(story.now))
         story.hear({"msg": "keepalive"})
-    assert story.now - begun == CLIENT_ENTER_S
+    assert story.now - begun == CLIENT_LOGIN_TIMEOUT_S
 
 
 def test_the_silence_timeout_grows_if_all_gateways_are_silent() -> None:
@@ -184,7 +184,7 @@ def test_the_silence_timeout_grows_if_all_gateways_are_silent() -> None:
     for _ in range(5):
         waits.append(story.give_up())
         story.wait()
-    assert waits == [CLIENT_SILENCE_S, CLIENT_SILENCE_S, *[CLIENT_ENTER_S] * 3]
+    assert waits == [CLIENT_SILENCE_S, CLIENT_SILENCE_S, *[CLIENT_LOGIN_TIMEOUT_S] * 3]
     story.enter()
     story.call("a")
     story.hear({"msg": "a", "id": 1, "status": 0})

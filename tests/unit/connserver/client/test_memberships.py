@@ -265,9 +265,7 @@ class Program:
             case "kick" if known != PLAIN or not any(
                 call.joins and call.room == PLAIN for call in self.session.calls
             ):
-                self.cluster.remove(
-                    known
-                )  # a cached reply does not show that the user was removed since
+                self.cluster.remove(known)  # a cached reply does not show that the user was removed since
 
     def answered(self, answer: Answered) -> None:
         """Complete a call. Joins complete as in `Client.join`."""

@@ -7,23 +7,23 @@ from pathlib import Path
 import pytest
 
 from connserver.cluster import activity_page as running
-from connserver.cluster.activity_page import NoteReader, RunningNote, end_leases, note_path
+from connserver.cluster.activity_page import ActivityReader, ActivityWriter, activity_page_path, revoke_leases
 from connserver.system import boot_clock_ns
 
 GRANT = 5 << 34 | 4
 
 
 @pytest.fixture
-def notes(tmp_path: Path) -> tuple[RunningNote, NoteReader]:
-    path = note_path(tmp_path, 3)
-    return RunningNote(path), NoteReader(path)
+def notes(tmp_path: Path) -> tuple[ActivityWriter, ActivityReader]:
+    path = activity_page_path(tmp_path, 3)
+    return ActivityWriter(path), ActivityReader(path)
 
 
 def later() -> float:
     return boot_clock_ns() / 1e9 + 100
 
 
-def test_a_lease_applies_to_one_grant_and_expires(notes: tuple[RunningNote, NoteReader]) -> None:
+def test_a_lease_applies_to_one_grant_and_expires(notes: tuple[ActivityWriter, ActivityReader]) -> None:
     worker, gossip = notes
     assert not worker.has_lease(0) and not worker.has_lease(GRANT)
     gossip.set_lease(GRANT, later())
@@ -37,15 +37,17 @@ def test_a_lease_applies_to_one_grant_and_expires(notes: tuple[RunningNote, Note
 
 
 def test_a_starting_gossip_process_revokes_all_leases(
-    notes: tuple[RunningNote, NoteReader], tmp_path: Path
+    notes: tuple[ActivityWriter, ActivityReader], tmp_path: Path
 ) -> None:
     worker, gossip = notes
     gossip.set_lease(GRANT, float("inf"))
-    end_leases(tmp_path)
+    revoke_leases(tmp_path)
     assert not worker.has_lease(GRANT)
 
 
-def test_the_running_request_stays_recorded_after_an_exception(notes: tuple[RunningNote, NoteReader]) -> None:
+def test_the_running_request_stays_recorded_after_an_exception(
+    notes: tuple[ActivityWriter, ActivityReader],
+) -> None:
     """The worker then exits, and two such exits quarantine the request."""
     note, reader = notes
     with note:
@@ -57,7 +59,7 @@ def test_the_running_request_stays_recorded_after_an_exception(notes: tuple[Runn
     assert reader.source == (1, 2, 3)
 
 
-def test_a_partially_written_lease_is_invalid(notes: tuple[RunningNote, NoteReader]) -> None:
+def test_a_partially_written_lease_is_invalid(notes: tuple[ActivityWriter, ActivityReader]) -> None:
     """Whichever bytes have been written, the old grant never gets the new expiry time."""
     worker, gossip = notes
     begin, size = running._LEASE_AT, running._LEASE.size

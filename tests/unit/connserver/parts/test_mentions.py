@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import mentions
 from connserver.parts.chat import Channel
 from connserver.parts.mentions import Mentions
@@ -25,7 +25,7 @@ class Town(NamedTuple):
     bob: Client
 
 
-def town(level: int = Level.PRIVACY) -> Town:
+def town(level: int = FeatureLevel.PRIVACY) -> Town:
     """Ann has left traces everywhere, and is no longer in any channel."""
     world = TestWorld([social_game()], partitions=3)
     world._cluster.set_level(level)
@@ -80,7 +80,7 @@ def test_an_erasure_reaches_every_holder_through_a_crash_at_any_step() -> None:
 
 
 def test_an_upgrading_cluster_stores_and_calls_only_what_the_previous_release_knows() -> None:
-    world, ann, bob = town(Level.SPLIT)
+    world, ann, bob = town(FeatureLevel.SPLIT)
     assert ann.call("blocks.add", name="bob")["code"] == "upgrading"
     bob.call("game.delete", name=ANN)
     known = {
@@ -94,15 +94,15 @@ def test_an_upgrading_cluster_stores_and_calls_only_what_the_previous_release_kn
         for kind in kinds_containing(world, "")
     )
 
-    world._cluster.set_level(Level.PRIVACY)
+    world._cluster.set_level(FeatureLevel.PRIVACY)
     world.login("next").call("game.erase")
     world.advance(1)
     assert_erased(world, bob)
 
 
 def test_unregistered_holders_are_found_through_a_crash_at_any_step() -> None:
-    world, _, bob = town(Level.SPLIT)
-    world._cluster.set_level(Level.PRIVACY)
+    world, _, bob = town(FeatureLevel.SPLIT)
+    world._cluster.set_level(FeatureLevel.PRIVACY)
 
     def erase() -> None:
         bob.call("game.delete", name=ANN)
@@ -114,8 +114,8 @@ def test_unregistered_holders_are_found_through_a_crash_at_any_step() -> None:
 
 
 def test_unregistered_holders_forget_a_player_who_logs_in_again_at_once() -> None:
-    world, ann, bob = town(Level.SPLIT)
-    world._cluster.set_level(Level.PRIVACY)
+    world, ann, bob = town(FeatureLevel.SPLIT)
+    world._cluster.set_level(FeatureLevel.PRIVACY)
     ann.call("game.erase")
     world.login(ANN)
     world.advance(1)
@@ -215,10 +215,10 @@ def test_deleted_channels_and_cases_leave_the_index() -> None:
     world.check()
 
 
-@pytest.mark.parametrize("level", [Level.SPLIT, Level.PRIVACY])
+@pytest.mark.parametrize("level", [FeatureLevel.SPLIT, FeatureLevel.PRIVACY])
 def test_a_new_name_reaches_channels_that_the_player_has_left(level: int) -> None:
     world, ann, bob = town(level)
-    world._cluster.set_level(Level.PRIVACY)
+    world._cluster.set_level(FeatureLevel.PRIVACY)
 
     def rename() -> None:
         ann.call("profile.set", name="Anonymous")
@@ -260,8 +260,8 @@ def test_undo_protects_penalties_and_skips_bookkeeping() -> None:
 
 
 def test_an_export_waits_until_unregistered_holders_are_indexed() -> None:
-    world, ann, _ = town(Level.SPLIT)
-    world._cluster.set_level(Level.PRIVACY)
+    world, ann, _ = town(FeatureLevel.SPLIT)
+    world._cluster.set_level(FeatureLevel.PRIVACY)
     refusal = ann.call("game.export")
     assert (refusal["error"], refusal["retry_after_ms"]) == ("overloaded", 2000)
     for _ in range(2):

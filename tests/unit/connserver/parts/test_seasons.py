@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from connserver import Context, Object, Plugin, Refused
 from connserver.cli import boards
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.parts import Leaderboard, Ranking, Schedule
 from connserver.parts.ranking import boards as ranking_boards
@@ -170,16 +170,16 @@ def test_a_mistaken_command_says_why_and_changes_nothing(command: Any, words: An
 
 def test_the_previous_season_is_not_changed_during_an_upgrade() -> None:
     world = played(game())
-    world._cluster.set_level(Level.SPLIT)
+    world._cluster.set_level(FeatureLevel.SPLIT)
     assert world.login("admin").call("game.disqualify", player="mallory")["code"] == "upgrading"
 
 
 # --- prizes ---
 
 
-@pytest.mark.parametrize("level", [Level.SPLIT, Level.PRIVACY])
+@pytest.mark.parametrize("level", [FeatureLevel.SPLIT, FeatureLevel.PRIVACY])
 @pytest.mark.parametrize("error", [KeyError("broken"), Refused("bag_full", retry_after_ms=1000)])
-def test_a_prize_that_fails_is_paid_later(level: Level, error: Exception) -> None:
+def test_a_prize_that_fails_is_paid_later(level: FeatureLevel, error: Exception) -> None:
     world = played(game([error] * 3, winners=1))
     world._cluster.set_level(level)
     world.advance(HOUR_S + 90)

@@ -15,7 +15,7 @@ from connserver.admin.cluster_secret import create_secret_file, replace_secret_f
 from connserver.cli import keygen
 from connserver.cli.plugin_secrets import _read_value, set_command
 from connserver.cluster.admin_api.plugins import SetSecret
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.config import load_cluster
 from connserver.errors import ClusterError, Retryable
 from connserver.plugin.secret_cipher import decrypt, encrypt
@@ -216,7 +216,7 @@ def test_nothing_is_stored_that_the_previous_release_or_this_worker_cannot_read(
     arguments = {"name": "A", "ciphertext": b"value", "updated": 1.0}
     with pytest.raises(ValueError, match="the worker cannot decrypt"):
         operate(operator.groups[0], "worker.secret.set", arguments, 0.0)
-    operator.cluster.set_level(Level.SPLIT)
+    operator.cluster.set_level(FeatureLevel.SPLIT)
     with pytest.raises(ValueError, match="upgrade --finish"):
         operator.set(**arguments)
     assert operator.problems() == {}

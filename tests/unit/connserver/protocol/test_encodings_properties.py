@@ -15,9 +15,9 @@ from connserver.errors import ClientError
 from connserver.limits import LARGEST_INTEGER, Limits
 from connserver.protocol.conversion import convert
 from connserver.protocol.encodings import Encoding, decode, encode
-from connserver.protocol.model import MAX_LEVELS, Value, check_message, pack, unpack
+from connserver.protocol.model import MAX_NESTING_DEPTH, Value, check_message, pack, unpack
 
-WIDE = Limits(nesting_levels=MAX_LEVELS, fields=1000)
+WIDE = Limits(nesting_levels=MAX_NESTING_DEPTH, fields=1000)
 LIMITS = Limits()
 CLASSIC, XML, JSON, MSGPACK = Encoding
 

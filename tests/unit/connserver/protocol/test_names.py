@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.protocol.names import forms_of, invisible_in, is_displayable
+from connserver.protocol.names import invisible_in, is_displayable, name_forms
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,9 @@ def test_the_invisible_character_is_named() -> None:
 
 def test_a_new_user_gets_the_composed_form_after_the_others_were_looked_up() -> None:
     composed, decomposed = "\u00e9va", "e\u0301va"
-    assert forms_of("ann") == ["ann"] and forms_of("日本") == ["日本"]
-    assert forms_of(composed) == [composed, decomposed, composed]
-    assert forms_of(decomposed) == [decomposed, composed]
-    assert forms_of("한" * 40) == ["한" * 40], "earlier releases had no name of that length in the other form"
+    assert name_forms("ann") == ["ann"] and name_forms("日本") == ["日本"]
+    assert name_forms(composed) == [composed, decomposed, composed]
+    assert name_forms(decomposed) == [decomposed, composed]
+    assert name_forms("한" * 40) == ["한" * 40], (
+        "earlier releases had no name of that length in the other form"
+    )

@@ -8,7 +8,7 @@ import itertools
 import pytest
 from hypothesis import given, strategies
 
-from connserver.protocol.shared_changes import Combined, apply, difference
+from connserver.protocol.shared_changes import MergedDelta, apply, difference
 from tests.support.values import exactly
 
 NAMES = strategies.sampled_from(["a", "b", "c", "d"])
@@ -32,7 +32,7 @@ def test_applying_a_delta_gives_the_new_state(old: dict, new: dict) -> None:
 
 @given(strategies.lists(STATES, min_size=2, max_size=5))
 def test_a_merged_delta_has_the_effect_of_its_parts(states: list[dict]) -> None:
-    combined = Combined()
+    combined = MergedDelta()
     for old, new in itertools.pairwise(states):
         following = difference(old, new, splice=False)
         kept = copy.deepcopy(following)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.runtime.clock import CATCH_UP, SteadyClock
+from connserver.runtime.clock import MAX_SLEW_RATE, SteadyClock
 
 
 class Machine:
@@ -28,7 +28,7 @@ def test_the_clock_slews_after_the_system_clock_is_set(jump: float) -> None:
         machine.steady += 0.1
         clock()
     followed = clock() - before - 1.0
-    assert abs(followed) == pytest.approx(min(abs(jump), CATCH_UP))
+    assert abs(followed) == pytest.approx(min(abs(jump), MAX_SLEW_RATE))
     assert followed * jump > 0
 
 

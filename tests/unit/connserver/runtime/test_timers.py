@@ -6,7 +6,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, cast
 
-from connserver.runtime.timers import ROUNDING_S, JoinedTimers
+from connserver.runtime.timers import ROUNDING_S, CoalescedTimers
 
 
 class Loop:
@@ -37,7 +37,7 @@ class Loop:
 
 def test_actions_share_wake_ups_and_run_within_their_windows() -> None:
     loop = Loop()
-    timers = JoinedTimers(cast(Any, loop))
+    timers = CoalescedTimers(cast(Any, loop))
     ran: dict[str, list[float]] = {"exact": [0.0], "loose": [0.0]}
 
     def exact() -> None:
@@ -67,7 +67,7 @@ def test_actions_share_wake_ups_and_run_within_their_windows() -> None:
 
 def test_an_action_with_an_inverted_window_runs_at_its_deadline_with_one_wake_up() -> None:
     loop = Loop()
-    timers = JoinedTimers(cast(Any, loop))
+    timers = CoalescedTimers(cast(Any, loop))
     ran: list[float] = []
     timers.set(lambda: ran.append(loop.now), 5, 2)
     loop.run(3)

@@ -16,8 +16,8 @@ from connserver.storage.connection import (
     _resolve_hosts,
     connect,
     describe,
-    use_system_authorities,
-    whereabouts,
+    describe_dsn,
+    use_system_certificates,
 )
 from connserver.util.resolver import RESOLVER
 
@@ -35,7 +35,7 @@ KNOWN = {"db.test": ("10.0.0.1", "fd00::1"), "10.0.0.2": ("10.0.0.2",)}
     ],
 )
 def test_a_dsn_is_described_by_host_port_and_database(dsn: str, expected: str) -> None:
-    assert whereabouts(dsn) == expected
+    assert describe_dsn(dsn) == expected
 
 
 @pytest.mark.parametrize(
@@ -64,10 +64,10 @@ def test_psycopg_uses_the_system_certificate_authorities(
         monkeypatch.setenv(name, "")  # so that it is restored
         monkeypatch.delenv(name)
     found = ssl.get_default_verify_paths()
-    use_system_authorities()
+    use_system_certificates()
     assert (os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR")) == (found.cafile, found.capath)
     monkeypatch.setenv("SSL_CERT_FILE", "/own.pem")
-    use_system_authorities()
+    use_system_certificates()
     assert os.environ["SSL_CERT_FILE"] == "/own.pem"
 
 

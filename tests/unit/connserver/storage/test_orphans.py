@@ -12,7 +12,7 @@ import pytest
 from connserver.errors import StorageError
 from connserver.storage import orphans
 from connserver.storage.account import Account
-from connserver.storage.orphans import clear_orphans, names_unknown_process
+from connserver.storage.orphans import names_unknown_process, terminate_orphans
 
 OURS = Path("/state/pg18")
 ACCOUNT = Account("somebody", 1234, 1234, foreign=False)
@@ -73,7 +73,7 @@ def test_only_postgresql_in_our_directory_is_terminated(machine: list[FakeProces
         FakeProcess(22, program="/b/initdb"),
     ]
     machine += [*strangers, *ours]
-    assert clear_orphans([OURS], ACCOUNT) == len(ours)
+    assert terminate_orphans([OURS], ACCOUNT) == len(ours)
     assert [stranger.got for stranger in strangers] == [[]] * len(strangers)
     assert not any(one.alive for one in ours)
 
@@ -81,7 +81,7 @@ def test_only_postgresql_in_our_directory_is_terminated(machine: list[FakeProces
 def test_a_postmaster_gets_sigint_and_its_children_no_signal(machine: list[FakeProcess]) -> None:
     postmaster, child, lost = FakeProcess(20), FakeProcess(21, parent=20), FakeProcess(30, parent=1)
     machine += [postmaster, child, lost]
-    clear_orphans([OURS], ACCOUNT)
+    terminate_orphans([OURS], ACCOUNT)
     assert postmaster.got == [signal.SIGINT, signal.SIGCONT]
     assert child.got[0] == signal.SIGCONT, "no signal of its own before its postmaster is gone"
     assert lost.got == [signal.SIGTERM, signal.SIGCONT]
@@ -89,7 +89,7 @@ def test_a_postmaster_gets_sigint_and_its_children_no_signal(machine: list[FakeP
 
 def test_a_process_that_ignores_signals_is_killed(machine: list[FakeProcess]) -> None:
     machine.append(FakeProcess(20, ends_at=frozenset({signal.SIGKILL})))
-    clear_orphans([OURS], ACCOUNT)
+    terminate_orphans([OURS], ACCOUNT)
     sent = [number for number in machine[0].got if number != signal.SIGCONT]
     assert sent == [signal.SIGTERM, signal.SIGQUIT, signal.SIGKILL]
 
@@ -97,7 +97,7 @@ def test_a_process_that_ignores_signals_is_killed(machine: list[FakeProcess]) ->
 def test_a_process_that_does_not_exit_is_an_error(machine: list[FakeProcess]) -> None:
     machine.append(FakeProcess(20, ends_at=frozenset()))
     with pytest.raises(StorageError, match=r"does not exit \(pid 20\)"):
-        clear_orphans([OURS], ACCOUNT)
+        terminate_orphans([OURS], ACCOUNT)
 
 
 def test_a_pid_file_is_kept_only_for_a_process_that_cannot_be_inspected(

@@ -175,7 +175,7 @@ def test_other_paths_and_methods_are_refused(service: Service) -> None:
 def test_slow_clients_are_disconnected_and_others_served(
     service: Service, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(web_server, "REQUEST_S", 1.0)
+    monkeypatch.setattr(web_server, "REQUEST_TIMEOUT_S", 1.0)
     slow = [
         socket.create_connection(("127.0.0.1", service.port)) for _ in range(web_server.MAX_CONNECTIONS - 1)
     ]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from connserver.transport import channels, pipes, sockets
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 from connserver.util.backoff import Backoff
 from tests.support.transport import in_loop, until
 
@@ -28,16 +28,16 @@ def test_only_the_newest_connection_of_an_identity_is_used(
             loop, context, f"{scheme}://{tmp_path}/w", lambda identity, data: arrived.append((identity, data))
         )
         assert endpoint == f"{scheme}://{tmp_path}/w"
-        assert listener.send(b"me", b"nobody yet") is Sent.UNREACHABLE
+        assert listener.send(b"me", b"nobody yet") is SendResult.UNREACHABLE
         for name in ("old", "new"):
             channel = channels.connect(loop, context, b"me", endpoint, answers[name].append)
-            await until(lambda channel=channel: channel.send(b"hello") is Sent.YES)  # type: ignore[misc]
+            await until(lambda channel=channel: channel.send(b"hello") is SendResult.YES)  # type: ignore[misc]
             await until(lambda name=name: len(arrived) == 1 + (name == "new"))  # type: ignore[misc]
-            assert listener.send(b"me", name.encode()) is Sent.YES
+            assert listener.send(b"me", name.encode()) is SendResult.YES
             await until(lambda name=name: answers[name] == [name.encode()])  # type: ignore[misc]
         assert arrived == [(b"me", b"hello")] * 2 and answers["old"] == [b"old"]
         channel.close()
-        await until(lambda: listener.send(b"me", b"gone") is Sent.UNREACHABLE)
+        await until(lambda: listener.send(b"me", b"gone") is SendResult.UNREACHABLE)
         listener.close()
         context.destroy(linger=0)
 

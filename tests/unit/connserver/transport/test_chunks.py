@@ -60,7 +60,7 @@ def test_a_socket_reports_each_chunk_of_a_large_message() -> None:
         router.on_chunk = lambda frames: heard.append(frames[0])
         assert dealer.poll(5_000, zmq.POLLOUT)
         for message in (LONG, b"short"):
-            assert sockets.send(dealer, [b"topic", message]) is sockets.Sent.YES
+            assert sockets.send(dealer, [b"topic", message]) is sockets.SendResult.YES
         found = []
         while len(found) < 2 and router.poll(5_000):
             if (frames := sockets.receive(router)) is not None:

@@ -18,7 +18,7 @@ from connserver.transport.driver import (
     Flush,
     Port,
 )
-from connserver.transport.sockets import Sent, Socket
+from connserver.transport.sockets import SendResult, Socket
 
 
 class Loop:
@@ -105,7 +105,7 @@ def test_messages_that_arrive_during_a_send_are_read(loop: Loop, inbox: Inbox) -
     sender = port(loop, inbox, got.append)
     loop.turn()
     inbox.comes_with_a_send = [[b"swallowed edge"]]
-    assert sender.send([b"out"]) is Sent.YES
+    assert sender.send([b"out"]) is SendResult.YES
     loop.turn()
     assert got == [[b"swallowed edge"]]
 
@@ -148,7 +148,7 @@ def test_a_closed_port_reads_nothing(loop: Loop, inbox: Inbox) -> None:
     closing.close()
     loop.turn()
     assert got == []
-    assert closing.send([b"out"]) is Sent.UNREACHABLE
+    assert closing.send([b"out"]) is SendResult.UNREACHABLE
 
 
 def test_frames_of_a_message_stay_together(loop: Loop, inbox: Inbox) -> None:
@@ -157,7 +157,7 @@ def test_frames_of_a_message_stay_together(loop: Loop, inbox: Inbox) -> None:
     inbox.waiting.extend([[b"peer", b"one"], [b"alone"], [b"peer", b"two", b"three"]])
     loop.turn()
     assert got == [[b"peer", b"one"], [b"alone"], [b"peer", b"two", b"three"]]
-    assert sender.send([b"peer", b"out"]) is Sent.YES and sender.send([b"alone"]) is Sent.YES
+    assert sender.send([b"peer", b"out"]) is SendResult.YES and sender.send([b"alone"]) is SendResult.YES
     assert inbox.sent == [(b"peer", True), (b"out", False), (b"alone", False)]
 
 

@@ -11,7 +11,7 @@ from zmq.utils.monitor import parse_monitor_message
 
 from connserver.transport import sockets
 from connserver.transport.security import KeyPair, Keyring, key_pair
-from connserver.transport.sockets import Context, Peer, PeerMonitor, Sent
+from connserver.transport.sockets import Context, Peer, PeerMonitor, SendResult
 from tests.support.transport import NEW, OLD, OTHER, PORTS, say, wait, write
 
 
@@ -51,7 +51,7 @@ def test_members_connect_and_others_learn_that_their_secret_is_wrong(
     for context in (stranger, plain):
         dealer, monitor = sockets.watched_dealer(context, b"stranger", endpoint)
         seen(monitor, Peer.OTHER_SECRET)
-        assert sockets.send(dealer, [b"hello"]) is Sent.FULL
+        assert sockets.send(dealer, [b"hello"]) is SendResult.FULL
         monitor.close()
     plain.destroy(linger=0)
 

@@ -15,7 +15,7 @@ from connserver.transport import links, sockets
 from connserver.transport.channels import connect
 from connserver.transport.driver import new_loop, open_context
 from connserver.transport.security import Keyring
-from connserver.transport.sockets import Context, Sent
+from connserver.transport.sockets import Context, SendResult
 from connserver.util.resolver import Resolver
 from tests.support.fake_dns import FakeDns
 from tests.support.transport import NEW, PORTS, say, until, write
@@ -62,10 +62,10 @@ def test_a_socket_connects_once_the_host_name_is_resolved(names: FakeDns) -> Non
         port = sockets.bind(router, PORTS).rpartition(":")[2]
         late = connect(loop, context, b"late", f"tcp://{NAME}:{port}", lambda _: None)
         early = connect(loop, context, b"early", f"tcp://127.0.0.1:{port}", lambda _: None)
-        await until(lambda: early.send(b"hello") is Sent.YES)
-        assert late.send(b"hello") is Sent.FULL and names.asked == [NAME]
+        await until(lambda: early.send(b"hello") is SendResult.YES)
+        assert late.send(b"hello") is SendResult.FULL and names.asked == [NAME]
         names.held[NAME].set()
-        await until(lambda: late.send(b"hello") is Sent.YES)
+        await until(lambda: late.send(b"hello") is SendResult.YES)
         late.close()
         early.close()
         context.destroy(linger=0)

@@ -10,7 +10,7 @@ import pytest
 
 from connserver.transport import pipes
 from connserver.transport.pipes import Pipe, PipeServer
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 from tests.support.transport import TIMEOUT_S, in_loop, until
 
 
@@ -41,15 +41,15 @@ def test_messages_arrive_whole_and_in_order_both_ways(tmp_path: Path) -> None:
         sizes = [0, 1, 3, 70_000, 5, 3_000_000, 0, 200]
         messages = [bytes([number]) * size for number, size in enumerate(sizes)]
         for message in messages:
-            assert client.end.send(message[2:], before=message[:2]) is Sent.YES
+            assert client.end.send(message[2:], before=message[:2]) is SendResult.YES
         await until(lambda: len(server.heard) == len(messages))
         assert server.heard == [(b"one", message) for message in messages]
         for message in messages:
-            assert server.end.send(b"one", message) is Sent.YES
+            assert server.end.send(b"one", message) is SendResult.YES
         await until(lambda: len(client.heard) == len(messages))
         assert client.heard == messages
         client.end.close()
-        await until(lambda: server.end.send(b"one", b"") is Sent.UNREACHABLE)
+        await until(lambda: server.end.send(b"one", b"") is SendResult.UNREACHABLE)
         server.end.close()
 
     in_loop(story)
@@ -58,14 +58,14 @@ def test_messages_arrive_whole_and_in_order_both_ways(tmp_path: Path) -> None:
 def test_a_pipe_reconnects_until_a_server_listens(tmp_path: Path) -> None:
     async def story(loop: asyncio.AbstractEventLoop) -> None:
         client = Client(loop, tmp_path / "p")
-        assert client.end.send(b"too soon") is Sent.UNREACHABLE
+        assert client.end.send(b"too soon") is SendResult.UNREACHABLE
         for life in (1, 2):
             server = Server(loop, tmp_path / "p")  # the second finds the file of the first
             await until(lambda life=life: client.connected == life)  # type: ignore[misc]
-            assert client.end.send(b"here") is Sent.YES
+            assert client.end.send(b"here") is SendResult.YES
             await until(lambda server=server: server.heard == [(b"one", b"here")])  # type: ignore[misc]
             server.end.close()
-            await until(lambda: client.end.send(b"lost") is Sent.UNREACHABLE)
+            await until(lambda: client.end.send(b"lost") is SendResult.UNREACHABLE)
         client.end.close()
         server = Server(loop, tmp_path / "p")
         await asyncio.sleep(0)
@@ -89,7 +89,7 @@ def test_a_new_connection_replaces_one_of_the_same_name(tmp_path: Path) -> None:
         second.end.send(b"2")
         await until(lambda: server.heard[-1] == (b"one", b"2"))
         for name, who in ((b"one", second), (b"other", other)):
-            assert server.end.send(name, name) is Sent.YES
+            assert server.end.send(name, name) is SendResult.YES
             await until(lambda name=name, who=who: who.heard == [name])  # type: ignore[misc]
         assert first.heard == []
         for client in (second, other):
@@ -106,12 +106,12 @@ def test_an_older_connection_whose_name_is_read_later_replaces_nothing(tmp_path:
         server = Server(loop, tmp_path / "p")
         reader, older = await asyncio.open_unix_connection(tmp_path / "p")
         newer = Client(loop, tmp_path / "p")
-        await until(lambda: server.end.send(b"one", b"first") is Sent.YES)
+        await until(lambda: server.end.send(b"one", b"first") is SendResult.YES)
         older.write(b"\3\0\0\0one" + b"\4\0\0\0late")
         ended = asyncio.ensure_future(reader.read())
         await until(lambda: ended.done() or bool(server.heard))
         assert server.heard == [] and ended.result() == b""
-        assert server.end.send(b"one", b"second") is Sent.YES
+        assert server.end.send(b"one", b"second") is SendResult.YES
         await until(lambda: newer.heard == [b"first", b"second"])
         assert newer.connected == 1
         for end in (older, newer.end, server.end):
@@ -129,11 +129,11 @@ def test_unread_messages_are_limited_and_later_ones_are_complete(
         server, client = Server(loop, tmp_path / "p"), Client(loop, tmp_path / "p")
         await until(lambda: client.connected == 1)
         sent = 0
-        while client.end.send(b"%06d" % sent * 10_000) is Sent.YES:  # nobody reads in this turn
+        while client.end.send(b"%06d" % sent * 10_000) is SendResult.YES:  # nobody reads in this turn
             sent += 1
             assert sent < 1000
         await until(lambda: len(server.heard) == sent)
-        await until(lambda: client.end.send(b"later") is Sent.YES)
+        await until(lambda: client.end.send(b"later") is SendResult.YES)
         await until(lambda: len(server.heard) == sent + 1)
         expected = [b"%06d" % number * 10_000 for number in range(sent)]
         assert [payload for _, payload in server.heard] == [*expected, b"later"]

@@ -21,7 +21,7 @@ NAME = "n1.test"
 
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> FakeDns:
-    monkeypatch.setattr(resolver, "FAILED_S", 0)
+    monkeypatch.setattr(resolver, "NEGATIVE_CACHE_S", 0)
     return FakeDns(monkeypatch)
 
 
@@ -67,7 +67,7 @@ asked.wait()
 
 
 def test_a_failed_lookup_is_cached_briefly(names: FakeDns, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resolver, "FAILED_S", 60)
+    monkeypatch.setattr(resolver, "NEGATIVE_CACHE_S", 60)
     asking = Resolver()
     assert asking.find(NAME) == () == asking.find(NAME)
     assert names.asked == [NAME]

@@ -11,7 +11,7 @@ import pytest
 from connserver.config import load_cluster
 from connserver.errors import ConfigError
 from connserver.transport.security import read_secrets
-from connserver.util.text_file import decode_text, dsn_of, secret_forms
+from connserver.util.text_file import decode_text, parse_dsn, secret_forms
 from partition.callbacks.manifest import read_manifest
 
 SAVED = {
@@ -56,7 +56,7 @@ def test_every_file_is_read_as_editors_save_it(editor: str, tmp_path: Path) -> N
     ],
 )
 def test_a_dsn_can_be_quoted_and_named(written: str, dsn: str) -> None:
-    assert dsn_of(written.encode()) == dsn
+    assert parse_dsn(written.encode()) == dsn
 
 
 def test_the_first_form_of_a_secret_is_that_of_earlier_releases() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from connserver.auth.resume_tokens import hashed
 from connserver.cluster.messages import RequestKind
-from connserver.limits import KEPT_REPLIES, Limits
+from connserver.limits import MAX_CACHED_REPLIES, Limits
 from connserver.protocol.encodings import Encoding
 from connserver.protocol.ids import even_groups
 from connserver.protocol.model import Message, unpack
@@ -512,10 +512,10 @@ def test_bytes_over_the_allowance_pause_the_client() -> None:
 def test_requests_in_flight_are_limited_to_the_kept_replies() -> None:
     story = Story(limits=Limits(requests_in_flight=1_000, messages_per_s=100_000, bytes_per_s=1 << 30))
     story.logs_in()
-    story.machine.backlog += [b'{"msg":"a"}'] * (KEPT_REPLIES + 10)
+    story.machine.backlog += [b'{"msg":"a"}'] * (MAX_CACHED_REPLIES + 10)
     while ContinueSoon() in story.works():
         pass
-    assert story.in_flight == KEPT_REPLIES and len(story.machine.backlog) == 10
+    assert story.in_flight == MAX_CACHED_REPLIES and len(story.machine.backlog) == 10
     assert len(forwarded(story.is_answered(3))) == 3
 
 

@@ -8,7 +8,7 @@ import random
 import pytest
 
 from connserver.protocol.encodings import Encoding, encode
-from connserver.protocol.model import unpack_checked
+from connserver.protocol.model import unpack_trusted
 from gateway.connection.window import LAST, MIN_WINDOW_BYTES, MORE, READ, Window, numbered
 
 
@@ -62,6 +62,6 @@ def test_a_number_is_one_more_field(fields: int, number: int) -> None:
     import msgpack
 
     assert msgpack.unpackb(packed) == expected
-    assert unpack_checked(encode(Encoding.MSGPACK, message)) == message
+    assert unpack_trusted(encode(Encoding.MSGPACK, message)) == message
     classic = encode(Encoding.CLASSIC, message)
     assert numbered(classic, number, Encoding.CLASSIC) == classic

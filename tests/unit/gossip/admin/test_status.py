@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from connserver.cluster.messages import AlertRecord, GatewayReport, ProcessRecord, ProcessTable
-from connserver.limits import REPORTER_SILENT_MS
+from connserver.limits import REPORT_TIMEOUT_MS
 from gossip.admin.status import merged_alerts, timestamp
 from gossip.workers.replication import LogProblem
 from tests.unit.gossip.mesh import WALL_MS, Mesh
@@ -190,7 +190,7 @@ def test_a_supervisor_can_report_that_storage_is_down(mesh: Mesh) -> None:
 
 
 def test_a_silent_gateway_is_removed(mesh: Mesh) -> None:
-    mesh.run(REPORTER_SILENT_MS / 1000 + 1)
+    mesh.run(REPORT_TIMEOUT_MS / 1000 + 1)
     assert mesh.result("n2", "status")["gateways"] == []
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from connserver.cluster.messages import GatewayReport, ProcessRecord, ProcessTable
-from connserver.limits import REPORTER_SILENT_MS
+from connserver.limits import REPORT_TIMEOUT_MS
 from connserver.protocol.records import replace
 from gossip.membership.local_reports import LocalReports
 from gossip.workers.worker_processes import Urgency
 
-SILENT_S = REPORTER_SILENT_MS / 1000
+SILENT_S = REPORT_TIMEOUT_MS / 1000
 REPORT = GatewayReport("gw-n1-0", 4711, "127.0.0.1:9000", 3, 10)
 ROW = ProcessRecord("n1", "gateway", "gw-n1-0", 4711, "ready", 0, "", "")
 

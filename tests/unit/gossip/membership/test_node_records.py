@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from connserver.cluster.messages import GatewayReport, GroupPosition, NodeRecord, RecordVersion
-from connserver.limits import GOSSIP_ASK_MS, GOSSIP_RECORD_MS
+from connserver.limits import GOSSIP_RECORD_MS, GOSSIP_RETRY_MS
 from connserver.protocol.records import replace
 from gossip.membership.node_records import OwnRecord, PeerRecords, empty_record
 from tests.unit.gossip.mesh import Mesh
@@ -103,7 +103,7 @@ def test_a_newer_record_is_requested_until_it_arrives() -> None:
     newer = [RecordVersion("n2", 1, 3), RecordVersion("nx", 1, 1), RecordVersion("n1", 1, 1)]
     assert book.to_request("n2", newer, 0.0) == ["n2"]
     assert book.to_request("n2", newer, 0.1) == []
-    later = GOSSIP_ASK_MS / 1000
+    later = GOSSIP_RETRY_MS / 1000
     assert book.to_request("n2", newer, later) == [], "another node is asked first"
     assert book.to_request("n3", newer, later) == ["n2"]
     assert book.to_request("n3", newer, 3 * later) == ["n2"], "there is no other"

@@ -10,7 +10,7 @@ import pytest
 
 from connserver.config import Locations, load_cluster
 from connserver.transport import sockets
-from connserver.transport.sockets import Sent
+from connserver.transport.sockets import SendResult
 from gossip.peers.handshake import Handshake, read
 from gossip.peers.links import PeerEvents, PeerLinks
 from gossip.peers.pipes import PeerPipes
@@ -31,7 +31,7 @@ def test_a_node_that_is_not_in_cluster_toml_is_unreachable(tmp_path: Path, kind:
         loop = asyncio.get_running_loop()
         links = kind(loop, context, locations, Handshake("n1"), [], [], PeerEvents(lambda *_: None))
         await asyncio.sleep(0)
-        assert links.send("n2", b"log", b"") is Sent.UNREACHABLE
+        assert links.send("n2", b"log", b"") is SendResult.UNREACHABLE
         links.close()
 
     try:
@@ -115,14 +115,14 @@ def test_the_exit_of_a_peer_is_reported_but_not_that_of_one_that_never_ran(
         loop = asyncio.get_running_loop()
         first, second = links(loop, "n1"), links(loop, "n2")
         try:
-            await until(lambda: first.send("n2", b"log", b"x") is Sent.YES)
+            await until(lambda: first.send("n2", b"log", b"x") is SendResult.YES)
             await until(lambda: ("n1", b"log", b"x") in received)
             while not published:  # a subscription takes a moment
                 second.publish(b"log", b"to all")
                 await asyncio.sleep(0.001)
             assert set(published) == {("n2", b"log", b"to all")} and down == []
             first.reconnect("n2", locations)
-            await until(lambda: first.send("n2", b"log", b"y") is Sent.YES)
+            await until(lambda: first.send("n2", b"log", b"y") is SendResult.YES)
             await until(lambda: ("n1", b"log", b"y") in received)
             assert down == [], "a new connection is not an exit"
             second.close()

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Entry, ReconfigEntry, Status, encode_reconfig_entry, entry_crc
 from gossip.consensus.records import Append, Base, Boot, Entered, Formed, Opened
@@ -226,16 +226,16 @@ def test_a_log_with_configs_keeps_its_format(tmp_path: Path) -> None:
     """Also if the node has forgotten the active feature level."""
     reconfig_entry = encode_reconfig_entry(ReconfigEntry(1 << 32, ("n1", "n2", "n4")))
     last = Entry(2, 0, entry_crc(2, reconfig_entry), reconfig_entry)
-    files = WalFiles.open(tmp_path, BOOT, Level.FIRST).files
+    files = WalFiles.open(tmp_path, BOOT, FeatureLevel.FIRST).files
     files.append((Formed(GroupId(0), 1, 0, NODES, False, "n1"), Opened(GroupId(0))), sync=True)
     files.append((Append(GroupId(0), entry(1)),), sync=False)
     assert formats(tmp_path) == [3]
-    files.use(Level.RECONFIGURATION)
+    files.use(FeatureLevel.RECONFIGURATION)
     files.append((Append(GroupId(0), last),), sync=True)
     assert formats(tmp_path) == [3, 4]
     files.append((Entered(GroupId(0), 1 << 32, ("n1", "n2", "n4"), awaits_log=False),), sync=True)
     files.close(clean=False)
-    reopened = WalFiles.open(tmp_path, BOOT, Level.FIRST)
+    reopened = WalFiles.open(tmp_path, BOOT, FeatureLevel.FIRST)
     group = reopened.node.groups[GroupId(0)]
     assert (group.view, group.placement, group.head) == (1 << 32, ("n1", "n2", "n4"), 2)
     assert formats(tmp_path) == [3, 4]

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from connserver.cluster import activity_page as running
-from connserver.cluster.activity_page import NoteReader, RunningNote, note_path
+from connserver.cluster.activity_page import ActivityReader, ActivityWriter, activity_page_path
 from gossip.workers.crash_notes import forget, unreported_crashes
 
 WORKER = """
 import os, signal, sys
 from pathlib import Path
-from connserver.cluster.activity_page import RunningNote
-note = RunningNote(Path(sys.argv[1]))
+from connserver.cluster.activity_page import ActivityWriter
+note = ActivityWriter(Path(sys.argv[1]))
 note.enter(7, 8, int(sys.argv[2]))
 if sys.argv[3] == "idle":
     note.leave()
@@ -26,7 +26,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 def crash(folder: Path, group: int, sequence: int, how: str = "busy") -> None:
     """A worker of a group starts, and is killed."""
-    command = [sys.executable, "-P", "-c", WORKER, str(note_path(folder, group)), str(sequence), how]
+    command = [sys.executable, "-P", "-c", WORKER, str(activity_page_path(folder, group)), str(sequence), how]
     assert subprocess.run(command, check=False).returncode == -9
 
 
@@ -49,13 +49,13 @@ def test_a_crash_is_kept_until_it_is_reported_also_if_another_follows(tmp_path: 
 
 def test_an_idle_worker_leaves_no_crash_to_report(tmp_path: Path) -> None:
     crash(tmp_path, 0, 9, "idle")
-    note_path(tmp_path, 1).touch()
+    activity_page_path(tmp_path, 1).touch()
     assert sources(tmp_path) == []
 
 
 def test_a_crash_that_was_noticed_is_not_reported_again(tmp_path: Path) -> None:
     crash(tmp_path, 0, 9)
-    reader = NoteReader(note_path(tmp_path, 0))
+    reader = ActivityReader(activity_page_path(tmp_path, 0))
     reader.forget()
     reader.close()
     assert sources(tmp_path) == []
@@ -64,7 +64,7 @@ def test_a_crash_that_was_noticed_is_not_reported_again(tmp_path: Path) -> None:
 def test_a_running_worker_has_not_crashed_unless_the_machine_was_rebooted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    note = RunningNote(note_path(tmp_path, 0))
+    note = ActivityWriter(activity_page_path(tmp_path, 0))
     note.enter(7, 8, 9)
     assert sources(tmp_path) == []
     monkeypatch.setattr(running, "boot_id", lambda: "another")
@@ -75,7 +75,7 @@ def test_a_running_worker_has_not_crashed_unless_the_machine_was_rebooted(
 def test_a_reused_pid_is_another_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as earlier:
         earlier.setattr(running, "started_at", lambda pid: 1)
-        note = RunningNote(note_path(tmp_path, 0))
+        note = ActivityWriter(activity_page_path(tmp_path, 0))
     note.enter(7, 8, 9)
     assert sources(tmp_path) == [(0, 9)]
     note.close()

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from connserver.cluster.messages import WorkerReport
-from connserver.limits import REPORTER_SILENT_MS
+from connserver.limits import REPORT_TIMEOUT_MS
 from connserver.protocol.ids import GroupId
 from gossip.workers.hang_detection import CHECK_INTERVAL_S
 from tests.unit.gossip.mesh import serving
 
-SILENT_S = REPORTER_SILENT_MS / 1000
+SILENT_S = REPORT_TIMEOUT_MS / 1000
 
 
 class Story:

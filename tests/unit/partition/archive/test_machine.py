@@ -488,8 +488,8 @@ def test_a_primary_promoted_again_requests_the_group_again() -> None:
 def test_a_group_enters_the_round_stored_in_postgresql() -> None:
     story = Story()
     story.lead()
-    assert story.do(lambda machine: machine.present_round(1, story.now)) == [RoundBegan(1)]
-    assert story.do(lambda machine: machine.present_round(1, story.now)) == []
+    assert story.do(lambda machine: machine.current_round(1, story.now)) == [RoundBegan(1)]
+    assert story.do(lambda machine: machine.current_round(1, story.now)) == []
     story.add(1, image(7, b"one"))
     story.add(2, Image(ROUND_LOCAL, ROUND, 1, msgpack.packb({"round": 1})), image(7, b"two"))
     first = story.write()
@@ -499,7 +499,7 @@ def test_a_group_enters_the_round_stored_in_postgresql() -> None:
     assert isinstance(second, Write), "the rest of what was due follows at once"
     assert (second.op, second.round, contents(second)[7]) == (2, 1, b"two")
     story.do(lambda machine: machine.written())
-    assert story.do(lambda machine: machine.present_round(1, story.now)) == []
+    assert story.do(lambda machine: machine.current_round(1, story.now)) == []
 
 
 def test_a_world_that_stays_incomplete_is_reported() -> None:
@@ -511,7 +511,7 @@ def test_a_world_that_stays_incomplete_is_reported() -> None:
         ("as of 2", 2, "behind"),
         ("", 1, "ok"),
     ):
-        story.do(lambda machine, lacks=lacks: machine.present_round(0, story.now, lacks))  # type: ignore[misc]
+        story.do(lambda machine, lacks=lacks: machine.current_round(0, story.now, lacks))  # type: ignore[misc]
         story.now += seconds
         assert story.state == state
 
@@ -523,7 +523,7 @@ def test_an_idle_archiver_disconnects_until_something_changes() -> None:
     story.now += 60
     assert isinstance(story.decide(), Write), "first, everything is written"
     story.do(lambda machine: machine.written())
-    story.do(lambda machine: machine.present_round(1, story.now))
+    story.do(lambda machine: machine.current_round(1, story.now))
     story.now += 59
     assert story.decide() is None
     story.now += 1
@@ -538,12 +538,12 @@ def test_an_idle_archiver_disconnects_until_something_changes() -> None:
 def test_an_archiver_stays_connected_while_the_world_is_incomplete() -> None:
     story = Story(idle_s=60)
     story.lead()
-    story.do(lambda machine: machine.present_round(0, story.now, "as of 1"))
+    story.do(lambda machine: machine.current_round(0, story.now, "as of 1"))
     story.now += 100
     assert story.decide() is None
     for said in ([Woke()], []):  # others may have disconnected too early
-        assert story.do(lambda machine: machine.present_round(0, story.now, "as of 1")) == said
-    story.do(lambda machine: machine.present_round(0, story.now))
+        assert story.do(lambda machine: machine.current_round(0, story.now, "as of 1")) == said
+    story.do(lambda machine: machine.current_round(0, story.now))
     assert story.decide() == Close()
 
 

@@ -80,10 +80,10 @@ def test_names_must_also_fit_after_normalization() -> None:
     world = TestWorld([plugin])
     assert world.login("ann").call("room.join", room=GROWING * 100)["error"] == "bad_argument"
     with pytest.raises(ClientError, match="at most 255"):
-        world.login(names.forms_of(GROWING * 100)[-1])
+        world.login(names.name_forms(GROWING * 100)[-1])
 
 
 def test_text_that_is_too_long_for_a_name_is_not_normalized(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(names, "normalize")
     text = "a" + "\u0301\u0316" * 1_000
-    assert names.composed(text) == names.folded(text) == text and names.forms_of(text) == [text]
+    assert names.composed(text) == names.folded(text) == text and names.name_forms(text) == [text]

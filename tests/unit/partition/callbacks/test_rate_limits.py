@@ -8,7 +8,7 @@ import pytest
 
 from connserver import ClientError, Context, Member, Object, Plugin, RoomObject, method
 from connserver.cluster.messages import RequestKind
-from connserver.limits import BUCKETS_KEPT, Limits
+from connserver.limits import BUCKET_SWEEP_THRESHOLD, Limits
 from connserver.protocol.ids import even_groups, named_id
 from connserver.protocol.model import pack, unpack
 from partition.callbacks.rate_limits import MethodRates
@@ -64,10 +64,10 @@ def test_tabs_share_the_rate_of_a_fast_method_evenly(world: TestWorld, tabs: int
 def test_a_flood_of_keys_resets_no_limit_and_empty_buckets_are_dropped() -> None:
     rates = MethodRates()
     assert rates.take(0, "m", 1.0, 0.0) is None
-    for user in range(1, BUCKETS_KEPT + 10):
+    for user in range(1, BUCKET_SWEEP_THRESHOLD + 10):
         assert rates.take(user, "m", 1.0, 0.0) is None
     assert rates.take(0, "m", 1.0, 0.0) is not None
-    for user in range(BUCKETS_KEPT):
+    for user in range(BUCKET_SWEEP_THRESHOLD):
         rates.take(user, "other", 1.0, 10.0 + user)
     assert len(rates) < 100
 

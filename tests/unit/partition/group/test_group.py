@@ -7,11 +7,11 @@ import pytest
 
 from connserver import Context, Object, Plugin
 from connserver.cluster.messages import OutputKind, RequestKind
-from connserver.limits import KEPT_REPLIES, SESSIONS_PER_USER
+from connserver.limits import MAX_CACHED_REPLIES, SESSIONS_PER_USER
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.ids import even_groups, format_oid, named_id
 from connserver.protocol.model import pack
-from connserver.protocol.names import forms_of
+from connserver.protocol.names import name_forms
 from partition.callbacks import dispatch
 from partition.callbacks.assembly import assemble
 from partition.callbacks.plugin_table import PluginTable
@@ -93,14 +93,14 @@ def test_replies_to_requests_reported_as_pending_stay_cached() -> None:
     shards = empty()
     shards.login(1, "alice")
     pay = shards.call(1, "room.join", room="lobby", id=1)
-    for number in range(2, 3 * KEPT_REPLIES):
+    for number in range(2, 3 * MAX_CACHED_REPLIES):
         if number % 64 == 0:
             shards.call(1, "hello", open=[1] if number % 128 else "1")
         shards.call(1, "ping", id=number)
     assert shards.call(1, "room.join", room="lobby", id=1) == pay
     expired = shards.call(1, "ping", id=2)
     assert expired["error"] == "id_expired" and expired["reason"].endswith("it may have run")
-    for wrong in ("x", [1.5], list(range(KEPT_REPLIES + 1))):
+    for wrong in ("x", [1.5], list(range(MAX_CACHED_REPLIES + 1))):
         assert shards.call(1, "hello", open=wrong)["error"] == "bad_argument"
 
 
@@ -319,7 +319,7 @@ def test_a_name_that_is_typed_differently_finds_its_user() -> None:
 
     def log_in(connection: int, name: str) -> dict[str, Any]:
         """As a gateway does it."""
-        names = forms_of(name)
+        names = name_forms(name)
         while names:
             user, *names = names
             shards.home[connection] = even_groups(shards.groups).of(named_id("user", user))

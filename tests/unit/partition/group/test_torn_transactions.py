@@ -21,7 +21,7 @@ from connserver import (
     shared,
     transient,
 )
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from partition.testing import TestWorld
 
 plugin = Plugin("coins", version="1.0.0")
@@ -148,7 +148,7 @@ def test_coins_are_conserved_and_at_most_half_a_second_is_lost(seed: int) -> Non
     random = Random(seed)
     world = TestWorld([plugin], partitions=1 + seed % 2, seed=seed)
     if seed % 4 == 3:
-        world._cluster.set_level(Level.PRIVACY)
+        world._cluster.set_level(FeatureLevel.PRIVACY)
     names = ["ann", "bob", "cy"]
     miners = [world.login(name) for name in names]
     for miner in miners:

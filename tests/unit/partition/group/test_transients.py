@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, transient
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from partition.group import transient_pages, transients
 from partition.group.turn import Turn
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
@@ -177,13 +177,13 @@ def test_a_snapshot_that_shrinks_is_one_object_again(world: TestWorld) -> None:
 
 
 def test_a_large_snapshot_is_not_paged_until_the_upgrade_is_finished(world: TestWorld) -> None:
-    world._cluster.set_level(Level.PRIVACY)
+    world._cluster.set_level(FeatureLevel.PRIVACY)
     ann = world.login("ann")
     ann.call("boat.cast", first=0, count=10_000)
     world.advance(0.5)
     assert (snapshots(world), snapshots(world, TRANSIENT_PART)) == (1, 0)
     assert len(after_restart(world, ann)["nets"]) == 10_000
-    world._cluster.set_level(Level.INPUTS)
+    world._cluster.set_level(FeatureLevel.INPUTS)
     ann.call("boat.move", x=1)
     world.advance(0.5)
     assert snapshots(world) == 0 and len(after_restart(world, ann)["nets"]) == 10_000

@@ -61,7 +61,7 @@ class Colour(enum.StrEnum):
     RED = "red"
 
 
-class Level(enum.IntEnum):
+class FeatureLevel(enum.IntEnum):
     ONE = 1
 
 
@@ -178,7 +178,7 @@ def test_an_object_equals_a_plain_model_after_commits_and_rollbacks(size: int) -
 INVALID: list[dict[str, Any]] = [
     {"path": (1,)},
     {"path": {1}},
-    {"path": [Level.ONE]},
+    {"path": [FeatureLevel.ONE]},
     {"name": Colour.RED},
     {"name": "a\0"},
     {"name": "\ud800"},
@@ -261,7 +261,7 @@ SCALARS = st.sampled_from(
         "\ufffe",
         b"a",
         Ref(1),
-        Level.ONE,
+        FeatureLevel.ONE,
     ]
 )
 VALUES = st.recursive(

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from connserver.cluster.activity_page import NoteReader
+from connserver.cluster.activity_page import ActivityReader
 from connserver.cluster.admin_api.plugins import ReportCrash
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import (
@@ -522,7 +522,7 @@ def test_a_snapshot_has_the_state_at_the_time_of_the_request(primary: PrimaryHar
 def test_ticks_show_progress_and_an_idle_worker_notes_no_request(
     primary: PrimaryHarness, tmp_path: Path
 ) -> None:
-    reader = NoteReader(tmp_path / "w-0.running")
+    reader = ActivityReader(tmp_path / "w-0.running")
     before = reader.progress
     primary.call("count.new", id=1)
     primary.loop.run(2 * IDLE_TICK_S)
@@ -547,7 +547,7 @@ def test_a_burst_of_requests_gets_a_tick_instead_of_a_check_after_each(
 def test_a_request_is_noted_while_it_runs(
     primary: PrimaryHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    reader = NoteReader(tmp_path / "w-0.running")
+    reader = ActivityReader(tmp_path / "w-0.running")
     seen: list[object] = []
     request = primary.group.request
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cluster.activity_page import NoteReader
+from connserver.cluster.activity_page import ActivityReader
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import Image, OutputKind, RequestKind, Requests
 from connserver.protocol.model import pack
@@ -127,7 +127,7 @@ def test_an_entry_that_is_too_large_aborts_the_worker_with_its_call_noted(
 ) -> None:
     """It could never commit. The abort counts as a crash by that call, which is then quarantined."""
     blamed: list[object] = []
-    reader = NoteReader(tmp_path / "w-0.running")
+    reader = ActivityReader(tmp_path / "w-0.running")
     monkeypatch.setattr(os, "abort", lambda: blamed.append(reader.source))
     monkeypatch.setattr(serving, "ENTRY_BYTES", 10)
     monkeypatch.setattr(intake, "TURN_BYTES", 10)

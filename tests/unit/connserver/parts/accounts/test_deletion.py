@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from connserver.auth.player_keys import player_of
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from partition.testing import TestWorld
 from tests.support.accounts import (
     PASSWORD,
@@ -40,9 +40,9 @@ def test_deletion_needs_confirmation_and_any_password(world: TestWorld) -> None:
     assert outcome(ask(world, guest, "delete")) == "not_confirmed"
     assert outcome(ask(world, ann, "delete", confirm=True)) == "password"
     assert outcome(ask(world, ann, "delete", confirm=True, password="wrong horse")) == "wrong"
-    world._cluster.set_level(Level.SPLIT)
+    world._cluster.set_level(FeatureLevel.SPLIT)
     assert outcome(ask(world, ann, "delete", confirm=True, password=PASSWORD)) == "upgrading"
-    world._cluster.set_level(Level.PRIVACY)
+    world._cluster.set_level(FeatureLevel.PRIVACY)
     assert outcome(ask(world, guest, "delete", confirm=True)) == "ok"
     assert list(world.all("player")) == [ann.oid]
 
@@ -68,7 +68,7 @@ def test_a_deleted_account_leaves_nothing_whenever_a_worker_crashes() -> None:
     assert register(world, "annika").call("game.earn")["result"] == 5
 
 
-@pytest.mark.parametrize("level", [Level.SPLIT, Level.PRIVACY])
+@pytest.mark.parametrize("level", [FeatureLevel.SPLIT, FeatureLevel.PRIVACY])
 def test_an_erased_guests_name_leaves_the_accounts_that_its_device_entered(
     world: TestWorld, level: int
 ) -> None:
@@ -77,9 +77,9 @@ def test_an_erased_guests_name_leaves_the_accounts_that_its_device_entered(
     connect(world, ann, "1")
     enter(world, "phone", "annika")
     connect(world, open_as(world, "phone"), "1")
-    if level < Level.PRIVACY:  # the previous release knows devices only by name
+    if level < FeatureLevel.PRIVACY:  # the previous release knows devices only by name
         assert guest in repr(world.all("account-record"))
-        world._cluster.set_level(Level.PRIVACY)
+        world._cluster.set_level(FeatureLevel.PRIVACY)
         open_as(world, "annika")
     ask(world, open_as(world, "phone"), "delete", confirm=True)
     assert guest not in repr(world.all("account-record"))

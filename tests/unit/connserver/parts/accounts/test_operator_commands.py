@@ -12,7 +12,7 @@ from connserver.admin.objects import call_object, list_objects
 from connserver.admin.sessions import all_sessions
 from connserver.admin.users import change_roles, get_user, list_users, reset_password
 from connserver.auth.player_keys import player_of
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from connserver.parts.accounts.records import Records
 from partition.testing import TestWorld
@@ -138,7 +138,7 @@ def test_a_generated_password_expires_unless_it_is_used(world: TestWorld) -> Non
 def test_a_reset_says_what_it_cannot_do(world: TestWorld) -> None:
     with pytest.raises(ClusterError, match="has no password"):
         reset_password(operator(world), open_as(world, "guest").user)
-    world._cluster.set_level(Level.SPLIT)
+    world._cluster.set_level(FeatureLevel.SPLIT)
     ann = register(world, "ann")
     reset = reset_password(operator(world), "ann")
     assert not reset.signed_out and ann.closed and enter(world, "phone", "ann", reset.password) == ann.user

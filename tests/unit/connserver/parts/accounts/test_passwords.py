@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from connserver.auth.player_keys import player_of
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.parts import passwords
 from connserver.parts.accounts.kinds import device_hash
@@ -120,14 +120,14 @@ def test_each_hash_has_a_random_salt_and_its_parameters(world: TestWorld) -> Non
 
 
 def test_old_hashes_are_upgraded_at_sign_in_once_the_cluster_cannot_roll_back(world: TestWorld) -> None:
-    world._cluster.set_level(Level.SPLIT)
+    world._cluster.set_level(FeatureLevel.SPLIT)
     ann = register(world, "ann")
     assert enter(world, "phone", "ann") == ann.user and enter(world, "bot", "nobody") == "wrong"
     assert stored_name(world)["proof"] == passwords.hash_password(
         PASSWORD, passwords.derived_scheme("game ann")
     )
     assert not world.all("account-decoy")
-    world._cluster.set_level(Level.PRIVACY)
+    world._cluster.set_level(FeatureLevel.PRIVACY)
     assert enter(world, "bot", "ann", NEW) == "wrong" and not stored_name(world)["scheme"]
     replies = []
     tablet = open_as(world, "tablet")
@@ -220,9 +220,9 @@ def test_no_password_key_or_address_is_logged_or_sent(world: TestWorld) -> None:
         commit(group, turn)
 
     with patch.object(world._cluster, "_commit", record):
-        world._cluster.set_level(Level.SPLIT)
+        world._cluster.set_level(FeatureLevel.SPLIT)
         ann = register(world, "ann")
-        world._cluster.set_level(Level.PRIVACY)
+        world._cluster.set_level(FeatureLevel.PRIVACY)
         enter(world, "phone", "ann", address="203.0.113.7")
         enter(world, "phone", "my horse in the name field", address="203.0.113.7")
         ask(world, ann, "change", old=PASSWORD, new=NEW)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Reply, RoomObject, method
-from connserver.cluster.activity_page import NoteReader, RunningNote, Source, WorkerCrash
+from connserver.cluster.activity_page import ActivityReader, ActivityWriter, Source, WorkerCrash
 from connserver.cluster.messages import RequestKind
 from connserver.plugin import Member
 from connserver.protocol.model import pack, unpack
@@ -140,7 +140,7 @@ def test_loopback_is_never_blocked_because_it_may_be_a_proxy_for_everybody(game:
 
 
 def test_a_hang_is_blamed_on_what_began_last_and_a_crash_on_the_request(tmp_path: Path) -> None:
-    worker, gossip = RunningNote(tmp_path / "note"), NoteReader(tmp_path / "note")
+    worker, gossip = ActivityWriter(tmp_path / "note"), ActivityReader(tmp_path / "note")
     with worker.job((1, 1, 1)):
         worker.enter(2, 2, 2)
         worker.enter_callback((3, 3, 3))
@@ -150,5 +150,5 @@ def test_a_hang_is_blamed_on_what_began_last_and_a_crash_on_the_request(tmp_path
         worker.leave_callback()
         worker.leave()
         assert gossip.hanging == (1, 1, 1)
-        RunningNote(tmp_path / "note")
+        ActivityWriter(tmp_path / "note")
         assert gossip.hanging is None, "the next worker starts with an empty page"

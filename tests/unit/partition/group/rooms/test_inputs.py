@@ -22,7 +22,7 @@ from connserver import (
     shared,
     transient,
 )
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.errors import ClientError
 from connserver.limits import Limits
@@ -359,11 +359,11 @@ def test_gateways_learn_the_input_methods_when_the_upgrade_is_finished(race: Set
         )
         return [msgpack.unpackb(body) for kind, body in rows if kind == OutputKind.INPUT_METHODS]
 
-    race.group.set_level(Level.PRIVACY)
+    race.group.set_level(FeatureLevel.PRIVACY)
     race.group.end_turn()
     race.group.gateway_connected(9)
     assert announced() == []
-    race.group.set_level(Level.INPUTS)
+    race.group.set_level(FeatureLevel.INPUTS)
     assert announced()[0] == input_methods(race.cluster.plugins)
     assert input_methods(race.cluster.plugins) == {
         "race.drive": 0.05, "race.numbers": 0.05, "race.flag": 0.05, "race.horn": 0.05, "board.mark": 0.0
@@ -471,8 +471,8 @@ def test_an_input_that_times_out_is_not_repeated(race: Setup) -> None:
 
 
 def test_clients_in_a_room_learn_its_inputs_when_the_upgrade_is_finished(race: Setup) -> None:
-    race.cluster.set_level(Level.PRIVACY)
-    race.cluster.set_level(Level.INPUTS)
+    race.cluster.set_level(FeatureLevel.PRIVACY)
+    race.cluster.set_level(FeatureLevel.INPUTS)
     race.world.advance(0.1)
     assert [event for event in race.ann.events() if "race.drive" in event.get("inputs", ())]
 

@@ -7,7 +7,7 @@ import pytest
 
 from connserver import ClientError, Context, Member, Object, Plugin, Refused, Reply, RoomObject, sensitive
 from connserver.cluster.admin_api import players
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from partition.group.rooms import room_registry
 from partition.testing import TestWorld
 
@@ -198,7 +198,7 @@ def test_an_export_fails_rather_than_omit_a_part():
 
 def test_nothing_is_erased_or_exported_while_nodes_may_run_the_previous_release():
     world, ann, _ = busy_world()
-    world._cluster.set_level(Level.PRIVACY - 1)
+    world._cluster.set_level(FeatureLevel.PRIVACY - 1)
     assert [ann.call(msg)["code"] for msg in ("game.erase", "game.export")] == ["upgrading"] * 2
 
 

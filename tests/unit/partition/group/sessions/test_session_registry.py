@@ -6,7 +6,7 @@ from math import inf
 import pytest
 
 from connserver.cluster.messages import Image, OutputKind
-from connserver.limits import KEPT_REPLIES, ROOM_NAMES_BYTES, ROOMS_PER_SESSION
+from connserver.limits import MAX_CACHED_REPLIES, ROOM_NAMES_BYTES, ROOMS_PER_SESSION
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import unpack
 from partition.group.sessions.reply_cache import MAX_DIRECT_EVENTS
@@ -87,14 +87,14 @@ def test_everything_about_a_session_survives_a_reload(kept: Kept, sessions: Sess
 
 def test_ids_expire_when_their_replies_are_evicted(kept: Kept, sessions: SessionRegistry) -> None:
     session = opened(sessions)
-    for number in range(1, KEPT_REPLIES + 11):
+    for number in range(1, MAX_CACHED_REPLIES + 11):
         session.replies.keep(number, b"%d" % number, durable=True)
     for reader in (sessions, sessions_of(kept.reopen())):
         held = reader.get(session.oid)
         assert held is not None
         assert [held.replies.is_expired(number) for number in (10, 11)] == [True, False]
         assert held.replies[11] == b"11"
-        assert KEPT_REPLIES + 11 not in held.replies
+        assert MAX_CACHED_REPLIES + 11 not in held.replies
 
 
 def test_a_request_in_progress_keeps_its_slot(kept: Kept, sessions: SessionRegistry) -> None:
@@ -177,40 +177,42 @@ def test_a_request_in_progress_is_not_dropped_for_later_ones(kept: Kept, session
     """Otherwise a duplicate would run again."""
     session = opened(sessions)
     session.replies.keep((11, 1, 3), None, durable=True)
-    for number in range(1, 3 * KEPT_REPLIES):
+    for number in range(1, 3 * MAX_CACHED_REPLIES):
         session.replies.keep(number, b"done", durable=True)
     for known in (sessions, sessions_of(kept.reopen())):
         reloaded = known.get(session.oid)
         assert reloaded is not None and (11, 1, 3) in reloaded.replies
         assert reloaded.replies[(11, 1, 3)] is None
-        assert reloaded.replies.is_expired(KEPT_REPLIES) and 3 * KEPT_REPLIES - 1 in reloaded.replies
+        assert (
+            reloaded.replies.is_expired(MAX_CACHED_REPLIES) and 3 * MAX_CACHED_REPLIES - 1 in reloaded.replies
+        )
         known.check_invariants()
 
 
 def test_the_oldest_request_is_dropped_if_all_are_in_progress(sessions: SessionRegistry) -> None:
     session = opened(sessions)
-    for number in range(1, KEPT_REPLIES + 2):
+    for number in range(1, MAX_CACHED_REPLIES + 2):
         session.replies.keep(number, None, durable=True)
-    assert session.replies.is_expired(1) and len(session.replies) == KEPT_REPLIES
+    assert session.replies.is_expired(1) and len(session.replies) == MAX_CACHED_REPLIES
 
 
 def test_replies_that_the_client_lacks_are_evicted_last(kept: Kept, sessions: SessionRegistry) -> None:
     session = opened(sessions)
-    for number in range(1, 5 * KEPT_REPLIES):
+    for number in range(1, 5 * MAX_CACHED_REPLIES):
         session.replies.keep(number, b"%d" % number, durable=number != 9)
         if number == 10:
             session.replies.set_pending_ids(frozenset({3, 9, 10}))
     for known in (sessions, sessions_of(kept.reopen())):
         reloaded = known.get(session.oid)
         assert reloaded is not None and reloaded.replies[3] == b"3" and reloaded.replies[10] == b"10"
-        assert reloaded.replies.is_expired(4) and len(reloaded.replies) >= KEPT_REPLIES - 1
+        assert reloaded.replies.is_expired(4) and len(reloaded.replies) >= MAX_CACHED_REPLIES - 1
         known.check_invariants()
         # after a failover it is still known which ones are open
-        for number in range(5 * KEPT_REPLIES, 7 * KEPT_REPLIES):
+        for number in range(5 * MAX_CACHED_REPLIES, 7 * MAX_CACHED_REPLIES):
             reloaded.replies.keep(number, b"x", durable=True)
         assert reloaded.replies[3] == b"3"
     session.replies.set_pending_ids(frozenset())
-    for number in range(7 * KEPT_REPLIES, 9 * KEPT_REPLIES):
+    for number in range(7 * MAX_CACHED_REPLIES, 9 * MAX_CACHED_REPLIES):
         session.replies.keep(number, b"x", durable=True)
     assert session.replies.is_expired(3)
 
@@ -218,8 +220,8 @@ def test_replies_that_the_client_lacks_are_evicted_last(kept: Kept, sessions: Se
 def test_pending_ids_do_not_grow_the_reply_cache(sessions: SessionRegistry) -> None:
     session = opened(sessions)
     session.replies.keep(1, None, durable=True)
-    session.replies.set_pending_ids(frozenset(range(1, 3 * KEPT_REPLIES)))
-    for number in range(2, 3 * KEPT_REPLIES):
+    session.replies.set_pending_ids(frozenset(range(1, 3 * MAX_CACHED_REPLIES)))
+    for number in range(2, 3 * MAX_CACHED_REPLIES):
         session.replies.keep(number, b"x", durable=True)
         sessions.check_invariants()
     assert 1 in session.replies and session.replies.is_expired(2)
@@ -238,12 +240,12 @@ def test_the_total_length_of_a_sessions_room_names_is_limited(sessions: SessionR
 def test_a_failover_does_not_read_replies_and_events(kept: Kept, sessions: SessionRegistry) -> None:
     """Each player has hundreds of them, and the group does not serve until it is loaded."""
     session = opened(sessions)
-    for number in range(1, KEPT_REPLIES):
+    for number in range(1, MAX_CACHED_REPLIES):
         session.replies.keep(number, b"x", durable=True)
         sessions.send_event(session, {"msg": "e"})
     store = Counting()
     store.load(kept.store.images())
     loaded = sessions_of(Kept(store)).get(session.oid)
     assert loaded is not None and store.read == 1
-    assert 1 in loaded.replies and loaded.events.last == KEPT_REPLIES - 1
-    assert store.read > 2 * KEPT_REPLIES - 2
+    assert 1 in loaded.replies and loaded.events.last == MAX_CACHED_REPLIES - 1
+    assert store.read > 2 * MAX_CACHED_REPLIES - 2

@@ -11,7 +11,7 @@ import msgpack
 import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, every, method, shared, transient
-from connserver.cluster.feature_levels import Level
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputBatch, OutputKind, RequestKind
 from connserver.cluster.messages.updates import read_update
 from connserver.errors import PluginLoadError
@@ -253,7 +253,7 @@ def test_a_reload_sends_the_full_state_if_it_changes_a_rate() -> None:
 
 def test_gateways_get_nothing_new_during_an_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
     world = TestWorld([game(20)], partitions=1)
-    world._cluster.set_level(Level.INPUTS - 1)
+    world._cluster.set_level(FeatureLevel.INPUTS - 1)
     ann, rows = world.login("ann"), recorded_outputs(world, monkeypatch)
     ann.join("match")
     world.advance(0.2)
