@@ -49,8 +49,9 @@ _decode_packed_head = FORMATS[Encoding.MSGPACK].decode_head
 
 
 class InputRouter:
-    """The input stream of a gateway. `is_enabled`: the cluster has reached `FeatureLevel.INPUTS`. `dropped`: the
-    number of inputs that no worker could take. `flush`: see `InputSchedule`."""
+    """The input stream of a gateway. `is_enabled`: the cluster has reached `FeatureLevel.INPUTS`. `dropped`:
+    the number of inputs that no worker could take. `flush`: see `InputSchedule`.
+    """
 
     def __init__(
         self,

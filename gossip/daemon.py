@@ -20,7 +20,7 @@ from connserver import telemetry
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import ForwardReply, GetConfiguration, GetSettings, Routes
 from connserver.config import Locations
-from connserver.config.in_force import store_settings
+from connserver.config.active_settings import store_settings
 from connserver.config.shared import with_shared
 from connserver.errors import ClusterError, ConnServerError, WireError
 from connserver.limits import GOSSIP_MESSAGE_BYTES, WIRE_MESSAGE_BYTES

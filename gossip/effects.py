@@ -11,7 +11,7 @@ from typing import Any
 from msgspec import Struct, field
 
 from connserver.cluster.activity_page import WorkerCrash
-from connserver.config.in_force import NodeSettings
+from connserver.config.active_settings import NodeSettings
 from gossip.consensus.protocol import ConfigId, ReplicaNodes
 from gossip.placement.placement import Placement
 

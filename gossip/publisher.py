@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from connserver.cluster.messages import Heartbeat, Routes
-from connserver.config.in_force import InForce
+from connserver.config.active_settings import InForce
 from connserver.limits import FAILURE_CHARS, GOSSIP_URGENT_MS
 from connserver.protocol.records import replace
 from gossip.bootstrap import NodePlacement

@@ -14,7 +14,7 @@ from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.release import release
 from connserver.config import settings_of
-from connserver.config.in_force import stored_settings
+from connserver.config.active_settings import stored_settings
 from connserver.config.shared import read_at_start, shared_text, with_shared
 from connserver.protocol.ids import PARTITIONS
 from gossip.membership.membership import MembershipTiming

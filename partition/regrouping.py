@@ -14,7 +14,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
 from connserver.protocol.ids import Groups, object_id
 from connserver.protocol.records import replace
-from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE
+from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE
 from partition.group.administration.plugin_secrets import SECRETS_LOCAL, StoredSecrets
 from partition.group.faults.suspects import SUSPECT, inherited
 from partition.group.messaging import operations as op

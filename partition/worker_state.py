@@ -14,7 +14,7 @@ from math import inf
 from connserver import telemetry
 from connserver.cluster.messages import Image, RouteEntry
 from connserver.config import ClusterConfig
-from connserver.config.in_force import active_config
+from connserver.config.active_settings import active_config
 from connserver.errors import PluginLoadError
 from connserver.storage.ownership import ArchiveAccess
 from connserver.transport import sockets

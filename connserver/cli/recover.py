@@ -110,7 +110,7 @@ def _describe_plan(config: ClusterConfig, plan: RecoveryPlan) -> list[str]:
 
 def describe_deletion(config: ClusterConfig, groups: list[int]) -> str:
     """Describe what is deleted from PostgreSQL when these groups are archived again from their logs."""
-    from connserver.storage.amounts import count_contents
+    from connserver.storage.counts import count_contents
 
     try:
         with counting(config, ChangingText().show) as connection:

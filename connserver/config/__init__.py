@@ -3,8 +3,8 @@
 Start reading at `load_cluster` in `load`. `schema` defines the settings, `reading` converts TOML values to
 them, `positions` finds a setting's line for error messages, and `checks` rejects combinations that cannot
 work. `local` reads the host's own settings, `machine` identifies its node, `ports` assigns TCP ports, and
-`locations` has the paths of files and sockets. `shared`, `in_force` and `differences` support changing the
-settings of a running cluster. Submodules are imported on first use (`connserver.util.lazy`).
+`locations` has the paths of files and sockets. `shared`, `active_settings` and `differences` support changing
+the settings of a running cluster. Submodules are imported on first use (`connserver.util.lazy`).
 
 Invariant: a process starts only with a configuration that has passed every check.
 """

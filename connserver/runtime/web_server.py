@@ -1,7 +1,8 @@
 """A small HTTP server for operators and tools, built on `http.server` with one thread per connection.
 
 Invariant: a slow or idle client cannot block others for long. The number of threads is limited, a request
-must arrive within REQUEST_TIMEOUT_S, and the client must accept each write of the response within the same time.
+must arrive within REQUEST_TIMEOUT_S, and the client must accept each write of the response within the same
+time.
 """
 
 from __future__ import annotations

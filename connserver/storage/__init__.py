@@ -2,7 +2,7 @@
 
 * The database: `connection`, `schema` with its `migrations`, and `tables`. `ownership` restricts it to one
   cluster.
-* Its contents: `eras` and `ranges` per partition group, and `amounts`. `world` and `kept_calls` find a
+* Its contents: `eras` and `ranges` per partition group, and `counts`. `world` and `outbox_state` find a
   consistent state for a recovery, and `backup_file` reads a backup.
 * The embedded server, used unless a DSN is configured: `embedded`, with `account`, `lock` and `orphans`.
   `programs` finds PostgreSQL's binaries, and `fetch` downloads them.

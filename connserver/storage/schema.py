@@ -94,7 +94,7 @@ def _check_server(connection: BoundedConnection, dsn: str) -> None:
     (encoding,) = connection.execute("SHOW server_encoding").fetchone() or ("",)
     if encoding != "UTF8":
         raise StorageError(
-            f"PostgreSQL ({describe_dsn(dsn)}): the database has the encoding {encoding}; create one with UTF8"
+            f"PostgreSQL ({describe_dsn(dsn)}): the database is encoded in {encoding}; create one with UTF8"
         )
 
 

@@ -15,7 +15,7 @@ from msgspec import Struct
 from connserver.errors import StorageError
 from connserver.protocol.ids import from_bigint
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
-from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, PartialCalls, find_partial_calls
+from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE, PartialCalls, find_partial_calls
 from connserver.storage.ranges import stored_groups
 
 BOUNDS: Final = Bounds(statement_ms=300_000, transaction_ms=300_000)

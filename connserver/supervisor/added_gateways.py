@@ -17,7 +17,7 @@ from msgspec.structs import asdict
 from connserver import telemetry
 from connserver.config.schema import Endpoint
 from connserver.errors import ClusterError
-from connserver.supervisor.followed_file import ControlFile, replace_file
+from connserver.supervisor.control_file import ControlFile, replace_file
 
 log = telemetry.get_logger(__name__)
 

@@ -1,8 +1,8 @@
 """Tracks the settings that each node of this host runs with.
 
 The supervisor records them in a file in the cluster directory. `cs-cluster apply` writes new host settings to
-that file, while the shared settings are in each node's directory (`connserver.config.in_force`). A node
-restarts with both when its gossip process reports that its turn in the rolling restart has come.
+that file, while the shared settings are in each node's directory (`connserver.config.active_settings`). A
+node restarts with both when its gossip process reports that its turn in the rolling restart has come.
 
 Invariant: the file never contains a DSN read from `dsn_file`, which may include a password.
 """
@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Final
 from connserver import telemetry
 from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.release import release
+from connserver.config.active_settings import begin, store_settings, stored_settings
 from connserver.config.checks import is_one_machine
-from connserver.config.in_force import begin, store_settings, stored_settings
 from connserver.config.machine import has_moved
 from connserver.config.serialization import from_text, to_text, without_secrets
 from connserver.config.shared import nodes_in, shared_text, with_shared
 from connserver.errors import ClusterError
-from connserver.supervisor.followed_file import ControlFile, replace_file
+from connserver.supervisor.control_file import ControlFile, replace_file
 from connserver.util.text_file import parse_dsn
 
 if TYPE_CHECKING:

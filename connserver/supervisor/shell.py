@@ -22,6 +22,7 @@ from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.runtime.process import ENTRY_MODULES, describe_exit
 from connserver.runtime.timers import until_next_multiple
 from connserver.supervisor.added_gateways import AddedGateways
+from connserver.supervisor.console_request import ConsoleWatcher
 from connserver.supervisor.events import (
     LEFT_DOWN,
     AllStopped,
@@ -54,7 +55,6 @@ from connserver.supervisor.plan import (
 from connserver.supervisor.rotation import rotate
 from connserver.supervisor.shortages import low_disk, low_memory
 from connserver.supervisor.tree import ProcessTree
-from connserver.supervisor.wanted_console import ConsoleWatcher
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations

@@ -22,7 +22,8 @@ def refuse_older(cluster: ClusterState, level: int) -> None:
 def refuse_unfinished(level: int, needed: FeatureLevel = FeatureLevel.RECONFIGURATION) -> None:
     """Raise ClusterError if the active `level` is below `needed`, so that an earlier release may still run.
 
-    `needed` is `FeatureLevel.RECONFIGURATION` for moving groups between nodes, and `FeatureLevel.SPLIT` for splitting them.
+    `needed` is `FeatureLevel.RECONFIGURATION` for moving groups between nodes, and `FeatureLevel.SPLIT` for
+    splitting them.
     """
     if level < needed:
         what = (

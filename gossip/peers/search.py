@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from connserver.config.in_force import InForce
+from connserver.config.active_settings import InForce
 from connserver.config.shared import address_in
 from connserver.limits import GOSSIP_RECONNECT_MS
 from gossip.effects import Reconnect

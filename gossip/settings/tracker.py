@@ -1,4 +1,4 @@
-"""Tracks the cluster's active settings on one node (see `connserver.config.in_force`). No I/O.
+"""Tracks the cluster's active settings on one node (see `connserver.config.active_settings`). No I/O.
 
 Heartbeats carry the number and digest of the active settings, and a node with older ones requests them from
 the sender. A changed cluster.toml becomes active by itself once all live nodes that it lists have it,
@@ -15,8 +15,8 @@ from msgspec import Struct, field
 
 from connserver.cluster.messages import Settings, SettingsUse
 from connserver.cluster.messages.nodes import TEXT_CHARS
+from connserver.config.active_settings import InForce, NodeSettings
 from connserver.config.differences import listed
-from connserver.config.in_force import InForce, NodeSettings
 from connserver.config.schema import ClusterConfig
 from connserver.config.shared import changes, digest_of, holders_in, leaving_in, nodes_in, with_shared
 from connserver.errors import ClusterError

@@ -18,7 +18,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from connserver.client import Client
-from tests.integration.cluster import new_cluster
+from tests.support.cluster import new_cluster
 
 PLACES = 1000
 TOGETHER = 50

@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import OpenStream, RequestKind, Requests
 from connserver.protocol.model import pack
-from tests.unit.partition.primary import GRANT, PrimaryHarness
+from tests.support.primary import GRANT, PrimaryHarness
 
 CLIENTS = 50
 CACHE = bytearray(24 << 20)

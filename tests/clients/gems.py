@@ -14,7 +14,7 @@ from connserver.devtools.scaffold import Game, scaffold
 from tests.integration.client_drivers import HERE
 from tests.integration.client_languages import START_S
 from tests.integration.client_story import GROUPS
-from tests.integration.cluster import Cluster, new_cluster, wait_for
+from tests.support.cluster import Cluster, new_cluster, wait_for
 
 
 @contextlib.contextmanager

@@ -21,7 +21,7 @@ from tests.clients.netcode_vectors import check_vectors
 from tests.integration.client_drivers import HERE, InJavaScript, javascript
 from tests.integration.client_languages import START_S, check_inputs, play
 from tests.integration.client_story import GROUPS
-from tests.integration.cluster import Cluster, new_cluster, wait_for
+from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.input_scenarios import MALFORMED_UPDATES
 from tests.support.room_scenarios import Played
 

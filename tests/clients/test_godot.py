@@ -22,10 +22,10 @@ from connserver.devtools.scaffold import Game, scaffold
 from tests.clients import netcode_vectors
 from tests.clients.gems import addresses, cluster_with_gems, meet, program_in_readme, said_in_lobby
 from tests.clients.godot import engine
-from tests.integration.browser import CHROMIUM, Browser
 from tests.integration.client_drivers import HERE, InJavaScript, javascript
 from tests.integration.client_languages import START_S, play_with
-from tests.integration.cluster import Cluster
+from tests.support.browser import CHROMIUM, Browser
+from tests.support.cluster import Cluster
 from tests.support.input_scenarios import REJECTED, STATE, STORIES, scripted
 
 pytestmark = [

@@ -28,7 +28,7 @@ from tests.clients.gems import addresses, cluster_with_gems, meet, program_in_re
 from tests.clients.netcode_vectors import check_vectors
 from tests.integration.client_drivers import javascript
 from tests.integration.client_languages import START_S, check_inputs, play
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 from tests.support.input_scenarios import MALFORMED_UPDATES
 from tests.support.room_scenarios import Played
 

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.compatibility.external_names import Name, record
-from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
-from tests.integration.voices import login
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
+from tests.support.voices import login
 
 GAME = """
 from connserver.parts import Chat, Leaderboard, Ranking

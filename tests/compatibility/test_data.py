@@ -21,9 +21,9 @@ import psutil
 import pytest
 
 from tests.compatibility.releases import Release, output_of, run_commands, run_python
-from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
-from tests.integration.voices import Message, Voice, login, names_in_groups
 from tests.suites import NOT_APPLICABLE
+from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
+from tests.support.voices import Message, Voice, login, names_in_groups
 
 pytestmark = pytest.mark.integration
 

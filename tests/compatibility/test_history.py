@@ -11,8 +11,8 @@ import pytest
 from connserver.auth.player_keys import player_of
 from partition.objects.masking import MASK
 from tests.compatibility.releases import Release, run_commands
-from tests.integration.cluster import new_cluster, wait_for
-from tests.integration.voices import Voice
+from tests.support.cluster import new_cluster, wait_for
+from tests.support.voices import Voice
 
 pytestmark = pytest.mark.integration
 

@@ -17,7 +17,7 @@ import pytest
 from connserver.errors import PluginLoadError
 from connserver.native.build import find_compiler
 from tests.compatibility.releases import SAMPLES, Release, output_of, run_commands, run_python
-from tests.integration.cluster import ROOT
+from tests.support.cluster import ROOT
 
 pytestmark = pytest.mark.timeout(700)  # a compiler on a busy machine takes its time
 

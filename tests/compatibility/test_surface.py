@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.compatibility.releases import Release, output_of, run_python
-from tests.integration.cluster import ROOT
+from tests.support.cluster import ROOT
 
 DESCRIBE = Path(__file__).with_name("describe.py")
 HEADER = Path("connserver/native/connserver.h")

@@ -15,7 +15,14 @@ from connserver.admin.usage import BOUNDS, MethodTimes, merge_histograms
 from connserver.console.jobs import Job, Jobs
 from connserver.console.live import Rates
 from connserver.errors import ClusterError
-from connserver.supervisor.wanted_console import IDLE_S, ConsoleWatcher, end, keep, read_console_request, want
+from connserver.supervisor.console_request import (
+    IDLE_S,
+    ConsoleWatcher,
+    end,
+    keep,
+    read_console_request,
+    want,
+)
 
 ANNA = Operator("anna", OPERATOR)
 

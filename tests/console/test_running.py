@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.integration.cluster import PATIENT, ROOT, Cluster, new_cluster, wait_for
-from tests.integration.voices import login
 from tests.support.admin_api import check_declarations
+from tests.support.cluster import PATIENT, ROOT, Cluster, new_cluster, wait_for
+from tests.support.voices import login
 
 pytestmark = pytest.mark.integration
 

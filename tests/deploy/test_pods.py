@@ -36,7 +36,7 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 from connserver.client.blocking import Client
 from connserver.protocol.encodings import Encoding
-from tests.integration.cluster import wait_for
+from tests.support.cluster import wait_for
 
 def is_ready(address):
     try:

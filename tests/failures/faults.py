@@ -26,7 +26,7 @@ from typing import ClassVar, Final
 from tests.failures.judge_objects import AddError
 from tests.failures.nodes import World, until
 from tests.failures.transcript import Transcript
-from tests.integration.cluster import Mark, wait_for
+from tests.support.cluster import Mark, wait_for
 
 FAULT_TIMEOUT_S = 60.0
 """The timeout for each step of a fault, such as the replacement of a killed process."""

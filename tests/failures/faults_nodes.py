@@ -11,7 +11,7 @@ from random import Random
 from connserver.config.node_tables import names_of
 from tests.failures.faults import FAULT_TIMEOUT_S, Fault
 from tests.failures.nodes import Node, World
-from tests.integration.cluster import wait_for
+from tests.support.cluster import wait_for
 
 NEW = "n4"
 LATER = "n5"

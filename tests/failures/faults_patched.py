@@ -21,7 +21,7 @@ from tests.failures.faults_stops import Stop
 from tests.failures.line import Line
 from tests.failures.nodes import GATEWAY_PORT, World, until
 from tests.failures.tampering import COMPILER, Tampering
-from tests.integration.cluster import Mark
+from tests.support.cluster import Mark
 
 CLOCK_READ_TIMEOUT_S = 30.0
 """Within this time each process reads the clock, at least for a line in its log."""

@@ -6,7 +6,7 @@ import re
 
 from tests.failures.faults import FAULT_TIMEOUT_S, Fault
 from tests.failures.nodes import World, until
-from tests.integration.cluster import wait_for
+from tests.support.cluster import wait_for
 
 
 class HandOver(Fault):

@@ -14,7 +14,7 @@ import psutil
 
 from tests.failures.faults import Fault, KillNode, kill_node
 from tests.failures.nodes import World, until
-from tests.integration.cluster import Mark
+from tests.support.cluster import Mark
 
 SLEEPS_S = 0.05, 10.0
 """From shorter than the suspicion timeout to long after a failover."""

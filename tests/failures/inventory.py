@@ -17,7 +17,7 @@ from tests.failures.line import Line
 from tests.failures.nodes import World, until
 from tests.failures.wire import Fields
 from tests.failures.workloads import names
-from tests.integration.cluster import wait_for
+from tests.support.cluster import wait_for
 
 OWN_KINDS: Final = ("tally", "page")
 EXACT: Final = (

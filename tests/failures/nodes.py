@@ -35,8 +35,8 @@ from connserver.errors import ConnServerError
 from tests.failures.database import Database
 from tests.failures.network import Network, possible
 from tests.failures.tampering import NODE, Tampering
-from tests.integration.cluster import Mark, _die_with_the_tests, wait_for
 from tests.support import alert_coverage
+from tests.support.cluster import Mark, _die_with_the_tests, wait_for
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 HERE: Final = Path(__file__).resolve().parent

@@ -13,7 +13,7 @@ from tests.failures.line import Line
 from tests.failures.nodes import World, new_world
 from tests.failures.wire import Fields
 from tests.integration.bad_disk import fill
-from tests.integration.cluster import wait_for
+from tests.support.cluster import wait_for
 
 pytestmark = pytest.mark.integration
 

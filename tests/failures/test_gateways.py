@@ -22,7 +22,7 @@ from connserver.errors import ClusterError
 from connserver.protocol.encodings import Encoding
 from tests.failures.network import possible
 from tests.failures.nodes import GATEWAY_PORT, START_S, World, new_world
-from tests.integration.cluster import PATIENT, wait_for
+from tests.support.cluster import PATIENT, wait_for
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.integration

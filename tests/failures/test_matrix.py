@@ -34,7 +34,7 @@ from tests.failures.reading import read
 from tests.failures.tampering import read_log
 from tests.failures.transcript import OPENED, Transcript
 from tests.failures.workloads import home, names
-from tests.integration.cluster import Mark, wait_for
+from tests.support.cluster import Mark, wait_for
 
 pytestmark = pytest.mark.integration
 

@@ -10,7 +10,7 @@ from tests.failures import faults_patched
 from tests.failures.matrix import FULL_S, NO_STALL_MS, holds, named
 from tests.failures.nodes import World, tampered_world
 from tests.failures.tampering import COMPILER
-from tests.integration.cluster import PATIENT, wait_for
+from tests.support.cluster import PATIENT, wait_for
 
 pytestmark = pytest.mark.integration
 

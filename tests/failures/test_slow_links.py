@@ -7,7 +7,7 @@ import pytest
 from tests.failures.line import Line
 from tests.failures.network import possible
 from tests.failures.nodes import GATEWAY_PORT, new_world
-from tests.integration.cluster import PATIENT
+from tests.support.cluster import PATIENT
 
 pytestmark = pytest.mark.integration
 

@@ -16,7 +16,7 @@ from tests.failures.faults import Fault
 from tests.failures.judge import Thresholds
 from tests.failures.nodes import Node, World, new_world
 from tests.failures.releases import NEXT_FORMAT, NEXT_SCHEMA, make_next, run, start, upgrade
-from tests.integration.cluster import wait_for
+from tests.support.cluster import wait_for
 
 pytestmark = pytest.mark.integration
 

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from tests.integration.client_drivers import InJavaScript, javascript
 from tests.integration.client_story import SCENARIOS, Story
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 from tests.support.input_scenarios import REJECTED, STORIES
 from tests.support.room_scenarios import RENEWAL, all_scenarios
 

@@ -19,7 +19,7 @@ from typing import Any
 from connserver.client import Client, Room
 from connserver.protocol.ids import even_groups, format_oid, named_id
 from tests.integration.client_drivers import Driver, Step
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 
 SCENARIOS = tomllib.loads(Path(__file__).with_name("client_scenarios.toml").read_text())["scenario"]
 GROUPS = 2

@@ -14,7 +14,7 @@ from psycopg.conninfo import make_conninfo
 
 from connserver.storage.embedded import EmbeddedPostgres
 from connserver.storage.lock import StateLock
-from tests.integration.cluster import cluster, fake_cluster
+from tests.support.cluster import cluster, fake_cluster
 from tests.support.shared import give_database
 
 __all__ = ["cluster", "fake_cluster", "postgres"]

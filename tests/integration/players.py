@@ -16,7 +16,7 @@ from pathlib import Path
 
 from connserver.client import Client, RoomMessage
 from connserver.protocol.ids import format_oid, named_id
-from tests.integration.cluster import wait_for
+from tests.support.cluster import wait_for
 
 PLAYERS = 8
 ROOMS = ("park", "lobby")

@@ -19,10 +19,10 @@ from websockets.sync.client import connect
 from websockets.typing import Origin
 
 from connserver.storage.embedded import PORT, USER
-from tests.integration.cluster import Cluster, new_cluster, wait_for
-from tests.integration.voices import login, names_in_groups
+from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
 from tests.support.ports import free_port
+from tests.support.voices import login, names_in_groups
 
 pytestmark = pytest.mark.integration
 

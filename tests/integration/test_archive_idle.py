@@ -9,8 +9,8 @@ import pytest
 
 from connserver.client.blocking import Client
 from connserver.protocol.encodings import Encoding
-from tests.integration.cluster import new_cluster, wait_for
-from tests.integration.voices import names_in_groups
+from tests.support.cluster import new_cluster, wait_for
+from tests.support.voices import names_in_groups
 
 pytestmark = pytest.mark.integration
 GROUPS = 3

@@ -11,7 +11,7 @@ import pytest
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import even_groups, object_id, split_base_op
 from connserver.protocol.records import replace
-from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, find_partial_calls
+from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE, find_partial_calls
 from connserver.storage.ownership import ArchiveAccess, take_over
 from connserver.storage.schema import ensure_schema
 from connserver.storage.world import archived_world

@@ -37,7 +37,7 @@ from connserver.storage.programs import find_programs
 from connserver.storage.schema import apply_migrations, create_version_table, ensure_schema
 from connserver.storage.tables import own_tables
 from gossip.placement.node_folder import NodeFolder
-from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
+from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
 
 pytestmark = pytest.mark.integration
 PLAYERS = 6

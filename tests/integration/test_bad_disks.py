@@ -34,8 +34,8 @@ from tests.integration.bad_disk import (
     path_in_namespace,
     records,
 )
-from tests.integration.cluster import wait_for
 from tests.integration.gossip_cluster import DEADLINE_S, Cluster, Table, Worker, cluster
+from tests.support.cluster import wait_for
 
 pytestmark = pytest.mark.integration
 

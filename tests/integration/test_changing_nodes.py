@@ -24,8 +24,8 @@ from connserver.errors import ConnServerError
 from tests.failures.network import Network, possible
 from tests.failures.nodes import Node
 from tests.failures.releases import make_next, run, start, upgrade
-from tests.integration.cluster import wait_for
 from tests.integration.players import Players, write_bank
+from tests.support.cluster import wait_for
 
 pytestmark = [
     pytest.mark.integration,

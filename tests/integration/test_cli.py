@@ -16,10 +16,10 @@ from unicodedata import normalize
 import pytest
 
 from connserver.cli import COMMANDS
-from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.forked import run_command
-from tests.integration.voices import login
+from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
+from tests.support.voices import login
 
 pytestmark = pytest.mark.integration
 

@@ -13,10 +13,10 @@ from urllib.parse import urlencode
 import pytest
 
 from connserver.client import Client
-from tests.integration.browser import CHROMIUM, Browser
 from tests.integration.client_drivers import HERE, Driver, InPython, javascript
 from tests.integration.client_story import GROUPS, SCENARIOS, Story
-from tests.integration.cluster import Cluster, new_cluster, wait_for
+from tests.support.browser import CHROMIUM, Browser
+from tests.support.cluster import Cluster, new_cluster, wait_for
 
 pytestmark = pytest.mark.integration
 

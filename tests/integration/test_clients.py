@@ -23,8 +23,8 @@ from websockets.typing import Origin, Subprotocol
 
 from connserver.protocol.encodings import Encoding
 from connserver.protocol.ids import format_oid, named_id
-from tests.integration.cluster import Cluster, wait_for
-from tests.integration.voices import WAIT_TIMEOUT_S, Closed, Message, Voice, login, names_in_groups, values
+from tests.support.cluster import Cluster, wait_for
+from tests.support.voices import WAIT_TIMEOUT_S, Closed, Message, Voice, login, names_in_groups, values
 
 pytestmark = pytest.mark.integration
 

@@ -23,14 +23,14 @@ from connserver.cli.host import deletions, service, up
 from connserver.cli.recover import describe_deletion
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
-from connserver.config.in_force import InForce, NodeSettings, store_settings
+from connserver.config.active_settings import InForce, NodeSettings, store_settings
 from connserver.config.shared import shared_text
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.schema import ensure_schema
 from connserver.supervisor.node_settings import write_settings
 from partition.objects.store import Store
 from partition.worker_state import WorkerState
-from tests.integration.cluster import new_cluster, wait_for
+from tests.support.cluster import new_cluster, wait_for
 from tests.support.plugin_cluster import PluginCluster
 
 pytestmark = pytest.mark.integration

@@ -21,8 +21,8 @@ import pytest
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin, Subprotocol
 
-from tests.integration.browser import CHROMIUM, PAGE_S, Browser
-from tests.integration.cluster import START_S, STOP_S, wait_for
+from tests.support.browser import CHROMIUM, PAGE_S, Browser
+from tests.support.cluster import START_S, STOP_S, wait_for
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.integration

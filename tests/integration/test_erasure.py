@@ -17,7 +17,7 @@ from connserver.client.keeping import Kept
 from connserver.devtools.scaffold import Game, scaffold
 from connserver.protocol.ids import format_oid, named_id
 from connserver.storage.embedded import embedded_dsn
-from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 
 pytestmark = pytest.mark.integration
 

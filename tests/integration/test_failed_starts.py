@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from connserver.devtools.scaffold import Game, scaffold
-from tests.integration.cluster import START_S
+from tests.support.cluster import START_S
 from tests.support.ports import free_ports
 from tests.support.shared import give_database, public_directory
 

@@ -24,9 +24,9 @@ from partition.archive.history import EXPIRED_ROWS, HistoryExpiry
 from partition.archive.outcomes import Write
 from partition.callbacks.causes import new_action
 from partition.testing import Client, TestWorld
-from tests.integration.cluster import ROOT, wait_for
-from tests.integration.recorded import reading, recorded_world
+from tests.support.cluster import ROOT, wait_for
 from tests.support.operator import operator
+from tests.support.recorded import reading, recorded_world
 
 pytestmark = pytest.mark.integration
 

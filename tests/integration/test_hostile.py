@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
-from tests.integration.voices import Voice, login
+from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
+from tests.support.voices import Voice, login
 
 pytestmark = pytest.mark.integration
 

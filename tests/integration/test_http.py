@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.browser import CHROMIUM, PAGE_S, Browser
-from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
+from tests.support.browser import CHROMIUM, PAGE_S, Browser
+from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
 from tests.support.http_requests import send, token
 
 pytestmark = pytest.mark.integration

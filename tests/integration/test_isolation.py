@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
-from tests.integration.voices import Message, login, names_in_groups
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
+from tests.support.voices import Message, login, names_in_groups
 
 pytestmark = pytest.mark.integration
 

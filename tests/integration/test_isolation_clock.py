@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
-from tests.integration.voices import Voice, login, names_in_groups
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.native import KEPT_APART, folder, library
 from tests.support.plugin_folders import plugin_folder
+from tests.support.voices import Voice, login, names_in_groups
 
 pytestmark = pytest.mark.integration
 

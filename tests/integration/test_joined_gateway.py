@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cluster import wait_for
 from tests.integration.gossip_cluster import Cluster, cluster
 from tests.support import shared
 from tests.support.certificates import issue
+from tests.support.cluster import wait_for
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.integration

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
-from tests.integration.voices import login, names_in_groups
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.native import KEPT_APART, compiler, folder, library
+from tests.support.voices import login, names_in_groups
 
 pytestmark = pytest.mark.integration
 

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from connserver.devtools.scaffold import Game, scaffold
-from tests.integration.browser import CHROMIUM, PAGE_S, Browser
-from tests.integration.cluster import Cluster, new_cluster
 from tests.integration.folder_site import FolderSite
+from tests.support.browser import CHROMIUM, PAGE_S, Browser
+from tests.support.cluster import Cluster, new_cluster
 
 pytestmark = [
     pytest.mark.integration,

@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from connserver.devtools.scaffold import Game, scaffold
-from tests.integration.browser import CHROMIUM, PAGE_S, Browser
-from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.folder_site import FolderSite
+from tests.support.browser import CHROMIUM, PAGE_S, Browser
+from tests.support.cluster import Cluster, new_cluster, wait_for
 
 pytestmark = [
     pytest.mark.integration,

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cluster import ROOT, Cluster, new_cluster
-from tests.integration.voices import login
+from tests.support.cluster import ROOT, Cluster, new_cluster
 from tests.support.native import sample
+from tests.support.voices import login
 
 pytestmark = pytest.mark.integration
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.integration.cluster import new_cluster, wait_for
+from tests.support.cluster import new_cluster, wait_for
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.integration

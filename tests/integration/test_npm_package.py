@@ -14,12 +14,12 @@ import pytest
 from connserver.devtools.game_types.description import read_game
 from connserver.devtools.game_types.typescript import write_typescript
 from connserver.devtools.scaffold import Game, scaffold
-from tests.integration.browser import CHROMIUM, PAGE_S, Browser
 from tests.integration.client_drivers import HERE
 from tests.integration.client_languages import play
 from tests.integration.client_story import GROUPS
-from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
 from tests.integration.folder_site import FolderSite
+from tests.support.browser import CHROMIUM, PAGE_S, Browser
+from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
 
 NODE, NPM = shutil.which("node"), shutil.which("npm")
 PACKAGE = ROOT / "clients" / "javascript"

@@ -20,10 +20,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from connserver.client import SyncClient
 from connserver.limits import Limits
-from tests.integration.cluster import PATIENT, Cluster, is_ready, new_cluster, wait_for
-from tests.integration.voices import login
+from tests.support.cluster import PATIENT, Cluster, is_ready, new_cluster, wait_for
 from tests.support.monitoring import names_used
 from tests.support.ports import free_port
+from tests.support.voices import login
 
 pytestmark = pytest.mark.integration
 

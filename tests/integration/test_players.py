@@ -15,9 +15,9 @@ import pytest
 
 from connserver.client import SyncClient
 from connserver.client.keeping import Kept
-from tests.integration.browser import CHROMIUM, PAGE_S, Browser
-from tests.integration.cluster import ROOT, Cluster, new_cluster
 from tests.integration.folder_site import FolderSite
+from tests.support.browser import CHROMIUM, PAGE_S, Browser
+from tests.support.cluster import ROOT, Cluster, new_cluster
 
 pytestmark = pytest.mark.integration
 

@@ -12,10 +12,10 @@ import pytest
 
 from connserver.admin.plugins.change import GroupPlugin, running_plugins
 from connserver.protocol.ids import even_groups, named_id
-from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.crowd import Crowd
-from tests.integration.voices import login, names_in_groups
+from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
+from tests.support.voices import login, names_in_groups
 
 pytestmark = pytest.mark.integration
 

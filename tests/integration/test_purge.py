@@ -13,7 +13,7 @@ from connserver.storage.connection import connect
 from partition.archive import purge
 from partition.archive.former_states import is_erased
 from partition.testing import TestWorld
-from tests.integration.recorded import reading, recorded_world
+from tests.support.recorded import reading, recorded_world
 
 pytestmark = pytest.mark.integration
 

@@ -12,7 +12,7 @@ import subprocess
 import pytest
 
 from gossip.wal.files import MARKER
-from tests.integration.cluster import FAKES, ROOT, STOP_S, Cluster, Mark, new_cluster, wait_for
+from tests.support.cluster import FAKES, ROOT, STOP_S, Cluster, Mark, new_cluster, wait_for
 from tests.support.terminal import take_terminal
 
 pytestmark = pytest.mark.integration

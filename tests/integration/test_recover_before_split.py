@@ -12,7 +12,7 @@ from connserver.admin.backup.loading import READ_MOMENT, _become
 from connserver.cluster.messages import Image
 from connserver.errors import AwaitingSplit, StorageError
 from connserver.protocol.ids import SPLIT_ERA, Groups, even_groups, object_id, split_base_op
-from connserver.storage.kept_calls import CURSOR
+from connserver.storage.outbox_state import CURSOR
 from connserver.storage.ownership import ArchiveAccess, take_over
 from connserver.storage.schema import ensure_schema
 from connserver.transport import sockets

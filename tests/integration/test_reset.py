@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from tests.integration.cluster import ROOT, Cluster, new_cluster
+from tests.support.cluster import ROOT, Cluster, new_cluster
 from tests.support.shared import give_database
 
 pytestmark = pytest.mark.integration

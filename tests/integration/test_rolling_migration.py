@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from connserver.admin.plugins.change import running_plugins
-from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.crowd import Crowd
-from tests.integration.voices import Voice, login, names_in_groups
+from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
+from tests.support.voices import Voice, login, names_in_groups
 
 pytestmark = pytest.mark.integration
 

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from connserver.protocol.encodings import Encoding
-from tests.integration.cluster import Cluster, new_cluster, wait_for
-from tests.integration.voices import WAIT_TIMEOUT_S, Closed, Message, Plain, Voice, names_in_groups
+from tests.support.cluster import Cluster, new_cluster, wait_for
+from tests.support.voices import WAIT_TIMEOUT_S, Closed, Message, Plain, Voice, names_in_groups
 
 pytestmark = pytest.mark.integration
 

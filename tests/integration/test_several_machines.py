@@ -22,7 +22,7 @@ import psycopg
 import pytest
 
 from tests.failures.network import machines, possible
-from tests.integration.cluster import wait_for
+from tests.support.cluster import wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/several-machines.md"

@@ -14,7 +14,7 @@ from urllib.parse import urlencode, urljoin
 
 import pytest
 
-from tests.integration.browser import CHROMIUM, FLAGS, PAGE_S
+from tests.support.browser import CHROMIUM, FLAGS, PAGE_S
 
 pytestmark = [
     pytest.mark.integration,

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from connserver.protocol.ids import format_oid, named_id
-from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.players import Players, write_bank
+from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.http_requests import send, token
 
 pytestmark = pytest.mark.integration

@@ -143,7 +143,7 @@ def test_a_database_that_is_not_utf8_is_refused(postgres: str) -> None:
     with psycopg.connect(postgres, autocommit=True) as connection:
         connection.execute("CREATE DATABASE latin ENCODING 'LATIN1' TEMPLATE template0")
         try:
-            with pytest.raises(StorageError, match="has the encoding LATIN1"):
+            with pytest.raises(StorageError, match="is encoded in LATIN1"):
                 ensure_schema(f"{postgres} dbname=latin", "demo", 4)
         finally:
             connection.execute("DROP DATABASE latin WITH (FORCE)")

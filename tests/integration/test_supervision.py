@@ -12,10 +12,10 @@ from dataclasses import replace
 import psutil
 import pytest
 
-from connserver.config.in_force import store_settings, stored_settings
+from connserver.config.active_settings import store_settings, stored_settings
 from connserver.config.shared import shared_text
 from connserver.supervisor.node_settings import read_settings, write_settings
-from tests.integration.cluster import Cluster, Mark, new_fake_cluster, wait_for
+from tests.support.cluster import Cluster, Mark, new_fake_cluster, wait_for
 
 pytestmark = pytest.mark.integration
 

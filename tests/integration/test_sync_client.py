@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from connserver.client import ClientError, SyncClient, Unreachable
-from tests.integration.cluster import Cluster, wait_for
+from tests.support.cluster import Cluster, wait_for
 
 pytestmark = pytest.mark.integration
 

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.browser import CHROMIUM, PAGE_S, Browser
-from tests.integration.cluster import ROOT, Cluster, new_cluster
 from tests.integration.folder_site import FolderSite
+from tests.support.browser import CHROMIUM, PAGE_S, Browser
+from tests.support.cluster import ROOT, Cluster, new_cluster
 from tests.support.shared import give_database
 
 pytestmark = [

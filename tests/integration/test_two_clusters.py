@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
 from tests.support import alert_coverage
+from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
 
 pytestmark = pytest.mark.integration
 WORLD = [ROOT / "plugins" / "world"]

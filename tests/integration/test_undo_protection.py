@@ -21,8 +21,8 @@ from connserver.protocol.ids import parse_oid, to_bigint
 from partition.archive.purge import HistoryPurge, KindNames
 from partition.objects.masking import MASK
 from partition.testing import Client, TestWorld
-from tests.integration.recorded import reading
 from tests.support.operator import operator
+from tests.support.recorded import reading
 from tests.support.undo import Undos, moment, operated
 
 pytestmark = pytest.mark.integration

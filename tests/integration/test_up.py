@@ -13,8 +13,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.integration.cluster import Cluster, new_cluster, wait_for
-from tests.integration.voices import Voice
+from tests.support.cluster import Cluster, new_cluster, wait_for
+from tests.support.voices import Voice
 
 pytestmark = pytest.mark.integration
 

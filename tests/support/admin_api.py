@@ -14,7 +14,7 @@ from connserver.cluster.admin_api import objects, players, plugins, recovery, st
 from connserver.cluster.admin_api.base import Request, json_default
 from connserver.errors import NotFound
 from connserver.plugin.package import pack
-from tests.integration.cluster import wait_for
+from tests.support.cluster import wait_for
 
 ResultT = TypeVar("ResultT")
 

@@ -6,7 +6,7 @@ from connserver import Context, Object, Plugin, Ref, Reply, Result
 from connserver.protocol.ids import format_oid, named_id, parse_oid
 from partition.callbacks.assembly import assemble
 from partition.objects.stored_form import readable
-from tests.unit.partition.mesh import Mesh
+from tests.support.partition_mesh import Mesh
 
 plugin = Plugin("bank", version="1")
 

@@ -7,7 +7,7 @@ import json
 
 from connserver.admin.tokens import sign_tokens
 from connserver.config import load_cluster
-from tests.integration.cluster import Cluster
+from tests.support.cluster import Cluster
 
 
 def token(cluster: Cluster, user: str) -> str:

@@ -7,7 +7,7 @@ from typing import Any
 from connserver import Context, Member, Plugin, Refused, RoomObject, method, shared
 from partition.callbacks.assembly import assemble
 from partition.group.group import Group
-from tests.unit.partition.mesh import Mesh
+from tests.support.partition_mesh import Mesh
 
 plugin = Plugin("game", version="1")
 

@@ -18,7 +18,7 @@ from partition.callbacks.plugin_table import PluginTable
 from partition.objects.store import Store
 from partition.promotion import ActivePrimary, WorkerServices, promote
 from partition.serving.backup import Backup
-from tests.unit.partition.primary import GRANT, Archive, Log, Loop
+from tests.support.primary import GRANT, Archive, Log, Loop
 
 
 class Promoted:

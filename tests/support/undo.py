@@ -16,8 +16,8 @@ from connserver.admin.history.plan import Options, Plan
 from connserver.admin.history.reading import HistoryReader
 from partition.testing import TestWorld
 from partition.testing.world import Source
-from tests.integration.recorded import SAMPLE, reading, recorded_world
 from tests.support.operator import operator
+from tests.support.recorded import SAMPLE, reading, recorded_world
 
 NO_OPTIONS = Options()
 

@@ -20,7 +20,7 @@ from connserver.admin.client import Admin
 from connserver.admin.history.declarations import Declarations
 from connserver.cluster.admin_api.objects import GetLogPosition
 from connserver.cluster.messages import Image
-from connserver.config.in_force import active_config
+from connserver.config.active_settings import active_config
 from connserver.errors import ClusterError
 from connserver.protocol.ids import (
     LOCALS,

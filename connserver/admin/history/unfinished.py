@@ -9,7 +9,7 @@ from uuid import UUID
 from connserver.admin.history.reading import HistoryReader
 from connserver.protocol.ids import LOCALS, object_id
 from connserver.protocol.records import record_reader
-from connserver.storage.kept_calls import CURSOR, OUTBOX_MESSAGE
+from connserver.storage.outbox_state import CURSOR, OUTBOX_MESSAGE
 from partition.callbacks.effects import Caller
 from partition.group.messaging.calls import Continuation
 from partition.group.messaging.operations import Return, read_operation

@@ -64,7 +64,7 @@ class RetentionChange(NamedTuple):
 
 
 def _count_history(connection: BoundedConnection, days: float) -> int:
-    from connserver.storage.amounts import count_history
+    from connserver.storage.counts import count_history
 
     return count_history(connection, int(days))
 
@@ -82,7 +82,7 @@ def _count_old_sessions(connection: BoundedConnection, max_age_s: float) -> int:
 
 
 def _stored_fields(connection: BoundedConnection, kind: str) -> Iterator[dict[str, Any]]:
-    from connserver.storage.amounts import newest_images
+    from connserver.storage.counts import newest_images
     from partition.objects.stored_form import DamagedObject, read_fields
 
     for image in newest_images(connection, kind):
@@ -175,7 +175,7 @@ def _describe(
 
 def deletions_at_start(config: ClusterConfig, show: Callable[[str], None] = ignore) -> list[str]:
     """Describe the data that starting or restarting this host with this cluster.toml deletes."""
-    from connserver.config.in_force import stored_settings
+    from connserver.config.active_settings import stored_settings
     from connserver.config.shared import shared_text
     from connserver.supervisor.node_settings import read_settings
 

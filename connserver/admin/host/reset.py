@@ -106,8 +106,8 @@ def _question(
     config: ClusterConfig, folder: Path, preserved: Collection[Path], show: Callable[[str], None]
 ) -> str:
     """Build the confirmation question, which says where the world is stored and how large it is."""
-    from connserver.storage.amounts import count_contents
     from connserver.storage.connection import describe_dsn
+    from connserver.storage.counts import count_contents
     from connserver.storage.ownership import is_owned_by
 
     files = (path for path in _files(folder.resolve()) if not any(map(path.is_relative_to, preserved)))

@@ -30,9 +30,9 @@ from connserver.cluster.admin_api.topology import (
     ReportSettingsFile,
 )
 from connserver.config import is_one_machine
+from connserver.config.active_settings import stored_settings
 from connserver.config.changes import Change
 from connserver.config.differences import Difference, differences, listed
-from connserver.config.in_force import stored_settings
 from connserver.config.serialization import without_secrets
 from connserver.config.shared import digest_of, nodes_in, read_at_start, shared_text, with_shared
 from connserver.errors import ClusterError

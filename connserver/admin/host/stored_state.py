@@ -15,8 +15,8 @@ from connserver.admin.host.readiness import REPLY_TIMEOUT_S
 from connserver.admin.status import refuse_lost_groups
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.config import ClusterConfig
+from connserver.config.active_settings import stored_settings
 from connserver.config.differences import listed
-from connserver.config.in_force import stored_settings
 from connserver.config.shared import nodes_in, shared_text
 from connserver.errors import ClusterError, StorageError
 

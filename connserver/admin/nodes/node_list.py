@@ -30,9 +30,9 @@ from connserver.admin.output_files import save
 from connserver.admin.polling import until
 from connserver.admin.status import refuse_lost_groups
 from connserver.config import ClusterConfig, NodeConfig, worker_ports
+from connserver.config.active_settings import stored_settings
 from connserver.config.checks import check_all
 from connserver.config.differences import Difference, differences
-from connserver.config.in_force import stored_settings
 from connserver.config.node_tables import names_of, with_groups, with_leaving, with_node, without_node
 from connserver.config.shared import shared_text, with_shared
 from connserver.errors import ClusterError

@@ -56,7 +56,7 @@ class Heartbeat(Row, tag=60):
     * `failure`: why this process must exit now, or "".
     * `process`: the id of this run of the gossip process (see `gossip.peers.handshake`).
     * `wall_ms`: the sender's Unix time, or 0 if not reported.
-    * `settings`, `settings_number`: identify the active settings (see `connserver.config.in_force`).
+    * `settings`, `settings_number`: identify the active settings (see `connserver.config.active_settings`).
     * `nodes`: a hash of the names of all nodes.
     * `heartbeat_ms`, `suspicion_ms`: the timing of the sender's replicas, or 0 if not reported.
     * `level`: the cluster's active feature level, as far as the sender knows.
@@ -270,7 +270,7 @@ class GetSettings(Row, tag=68):
 
 
 class Settings(Row, tag=69):
-    """The reply to `GetSettings`, with the fields of `connserver.config.in_force.InForce`."""
+    """The reply to `GetSettings`, with the fields of `connserver.config.active_settings.InForce`."""
 
     number: Number
     text: SettingsText

@@ -86,8 +86,8 @@ class OutputKind(IntEnum):
     RECEIVED = 8
     """Replies to calls that were sent as inputs; see `connserver.cluster.messages.inputs.Receipts`."""
     STATE = 9
-    """A change of fast fields, from `FeatureLevel.INPUTS` on; see `connserver.cluster.messages.updates`. For a slow
-    client the gateway merges them.
+    """A change of fast fields, from `FeatureLevel.INPUTS` on; see `connserver.cluster.messages.updates`. For
+    a slow client the gateway merges them.
     """
 
 

@@ -65,7 +65,9 @@ class Activity(Object):
 
 
 class Evidence(Part):
-    """Keeps each player's `Activity`. Below `FeatureLevel.PRIVACY`, the lines are stored in the conduct instead."""
+    """Keeps each player's `Activity`. Below `FeatureLevel.PRIVACY`, the lines are stored in the conduct
+    instead.
+    """
 
     _Activity = Activity
 

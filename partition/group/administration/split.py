@@ -19,7 +19,7 @@ from collections.abc import Sequence
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups, local_of, object_id
-from connserver.storage.kept_calls import CURSOR, OUTBOX
+from connserver.storage.outbox_state import CURSOR, OUTBOX
 from partition.group.core import Core
 from partition.group.faults.suspects import SUSPECT, inherited
 from partition.group.messaging.receivers import reroute

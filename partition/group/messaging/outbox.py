@@ -18,7 +18,7 @@ from collections import deque
 from msgspec import Struct, field
 
 from connserver.protocol.ids import ObjectId, object_id
-from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE
+from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE
 from partition.group.system_objects import Fields, SystemObjects
 
 OUTBOX_LOCAL = 0x1_0000

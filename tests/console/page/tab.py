@@ -12,7 +12,7 @@ from typing import Any
 
 from websockets.sync.client import connect
 
-from tests.integration.browser import PAGE_S, Browser
+from tests.support.browser import PAGE_S, Browser
 
 HELPERS = """
 window.t = {

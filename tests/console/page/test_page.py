@@ -15,7 +15,7 @@ import pytest
 from tests.console.page.answers import PLAN, alert, change, drilled, status, thing
 from tests.console.page.canned import CannedConsole
 from tests.console.page.tab import Tab
-from tests.integration.browser import CHROMIUM
+from tests.support.browser import CHROMIUM
 
 pytestmark = [
     pytest.mark.browser,

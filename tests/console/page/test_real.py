@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.console.page.tab import Tab
-from tests.integration.browser import CHROMIUM
-from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
-from tests.integration.voices import login
+from tests.support.browser import CHROMIUM
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
+from tests.support.voices import login
 
 pytestmark = [
     pytest.mark.integration,

@@ -18,7 +18,7 @@ import msgpack
 from connserver.cluster.messages import Cause, Image
 from connserver.errors import StorageError
 from connserver.protocol.ids import SPLIT_ERA, even_groups, split_base_op
-from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, find_partial_calls
+from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE, find_partial_calls
 from connserver.storage.ownership import ArchiveAccess
 from partition.archive import rounds
 from partition.archive.machine import ArchiveMachine, Phase

@@ -22,7 +22,7 @@ from tests.simulation.whole.settings import SHORT_WINDOW_S
 from tests.simulation.whole.trade import Trader
 from tests.simulation.whole.wires import DELAY_S
 from tests.simulation.whole.world import WholeNode, WholeWorld
-from tests.unit.partition.shards import Shards
+from tests.support.shards import Shards
 
 OVER_S = 15.0
 

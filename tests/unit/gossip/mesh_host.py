@@ -9,7 +9,7 @@ from typing import Any
 
 from connserver.cluster.activity_page import Source, WorkerCrash
 from connserver.cluster.messages import ProcessRecord, Routes
-from connserver.config.in_force import NodeSettings
+from connserver.config.active_settings import NodeSettings
 from gossip.consensus.records import Record
 from gossip.consensus.replica import ReplicaStatus
 from gossip.consensus.wire import Decoder, Encoder

@@ -8,7 +8,7 @@ from typing import Any
 
 from connserver.cluster.messages import ProcessRecord, ProcessTable, RestartNode
 from connserver.config import ClusterConfig, NodeConfig
-from connserver.config.in_force import begin
+from connserver.config.active_settings import begin
 from connserver.config.shared import shared_text, with_shared
 from connserver.limits import Limits
 from gossip.settings.rollout import AWAY

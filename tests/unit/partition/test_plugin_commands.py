@@ -23,7 +23,7 @@ from partition.serving.backup import Backup
 from partition.testing import TestWorld
 from partition.versions.version_manager import VersionManager, new_version_manager
 from tests.support.plugin_folders import plugin_folder
-from tests.unit.partition.primary import Archive, Log, Loop
+from tests.support.primary import Archive, Log, Loop
 
 RINKS = ("rink:north", "rink:south", "rink:west")
 

@@ -19,8 +19,8 @@ from partition.group.messaging.call_routing import MAX_HOPS_PER_TURN
 from partition.group.messaging.operations import Send
 from partition.objects.store import Store
 from partition.serving.backup import Backup
+from tests.support.primary import GRANT, Archive, PrimaryHarness
 from tests.support.promotion import Promoted
-from tests.unit.partition.primary import GRANT, Archive, PrimaryHarness
 
 
 def test_the_callback_after_background_work_has_a_time_limit(tmp_path: Path) -> None:

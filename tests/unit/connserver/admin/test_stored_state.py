@@ -13,7 +13,7 @@ from connserver.admin.host.prerequisites import remember_file
 from connserver.admin.host.stored_state import state_problem
 from connserver.admin.plugins.check import plugin_problem
 from connserver.config import ClusterConfig, ClusterSection, LocalConfig, NodeConfig
-from connserver.config.in_force import InForce, NodeSettings, store_settings
+from connserver.config.active_settings import InForce, NodeSettings, store_settings
 from connserver.config.schema import PluginConfig
 from connserver.config.shared import shared_text
 from connserver.errors import ConfigError

@@ -17,7 +17,7 @@ from connserver.cli import group, nodes
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.config import Locations, Overrides, load_cluster
-from connserver.config.in_force import InForce, NodeSettings, store_settings
+from connserver.config.active_settings import InForce, NodeSettings, store_settings
 from connserver.config.shared import changes, digest_of, shared_text
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import write_settings

@@ -22,8 +22,8 @@ from connserver.protocol.ids import even_groups, named_id
 from connserver.protocol.model import Message
 from partition.callbacks.assembly import assemble
 from tests.support.client_machine import no_program
+from tests.support.shards import Shards
 from tests.support.user_names import user_in
-from tests.unit.partition.shards import Shards
 
 ROOM = "lobby"
 HOME = even_groups(2).of(named_id("room", ROOM))

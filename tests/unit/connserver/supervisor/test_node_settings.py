@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from connserver.config import ClusterConfig, LocalConfig, Locations, NodeConfig, StorageConfig
-from connserver.config.in_force import store_settings, stored_settings
+from connserver.config.active_settings import store_settings, stored_settings
 from connserver.config.shared import shared_text
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import FILE, NodeConfigs, begin_with, read_settings, write_settings

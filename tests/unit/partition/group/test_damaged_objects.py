@@ -9,7 +9,7 @@ from connserver.cluster.messages import Image, RequestKind
 from connserver.protocol.ids import even_groups, named_id
 from partition.callbacks.assembly import assemble
 from partition.objects.kinds import SYSTEM
-from tests.unit.partition.shards import Shards
+from tests.support.shards import Shards
 
 plugin = Plugin("toys", version="1")
 

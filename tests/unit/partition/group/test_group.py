@@ -18,9 +18,9 @@ from partition.callbacks.plugin_table import PluginTable
 from partition.group.messaging.call_routing import MAX_HOPS_PER_TURN
 from partition.group.messaging.operations import Send
 from partition.group.sessions.builtins import BUILTINS
+from tests.support.primary import PrimaryHarness
+from tests.support.shards import Shards
 from tests.support.user_names import user_in
-from tests.unit.partition.primary import PrimaryHarness
-from tests.unit.partition.shards import Shards
 
 
 def empty() -> Shards:

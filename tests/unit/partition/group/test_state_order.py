@@ -16,7 +16,7 @@ from connserver.protocol.shared_changes import apply
 from partition.callbacks.assembly import assemble
 from partition.callbacks.context_objects import room_object_id
 from partition.group.sync import interest
-from tests.unit.partition.shards import Shards, as_gateway
+from tests.support.shards import Shards, as_gateway
 
 plugin = Plugin("order", "1.0")
 LONG = ["a long entry, so that a splice is shorter than the list"] * 3

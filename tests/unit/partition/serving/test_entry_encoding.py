@@ -11,7 +11,7 @@ from connserver.cluster.messages import Cause, Deliver, Entry, GetSnapshot, Imag
 from partition.objects.store import Store
 from partition.serving.backup import Backup
 from partition.serving.entry_encoding import EntryEncoder
-from tests.unit.partition.primary import Archive
+from tests.support.primary import Archive
 
 LARGE = os.urandom(50_000)
 

@@ -8,8 +8,8 @@ from connserver import Context, Member, Object, Plugin, Reply, Result, RoomObjec
 from connserver.protocol.ids import format_oid, named_id
 from partition.callbacks.assembly import assemble
 from partition.serving.operator_requests import operate
+from tests.support.shards import Shards
 from tests.support.user_names import user_in
-from tests.unit.partition.shards import Shards
 
 broken: list[bool] = []
 

@@ -9,7 +9,7 @@ import pytest
 from connserver.cluster.messages import OpenStream, OutboxBatch, StreamAck, StreamOpened, StreamProbe
 from connserver.protocol.ids import Groups, even_groups
 from partition.serving.pending_split import SPLIT_TIMEOUT_S
-from tests.unit.partition.primary import GRANT, PrimaryHarness, name_in
+from tests.support.primary import GRANT, PrimaryHarness, name_in
 
 HALVES = Groups((0, 32_768))
 

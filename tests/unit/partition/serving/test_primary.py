@@ -41,7 +41,7 @@ from partition.serving.inbound_streams import STREAM_TIMEOUT_S
 from partition.serving.missing_gateways import OPEN_TIMEOUT_S
 from partition.serving.operator_requests import operate_in_turn
 from partition.serving.primary import ARCHIVED_REPORT_INTERVAL_S, IDLE_TICK_S, MAX_TICK_CHECKS, TICK_S
-from tests.unit.partition.primary import GRANT, Archive, PrimaryHarness, name_in
+from tests.support.primary import GRANT, Archive, PrimaryHarness, name_in
 
 HALL = named_id("room", "hall")
 

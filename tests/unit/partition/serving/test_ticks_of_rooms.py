@@ -9,8 +9,8 @@ import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, every, method, shared
 from partition.group.sync.updates import Updates
-from tests.unit.partition import primary as primary_module
-from tests.unit.partition.primary import PrimaryHarness
+from tests.support import primary as primary_module
+from tests.support.primary import PrimaryHarness
 
 game = Plugin("game", version="1")
 

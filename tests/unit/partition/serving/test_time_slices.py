@@ -16,7 +16,7 @@ from partition.group.messaging import call_routing
 from partition.group.turn import TurnBuilder
 from partition.serving import intake
 from partition.serving import primary as serving
-from tests.unit.partition.primary import GRANT, PrimaryHarness
+from tests.support.primary import GRANT, PrimaryHarness
 
 CALLS = 5
 

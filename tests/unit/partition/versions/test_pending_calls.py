@@ -9,7 +9,7 @@ from connserver import Context, Object, Plugin, Refused, Reply, Result
 from connserver.cluster.messages import RequestKind
 from connserver.protocol.ids import even_groups, named_id
 from partition.callbacks.assembly import assemble
-from tests.unit.partition.shards import Shards
+from tests.support.shards import Shards
 
 
 def game(version: str = "1.0", *, then: bool = True, more: bool = False, bell: bool = True) -> Plugin:

@@ -8,7 +8,7 @@ from connserver import Context, Object, Plugin
 from connserver.cluster.messages import RequestKind
 from connserver.plugin import Member, RoomObject
 from partition.callbacks.assembly import assemble
-from tests.unit.partition.shards import Shards
+from tests.support.shards import Shards
 
 
 class Notes:

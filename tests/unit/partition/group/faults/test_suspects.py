@@ -9,7 +9,7 @@ from partition.group.faults.suspects import MAX_SUSPECTS, SUSPECT, Suspects, cou
 from partition.group.system_objects import SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.store import Store
-from tests.unit.partition.primary import PrimaryHarness
+from tests.support.primary import PrimaryHarness
 
 FIRST = 16_384
 

@@ -8,7 +8,7 @@ import pytest
 
 from partition.callbacks.assembly import assemble
 from tests.support.memberships import ROOMS, Evening, plugin
-from tests.unit.partition.mesh import Mesh, Player
+from tests.support.partition_mesh import Mesh, Player
 
 
 @pytest.mark.parametrize("seed", range(16))

@@ -9,8 +9,8 @@ import pytest
 from connserver import Context, Object, Plugin
 from connserver.cluster.messages import RequestKind
 from partition.callbacks.assembly import assemble
+from tests.support.shards import Shards
 from tests.support.user_names import user_in
-from tests.unit.partition.shards import Shards
 
 plugin = Plugin("sight", version="1.0.0")
 

@@ -10,8 +10,8 @@ from connserver.protocol.ids import even_groups, named_id, partition_of
 from partition.group.scheduling.ticks import SHARE_S
 from partition.serving import primary as serving
 from partition.testing import TestWorld
-from tests.unit.partition import primary as primary_module
-from tests.unit.partition.primary import PrimaryHarness
+from tests.support import primary as primary_module
+from tests.support.primary import PrimaryHarness
 
 plugin = Plugin("clock", version="1.0.0")
 

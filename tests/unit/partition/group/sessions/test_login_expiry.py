@@ -14,8 +14,8 @@ from partition.callbacks.assembly import assemble
 from partition.group.sessions.session import StoredSession
 from partition.group.system_objects import Fields
 from partition.testing import TestWorld
+from tests.support.shards import MAX_AGE_S, Shards
 from tests.support.user_names import user_in
-from tests.unit.partition.shards import MAX_AGE_S, Shards
 
 ANN = user_in(0)
 HOUR_S = 3600.0

@@ -11,7 +11,7 @@ from partition.group.system_objects import SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.store import Store
 from partition.serving.inbound_streams import STREAM_TIMEOUT_S
-from tests.unit.partition.primary import PrimaryHarness
+from tests.support.primary import PrimaryHarness
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from connserver.cluster.messages import RequestKind
 from connserver.limits import USER_ROLES
 from partition.callbacks.assembly import assemble
 from partition.serving.operator_requests import operate
+from tests.support.shards import Shards
 from tests.support.user_names import user_in
-from tests.unit.partition.shards import Shards
 
 ALICE = user_in(0)
 

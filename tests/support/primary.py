@@ -39,7 +39,7 @@ from partition.serving.inbound_streams import InboundStreams
 from partition.serving.intake import Intake
 from partition.serving.primary import Primary
 from partition.serving.retained_outputs import Receipts
-from tests.unit.partition.shards import as_gateway
+from tests.support.shards import as_gateway
 
 GRANT, VIEW = 9, 4
 

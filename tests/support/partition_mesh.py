@@ -15,7 +15,7 @@ from connserver.protocol.shared_changes import apply
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.store import Store
 from partition.regrouping import KINDS, regrouped
-from tests.unit.partition.shards import Shards, as_gateway
+from tests.support.shards import Shards, as_gateway
 
 
 class Player:

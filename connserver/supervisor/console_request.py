@@ -19,7 +19,7 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from connserver.config.schema import Endpoint
-from connserver.supervisor.followed_file import replace_file
+from connserver.supervisor.control_file import replace_file
 
 FILE: Final = "console.json"
 IDLE_S: Final = 3_600.0
