@@ -42,6 +42,10 @@ CONNECT_TIMEOUT_S: Final = 1.0
 FAILOVER_TIMEOUT_S: Final = 15.0
 RETRY_INTERVAL_S: Final = 0.1
 
+MIN_WIRE_INTEGER: Final = -(2**63)
+MAX_WIRE_INTEGER: Final = 2**64 - 1
+"""The integers that MessagePack can encode. The receiver checks the narrower range of each argument."""
+
 _ERROR_TYPES: Final = {error.code: error for error in (Retryable, OutcomeUnknown, NotFound)}
 
 ResultT = TypeVar("ResultT")
@@ -86,7 +90,9 @@ class Admin:
         Raises `Retryable`, `OutcomeUnknown` or `NotFound`, or ClusterError for any other failure.
         """
         command = request.command
-        result = self.send(command.name, request.arguments(), timeout_s or command.timeout_s)
+        arguments = request.arguments()
+        _check_encodable(arguments)
+        result = self.send(command.name, arguments, timeout_s or command.timeout_s)
         try:
             return request.parse_result(result)
         except ValueError as error:
@@ -159,6 +165,30 @@ class RetryingAdmin(Admin):
                 if time.monotonic() > deadline:
                     raise
             time.sleep(RETRY_INTERVAL_S)
+
+
+def _check_encodable(arguments: Mapping[str, object]) -> None:
+    """Raise ClusterError if an argument contains a value that JSON can express, but MessagePack cannot."""
+    pending = list(arguments.items())
+    while pending:
+        path, value = pending.pop()
+        if isinstance(value, dict):
+            pending += [(path, key) for key in value]
+            pending += [(f"{path}.{key}", item) for key, item in value.items()]
+        elif isinstance(value, list | tuple):
+            pending += [(f"{path}[{index}]", item) for index, item in enumerate(value)]
+        elif isinstance(value, int) and not MIN_WIRE_INTEGER <= value <= MAX_WIRE_INTEGER:
+            raise ClusterError(f"{path!r} is an integer that does not fit in 64 bits; use a smaller number")
+        elif isinstance(value, str) and not _is_unicode(value):
+            raise ClusterError(f"{path!r} contains an unpaired surrogate, such as \\ud800; use valid Unicode")
+
+
+def _is_unicode(text: str) -> bool:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return False
+    return True
 
 
 def error_of(reply: AdminReply) -> ClusterError:

@@ -8,12 +8,12 @@ import pytest
 from msgspec import convert
 
 from connserver.admin.client import error_of
-from connserver.cluster.admin_api.base import to_document
-from connserver.cluster.admin_api.objects import GetObject, ListKinds, ListObjects, ObjectReversal
+from connserver.cluster.admin_api.base import Request, to_document
+from connserver.cluster.admin_api.objects import GetObject, ListKinds, ListObjects, ObjectReversal, PutObject
 from connserver.cluster.admin_api.players import CloseRoom, ListMembers
 from connserver.cluster.admin_api.recovery import BeginEra, EraBegun, Pending
 from connserver.cluster.codec import decode, encode
-from connserver.cluster.messages import AdminReply
+from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError, NotFound, OutcomeUnknown, Retryable
 from connserver.protocol.records import asdict
 from partition.group.messaging.operations import Reversal
@@ -35,6 +35,34 @@ class Scripted(FakeAdmin):
 
 def test_default_arguments_are_not_sent() -> None:
     assert ListObjects(kind="player", search="", group=0).arguments() == {"kind": "player", "group": 0}
+
+
+@pytest.mark.parametrize(
+    ("request_", "problem"),
+    [
+        (CloseRoom(group=2**64, room="lobby"), "'group' is an integer that does not fit in 64 bits"),
+        (CloseRoom(group=-(2**63) - 1, room="lobby"), "'group' is an integer"),
+        (
+            PutObject(kind="npc", fields={"bag": [1, {"gold": 10**5000}]}),
+            "'fields.bag[1].gold' is an integer",
+        ),
+        (PutObject(kind="npc", fields={"name": "\ud800"}), "'fields.name' contains an unpaired surrogate"),
+        (PutObject(kind="npc", fields={"\ud800": 1}), "'fields' contains an unpaired surrogate"),
+    ],
+)
+def test_a_value_that_cannot_be_encoded_is_refused_by_name(request_: Request[object], problem: str) -> None:
+    admin = Scripted()
+    with pytest.raises(ClusterError) as refusal:
+        admin.call(request_)
+    assert str(refusal.value).startswith(problem)
+    assert not admin.sent
+
+
+@pytest.mark.parametrize("group", [-(2**63), 2**64 - 1])
+def test_the_largest_integers_that_are_let_through_can_be_encoded(group: int) -> None:
+    admin = Scripted({"members": 0})
+    admin.call(CloseRoom(group=group, room="lobby"))
+    assert decode(encode(AdminRequest(1, *admin.sent[0]))).arguments["group"] == group
 
 
 def test_rows_follows_every_page() -> None:
