@@ -65,6 +65,7 @@ def _read_around(text: str, error: tomllib.TOMLDecodeError) -> ParsedToml:
         if line in faults or len(faults) >= MAX_SYNTAX_FAULTS:
             return ParsedToml(None, _sorted(faults))
         faults[line] = message + _lookalike(lines[line - 1])
+        # tomllib has one exception type, so only its text identifies an unclosed array or table.
         if message.startswith("Unclosed") or not _stands_alone(lines[line - 1]):
             return ParsedToml(None, _sorted(faults))
         lines[line - 1] = ""

@@ -120,6 +120,7 @@ class ReplicaCommands:
             base=replica.base,
             problem=replica.problem,
             archive=self._archive.state(request.group),
+            needs_recovery=replica.needs_recovery,
         )
 
     def _take_archive(self, request: TakeArchive, now: float) -> ArchiveTaken | Pending | ArchiveFailed:

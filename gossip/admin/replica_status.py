@@ -13,6 +13,7 @@ from gossip.placement.placement import ABLE
 from gossip.routing.table import READY
 
 RECOVERING = "recovering"
+RECOVER_COMMAND = "cs-cluster recover"
 
 
 def positions(cluster: ClusterState, entry: RouteEntry) -> dict[str, GroupPosition]:
@@ -74,8 +75,10 @@ def why(cluster: ClusterState, entry: RouteEntry) -> str:
             reasons.append(f"{name}: {row.problem}")
     lost = [name for name, row in rows.items() if row.status == RECOVERING]
     able = [row for row in rows.values() if row.status in ABLE]
-    if len(lost) > len(entry.replicas) // 2 and not any("recover" in text for text in reasons):
-        reasons.append(f"{' and '.join(lost)} have lost their logs: see `cs-cluster recover {entry.group}`")
+    # Other nodes, possibly of an earlier release, wrote these reasons. Only the wording depends on them.
+    repeats_advice = any(RECOVER_COMMAND in text for text in reasons)
+    if len(lost) > len(entry.replicas) // 2 and not repeats_advice:
+        reasons.append(f"{' and '.join(lost)} have lost their logs: see `{RECOVER_COMMAND} {entry.group}`")
     elif len(able) > len(entry.replicas) // 2 and not any(row.ready for row in able):
         reasons.append("no worker is ready to take over")
     return "; ".join(reasons)

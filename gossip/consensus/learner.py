@@ -95,7 +95,8 @@ class Learner(Recovery):
             self.alert(
                 f"{self.me} finds no node with the present log of this group; "
                 + (f"start {others}, or " if others else "")
-                + "see `cs-cluster recover`"
+                + "see `cs-cluster recover`",
+                needs_recovery=True,
             )
 
     def begin_era(

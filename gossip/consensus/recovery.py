@@ -96,16 +96,22 @@ class Recovery(ViewChange):
         statuses = [answer.status for answer in answers]
         if self.status is Status.RECOVERING and not self.peers:
             self.alert(
-                "the only replica of this group lost its log: no automatic way back, see `cs-cluster recover`"
+                "the only replica of this group lost its log: "
+                "no automatic way back, see `cs-cluster recover`",
+                needs_recovery=True,
             )
         elif self.status is Status.RECOVERING and Status.RECOVERING in statuses:
-            self.alert("two replicas lost their disks: no automatic way back, see `cs-cluster recover`")
+            self.alert(
+                "two replicas lost their disks: no automatic way back, see `cs-cluster recover`",
+                needs_recovery=True,
+            )
         elif len(statuses) == len(self.peers) and self.offer is None and not set(statuses) & set(OPENED):
             era = max([self.era, *(answer.era for answer in answers)])
             known_here = self.era if self.status is Status.RECOVERING else 0
             if Status.FORMING in statuses or era > known_here:
                 self.alert(
-                    f"era {era} of this group was begun and no node holds its log: see `cs-cluster recover`"
+                    f"era {era} of this group was begun and no node holds its log: see `cs-cluster recover`",
+                    needs_recovery=True,
                 )
 
     # --- answering ---
@@ -284,7 +290,10 @@ class Recovery(ViewChange):
                 self.send_view(sender)  # it does not know yet that the group is open
             return
         if message.placement != self.placement:
-            self.alert(f"{sender} has placement {message.placement}, here it is {self.placement}")
+            self.alert(
+                f"{sender} has placement {message.placement}, here it is {self.placement}",
+                needs_recovery=False,
+            )
             return
         if message.era == self.era:
             self.formed.add(sender)

@@ -58,6 +58,8 @@ class ReplicaStatus(Struct, frozen=True):
     problem: str
     waits: str = ""
     """What a slow reconfiguration is waiting for."""
+    needs_recovery: bool = False
+    """Whether `problem` asks for `cs-cluster recover`."""
 
 
 class Replica(Reconfiguration):
@@ -495,7 +497,7 @@ class Replica(Reconfiguration):
             LearnerStatus.FOLLOWING if self.is_learner or self.pending_config else self.status,
             self.primary_of(self.view) if self.status in PARTICIPATING else "",
             self.log.head, self.commit, self.log.base, self.archived_op,
-            self.worker_ready, self.placement, self.problem, self.waits,
+            self.worker_ready, self.placement, self.problem, self.waits, self.needs_recovery,
         )  # fmt: skip
 
     def check_invariants(self) -> None:

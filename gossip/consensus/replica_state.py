@@ -248,6 +248,7 @@ class ReplicaState:
         self.worker_op: int | None = None  # the worker has, or was delivered, entries up to here
         self.worker_state_op = 0  # its state includes this op, and worker_op if that is higher
         self.alerted = ""
+        self.alert_needs_recovery = False  # meaningful only while `alerted` is set
         self.grant: Grant = NO_GRANT
 
         self.lease_start = float("-inf")  # send time of the latest beat answered in this view
@@ -408,10 +409,10 @@ class ReplicaState:
         self.tick_soon()
         self.mark()
 
-    def alert(self, text: str) -> None:
-        """Report a problem to the operator, once per cause."""
+    def alert(self, text: str, *, needs_recovery: bool) -> None:
+        """Report a problem to the operator, once per cause. `needs_recovery`: a new era would solve it."""
         if text != self.alerted:
-            self.alerted = text
+            self.alerted, self.alert_needs_recovery = text, needs_recovery
             self.outgoing.effect(ReplicaAlert(self.group, text))
 
     def set_commit(self, op: int) -> None:

@@ -268,7 +268,8 @@ class ViewChange(Repair):
             names = " and ".join([self.me, *self.joins])
             self.alert(
                 f"{names} hold no log of era {self.era}: start the replica that does, "
-                "or see `cs-cluster recover`"
+                "or see `cs-cluster recover`",
+                needs_recovery=True,
             )
             return
         if winner != self.me and self.disk_full:

@@ -276,6 +276,11 @@ class WorkerSide(ReplicaState):
         """A description of any problem that needs an operator, or ""."""
         return self.alerted or self.archive_problem
 
+    @property
+    def needs_recovery(self) -> bool:
+        """Whether `problem` asks the operator to start a new era."""
+        return self.alert_needs_recovery if self.alerted else bool(self.archive_problem)
+
     # --- handoff ---
 
     def resign(self, target: str | None, now: float) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import product
 
-from connserver.admin.recovery.sources import ASKS_FOR_RECOVER, Archive, choose_source
+from connserver.admin.recovery.sources import Archive, choose_source
 from connserver.cluster.messages import PRIMARY, Role
 from gossip.consensus.protocol import UNASKED, VIEWS_PER_CONFIG, RecoverResponse, Status
 from gossip.consensus.replica_state import ReplicaTiming
@@ -454,7 +454,7 @@ def former_replicas_inform_absent_nodes() -> None:
     for name in ("n4", "n5"):
         stage.restart(name)
     stage.run(2_000)
-    assert ASKS_FOR_RECOVER in stage.problem("n4"), "the operator does not learn that the log is lost"
+    assert stage.asks_for_recovery("n4"), "the operator does not learn that the log is lost"
 
 
 def a_group_that_has_moved_never_begins_again() -> None:
@@ -471,7 +471,7 @@ def a_group_that_has_moved_never_begins_again() -> None:
     if stage.grant("n2"):
         stage.submit("n2", "b")
         stage.run(100)
-    assert ASKS_FOR_RECOVER in stage.problem("n2")
+    assert stage.asks_for_recovery("n2")
 
 
 def a_lost_disk_is_told_which_config_was_the_last() -> None:
@@ -485,7 +485,7 @@ def a_lost_disk_is_told_which_config_was_the_last() -> None:
     assert stage.problem("n2") == ""
     stage.sets["n2"].add_group(GROUP, ("n2",), stage.now, (1, 3))
     stage.run(300)
-    assert ASKS_FOR_RECOVER in stage.problem("n2"), "nobody learns that the only log is lost"
+    assert stage.asks_for_recovery("n2"), "nobody learns that the only log is lost"
 
 
 def the_only_node_of_a_group_does_not_begin_it_again() -> None:
@@ -612,7 +612,7 @@ def a_stranded_learner_asks_for_recover() -> None:
     stage.held.clear()
     stage.sets["n5"].add_group(GROUP, ("n5",), stage.now, (1, 1))
     stage.run(6_000)
-    assert ASKS_FOR_RECOVER in stage.problem("n5"), "the operator does not learn that the group has stopped"
+    assert stage.asks_for_recovery("n5"), "the operator does not learn that the group has stopped"
     status = stage.sets["n5"].status(GROUP)
     chosen = choose_source(GROUP, ("n5",), [holding("n5", status)], Archive(1, 0, 1))
     assert (chosen.node, chosen.archive) == ("n5", False)
@@ -680,7 +680,7 @@ def a_group_recovers_on_its_target_node() -> None:
     stage.sets["n3"].add_group(GROUP, ("n2",), stage.now, (1, 1))
     set_target_on(stage, "n3", "n3")
     stage.run(6_000)
-    assert ASKS_FOR_RECOVER in stage.problem("n3"), "the operator does not learn that the group has stopped"
+    assert stage.asks_for_recovery("n3"), "the operator does not learn that the group has stopped"
     assert stage.begin_era("n3", 2, (1, VIEWS_PER_CONFIG)) == ""
     stage.run(300)
     assert (stage.replica("n3").leads, stage.replica("n3").placement) == (True, ("n3",))

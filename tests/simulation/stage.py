@@ -269,6 +269,10 @@ class Stage:
         """Return the problem that `status` shows for this node."""
         return self.sets[name].status(GROUP).problem
 
+    def asks_for_recovery(self, name: str) -> bool:
+        """Whether this node tells both the operator and `recover` that it cannot continue by itself."""
+        return "`cs-cluster recover`" in self.problem(name) and self.sets[name].status(GROUP).needs_recovery
+
     def waits(self, name: str) -> str:
         """Return what the reconfiguration is waiting for, as `status` shows it for this node."""
         return self.sets[name].status(GROUP).waits

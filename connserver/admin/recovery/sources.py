@@ -21,8 +21,6 @@ ACTIVE = ("normal", "view_change")
 """States of a replica that has the group's log."""
 FORMING = ("blank", "forming")
 """States of a replica of a new group, or of a new era that `recover` has begun."""
-ASKS_FOR_RECOVER = "`cs-cluster recover`"
-"""Part of the problem that a replica reports if it cannot continue by itself."""
 FOLLOWING = "following"
 """The status of a learner, or of a replica that lacks the end of the log since a reconfiguration. It does not
 count towards a majority.
@@ -33,8 +31,8 @@ FIRST_ERA = 1
 
 @dataclass(frozen=True, slots=True)
 class LogState:
-    """The state of one node's replica of a group. `log_view` is negative if it has no log, and `problem` is
-    what it reports to the operator.
+    """The state of one node's replica of a group. `log_view` is negative if it has no log, and
+    `needs_recovery` means that it cannot continue by itself.
     """
 
     node: str
@@ -45,7 +43,7 @@ class LogState:
     head: int
     commit: int
     base: int
-    problem: str = ""
+    needs_recovery: bool = False
 
     @property
     def has_log(self) -> bool:
@@ -118,6 +116,11 @@ class RecoverySource:
     def description(self) -> str:
         """The source as it is named in messages."""
         return f"the archive, loaded by {self.node}" if self.archive else f"the log of {self.node}"
+
+
+def asks_for_recovery(flag: bool | None, problem: str) -> bool:
+    """Whether a replica cannot continue by itself. Release 4ef248e sends no flag, only a sentence."""
+    return "`cs-cluster recover`" in problem if flag is None else flag
 
 
 def choose_source(
@@ -222,7 +225,7 @@ def _refuse_healthy(
             "nothing to recover; if it is not served, `cs-cluster status` shows why"
         )
     if not without_log:
-        if any(ASKS_FOR_RECOVER in state.problem for state in states):
+        if any(state.needs_recovery for state in states):
             return
         if unreachable:
             raise ClusterError(

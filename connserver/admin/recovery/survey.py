@@ -9,10 +9,10 @@ from typing import Final, TypeVar
 from connserver.admin.client import Admin
 from connserver.admin.polling import until
 from connserver.admin.recovery.sources import (
-    ASKS_FOR_RECOVER,
     Archive,
     LogState,
     RecoverySource,
+    asks_for_recovery,
     choose_source,
 )
 from connserver.admin.status import live_nodes, route_of
@@ -95,7 +95,7 @@ class Survey:
             if not states and len(reachable) == len(replicas):
                 # Every log since the last move is lost, and the move's target nodes wait for it in vain.
                 others, archive = self._inspect(group, [name for name in live if name not in replicas])
-                states = [state for state in others if ASKS_FOR_RECOVER in state.problem]
+                states = [state for state in others if state.needs_recovery]
                 replicas = [state.node for state in states] or replicas
             try:
                 sources.append(
@@ -128,7 +128,7 @@ class Survey:
                     log.head,
                     log.commit,
                     log.base,
-                    log.problem,
+                    asks_for_recovery(log.needs_recovery, log.problem),
                 )
             )
             if archive.error:

@@ -16,7 +16,7 @@ from connserver.cluster.admin_api.base import (
     Request,
     RunsOn,
 )
-from connserver.protocol.records import Number
+from connserver.protocol.records import Number, fallback
 
 REPLICA_CONFIG: Final = "an era, a number and one or three nodes"
 ReplicaConfig: TypeAlias = Annotated[tuple[Number, Number, list[str]], Meta(description=REPLICA_CONFIG)]
@@ -70,6 +70,8 @@ class ReplicaLog(AdminRecord):
     base: int
     problem: str
     archive: GroupArchive | Pending | ArchiveFailed
+    needs_recovery: bool | None = fallback(None)
+    """Whether the replica cannot continue by itself. Release 4ef248e says so only in `problem`."""
 
 
 class InspectReplica(Request[ReplicaLog]):

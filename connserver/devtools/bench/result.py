@@ -16,6 +16,10 @@ NEAR_LIMIT_SHARE: Final = 0.9
 """A client that reaches this share of its rate limit is considered throttled."""
 LATE_MS: Final = 20.0
 
+# The target is a server of any release, and the generators count its refusals by their text.
+CONNECTION_LIMIT_TEXT: Final = "too many connections"
+ADDRESS_LIMIT_TEXT: Final = "from this address; try again"
+
 
 @dataclass(slots=True)
 class Result:
@@ -102,12 +106,12 @@ def notes(result: Result, job: Job, limits: Mapping[str, Any], request_bytes: in
             )
         if max_bytes and per_client * request_bytes >= NEAR_LIMIT_SHARE * max_bytes:
             lines.append(f"each client may send {max_bytes} bytes a second: raise bytes_per_s in [limits]")
-    if any("too many connections" in error for error in result.errors):
+    if any(CONNECTION_LIMIT_TEXT in error for error in result.errors):
         lines.append(
             "a gateway refused clients: raise connections_per_address (or connections) in [limits], "
             "or use fewer --clients"
         )
-    if any("from this address; try again" in error for error in result.errors):
+    if any(ADDRESS_LIMIT_TEXT in error for error in result.errors):
         lines.append(
             "this machine has reached a limit for its address: raise logins_per_minute and "
             "new_users_per_hour in [limits], or set them to 0"

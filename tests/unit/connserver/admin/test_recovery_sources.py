@@ -56,8 +56,7 @@ class TestTheLog:
         assert (source.node, source.archive, source.op, source.above) == ("n2", False, 100, (2, 5))
 
     def test_nodes_that_were_left_behind_by_a_move_are_no_majority(self) -> None:
-        problem = "finds no node with the log: see `cs-cluster recover`"
-        behind = [replace(with_log(name, "following"), problem=problem) for name in ("n1", "n2")]
+        behind = [replace(with_log(name, "following"), needs_recovery=True) for name in ("n1", "n2")]
         source = chosen(*behind, lost("n3"))
         assert (source.node in ("n1", "n2"), source.archive, source.op) == (True, False, 100)
         assert "will continue by itself" in refused(with_log("n1"), behind[1], lost("n3"))
@@ -229,7 +228,7 @@ class TestGroupsThatNeedNoNewEra:
     def test_a_group_that_is_being_formed(self) -> None:
         forming = [lost("n1", status="blank"), lost("n2", status="forming"), lost("n3", status="blank")]
         assert "is being formed" in refused(*forming, archive=Archive())
-        stuck = replace(forming[0], problem="nobody holds its log: see `cs-cluster recover`")
+        stuck = replace(forming[0], needs_recovery=True)
         assert chosen(stuck, *forming[1:], archive=Archive()).archive, "who was making it lost its disk"
 
     def test_one_replica_alone(self) -> None:

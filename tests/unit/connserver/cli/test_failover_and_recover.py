@@ -236,18 +236,21 @@ class TestRecover:
         first, second = str(result.exception).splitlines()
         assert first == "group 0 has no new era: n3 does not answer" and "group 1 has begun" in second
 
-    def test_a_group_without_any_log_continues_on_the_target_of_its_move(self, lost: FakeCluster) -> None:
+    @pytest.mark.parametrize(
+        "report",
+        [{"problem": "any text", "needs_recovery": True}, {"problem": "see `cs-cluster recover`"}],
+        ids=["this release", "4ef248e"],
+    )
+    def test_a_group_without_any_log_continues_on_the_target_of_its_move(
+        self, lost: FakeCluster, report: dict[str, object]
+    ) -> None:
         """Group 1 was on n1, which no longer has a replica. It was moving to n3; n2 is not involved."""
         lost.routes[1]["replicas"] = ["n1"]
 
         def look(group: int, node: str) -> dict[str, Any]:
             if node != "n3":
                 raise ClusterError(f"{node} has no replica of group 1 yet")
-            return {
-                **replica_log(node, "recovering"),
-                "problem": "see `cs-cluster recover`",
-                "archive": lost.archive,
-            }
+            return {**replica_log(node, "recovering"), **report, "archive": lost.archive}
 
         lost.on["recover.look"] = look
         output = run("recover", "1", "--yes").output

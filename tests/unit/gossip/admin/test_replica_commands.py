@@ -125,6 +125,7 @@ def test_look_returns_the_state_of_the_replica_and_the_archive(story: Story) -> 
         "commit": 10,
         "base": 2,
         "problem": "",
+        "needs_recovery": False,
         "archive": to_document(story.archive),
     }
 

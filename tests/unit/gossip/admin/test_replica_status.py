@@ -67,9 +67,9 @@ def test_a_group_that_is_served_needs_no_reason() -> None:
             "w-n1-0 is loading; n1: the archive is ahead",
         ),
         (
-            {"n1": row("recovering", problem="see `recover`"), "n2": row("recovering")},
-            "see `recover`",
-            "see `recover`",
+            {"n1": row("recovering", problem="see `cs-cluster recover`"), "n2": row("recovering")},
+            "see `cs-cluster recover`",
+            "see `cs-cluster recover`",
         ),
         (
             {name: row(ready=False) for name in NAMES},
