@@ -11,8 +11,9 @@ from typing import Any, Final, get_type_hints
 
 import msgspec
 
+from connserver.admin.drill.run import drill
 from connserver.admin.operations import Effect, Limit, Operation, all_operations, operator_parameters
-from connserver.admin.roles import OPERATOR, VIEWER
+from connserver.admin.roles import VIEWER
 from connserver.admin.undo import prepare_undo, run_undo
 from connserver.console.caller import Caller
 from connserver.console.drilling import start_drill
@@ -75,9 +76,9 @@ def console_operation(operation: Operation[..., object]) -> ConsoleOperation:
     )
 
 
-def _local(name: str, role: str, function: Callable[..., object], *, harms: bool = False) -> ConsoleOperation:
-    """Declare an operation whose function takes the `Caller`."""
-    return ConsoleOperation(name, role, harms, function, function)
+def _local(name: str, role: str, function: Callable[..., object]) -> ConsoleOperation:
+    """Declare an operation that only the console has. Its function takes the `Caller`."""
+    return ConsoleOperation(name, role, False, function, function)
 
 
 def _status(caller: Caller) -> object:
@@ -105,10 +106,10 @@ def _run_undo(caller: Caller, plan: int) -> object:
 _LOCAL: Final = (
     replace(console_operation(prepare_undo), run=_plan_undo),
     replace(console_operation(run_undo), function=_run_undo, run=_run_undo),
+    replace(console_operation(drill), function=start_drill, run=start_drill),
     _local("status", VIEWER, _status),
     _local("live", VIEWER, _live),
     _local("operator.history", VIEWER, _operator_history),
-    _local("drill", OPERATOR, start_drill, harms=True),
 )
 _SHARED: Final = [console_operation(operation) for operation in all_operations() if operation.in_console]
 
