@@ -9,6 +9,7 @@ import click
 from msgspec import UNSET
 
 from connserver.admin.boards import PAGE_ROWS, Board, BoardRow, remove_from_board
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import (
     Column,
@@ -19,7 +20,6 @@ from connserver.cli.output import (
     print_json,
     record_table,
 )
-from connserver.cli.waiting import confirm
 from connserver.util.quantities import counted
 
 COLUMNS: Final[list[Column[BoardRow]]] = [

@@ -10,9 +10,9 @@ from connserver.admin.drill.judge import Verdict
 from connserver.admin.drill.load import Plan
 from connserver.admin.drill.run import drill
 from connserver.admin.drill.targets import KillTarget, Victim
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import echo, json_option, print_json
-from connserver.cli.waiting import confirm
 
 
 @click.command("drill")

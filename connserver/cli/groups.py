@@ -6,9 +6,9 @@ import click
 
 from connserver.admin.group_ports import describe_ports
 from connserver.admin.groups import SplitPlan, split_group
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
-from connserver.cli.waiting import confirm
 
 
 @click.group("group")

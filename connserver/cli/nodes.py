@@ -7,9 +7,9 @@ from typing import Final
 import click
 
 from connserver.admin.nodes.changes import Callbacks, NodePlan, add_node, remove_node, replace_node
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin, load
 from connserver.cli.output import echo
-from connserver.cli.waiting import confirm
 
 ADDRESS: Final = "HOST[:PORT]"
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver.cli.confirmation import at_terminal
 from connserver.cli.find import admin
 from connserver.cli.output import (
     Column,
@@ -22,7 +23,6 @@ from connserver.cli.output import (
     print_json,
     record_table,
 )
-from connserver.cli.waiting import at_terminal
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ from connserver.admin.client import Admin
 from connserver.admin.objects import get_object
 from connserver.admin.privacy import all_erasures, erase_user, export_user, find_erasure, wait_for_erasure
 from connserver.admin.users import User, find_user, login_name_of
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import echo, json_option, print_json
-from connserver.cli.waiting import confirm
 from connserver.cluster.admin_api.players import Erasure
 from connserver.errors import ClusterError
 from connserver.protocol.conversion import to_text

@@ -9,9 +9,9 @@ import click
 
 from connserver.admin.host.deletions import counting
 from connserver.admin.recovery.recover import PartlyRecovered, Recovered, RecoveryPlan, recover
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import ChangingText, echo, json_option, print_json
-from connserver.cli.waiting import confirm
 from connserver.errors import ClusterError, StorageError
 from connserver.util.quantities import counted
 

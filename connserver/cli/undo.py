@@ -10,11 +10,11 @@ import click
 from connserver.admin.operations import audited
 from connserver.admin.times import format_time
 from connserver.admin.undo import prepare_undo, run_undo
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.history import print_changes
 from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
 from connserver.cli.time_options import PastTime
-from connserver.cli.waiting import confirm
 from connserver.util.quantities import counted
 
 if TYPE_CHECKING:

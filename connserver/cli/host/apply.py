@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import load
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
-from connserver.cli.waiting import confirm
 from connserver.config.differences import listed
 
 if TYPE_CHECKING:

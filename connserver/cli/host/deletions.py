@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from connserver.cli.confirmation import ask_or_abort
 from connserver.cli.output import ChangingText, echo
 from connserver.cli.typed_lines import can_answer
-from connserver.cli.waiting import ask_or_abort
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig

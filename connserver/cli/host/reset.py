@@ -6,9 +6,9 @@ from functools import partial
 
 import click
 
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import load
 from connserver.cli.output import ChangingText, echo, json_option, print_json
-from connserver.cli.waiting import confirm
 
 
 @click.command("reset")

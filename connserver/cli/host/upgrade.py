@@ -15,9 +15,9 @@ from connserver.admin.host.upgrade import (
     serves_without,
     upgrade_host,
 )
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
-from connserver.cli.waiting import confirm
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.release import release
 from connserver.config.differences import listed

@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 
 from connserver.admin import failover, polling
 from connserver.admin.recovery import recover, survey
-from connserver.cli import group, waiting
+from connserver.cli import confirmation, group
 from connserver.cluster.admin_api.base import to_document
 from connserver.errors import ClusterError
 from tests.support.admin import FakeAdmin
@@ -214,7 +214,7 @@ class TestRecover:
     def test_a_person_at_a_terminal_is_asked(
         self, lost: FakeCluster, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(waiting, "at_terminal", lambda: True)
+        monkeypatch.setattr(confirmation, "at_terminal", lambda: True)
         assert run("recover", "1", typed="n\n").exit_code == 1
         assert not lost.requests("recover.begin") and not lost.audited
         assert run("recover", "1", typed="y\n").exit_code == 0
