@@ -23,6 +23,7 @@ NOT_APPLICABLE = "not applicable: "
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="run the slow suite instead of the quick one")
     parser.addoption("--fail-on-skip", action="store_true", help="a test that is skipped fails")
+    parser.addoption("--postgres", type=Path, metavar="BIN", help="the PostgreSQL for tests of the archive")
 
 
 def selected_suite(config: pytest.Config) -> str:

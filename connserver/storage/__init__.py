@@ -5,5 +5,5 @@
 * Its contents: `eras` and `ranges` per partition group, and `counts`. `world` and `outbox_state` find a
   consistent state for a recovery, and `backup_file` reads a backup.
 * The embedded server, used unless a DSN is configured: `embedded`, with `account`, `lock` and `orphans`.
-  `programs` finds PostgreSQL's binaries, and `fetch` downloads them.
+  `programs` finds PostgreSQL's binaries, `fetch` downloads them, and `dump_programs` picks those for backups.
 """

@@ -72,8 +72,7 @@ class BackupFile(Struct, frozen=True):
 
         `programs` is the directory of PostgreSQL's binaries. `cluster` selects a world if there are several.
         """
-        if not has_signature(path):
-            raise StorageError(f"{path} is not a backup: `cs-cluster backup FILE` writes one")
+        require_signature(path)
         worlds = list(_worlds(path, programs))
         if not worlds:
             raise StorageError(f"{path} is a dump of a database that is not ConnServer's")
@@ -131,6 +130,12 @@ def has_signature(path: Path) -> bool:
             return file.read(len(SIGNATURE)) == SIGNATURE
     except OSError as error:
         raise StorageError(f"{path}: {error.strerror}") from None
+
+
+def require_signature(path: Path) -> None:
+    """Raise StorageError unless the file begins like a backup."""
+    if not has_signature(path):
+        raise StorageError(f"{path} is not a backup: `cs-cluster backup FILE` writes one")
 
 
 def is_backup(path: Path, programs: Path) -> bool:

@@ -1,7 +1,9 @@
 """Connects to PostgreSQL, with a timeout on every statement and error messages without secrets.
 
 Invariants: both the server and the client enforce timeouts, so a statement ends in time even if the server is
-killed, suspended or unreachable. Error messages contain neither passwords nor row values.
+killed, suspended or unreachable. Before version 17 the server cannot limit a transaction's duration, so only
+the client does; see `ownership.END_STALLED` for clients that are suspended. Error messages contain neither
+passwords nor row values.
 """
 
 from __future__ import annotations
@@ -17,11 +19,14 @@ import psycopg
 from msgspec import Struct
 from psycopg.abc import RV, PQGen
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from psycopg.pq import TransactionStatus
 from psycopg.rows import TupleRow
 
 from connserver.errors import StorageError
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
+OLDEST_SERVER: Final = 15
+"""The oldest major version of PostgreSQL that is supported. All versions get the same SQL."""
 ERROR_CHARS = 300
 """The maximum length of an error message in a status line."""
 CONNECT_TIMEOUT_S = 3
@@ -72,7 +77,8 @@ class Bounds(Struct, frozen=True):
             " WHERE current_setting('synchronous_commit') = 'off';"
             f"SET statement_timeout = {self.statement_ms}; SET lock_timeout = {self.lock_ms};"
             f"SET idle_in_transaction_session_timeout = {self.idle_in_transaction_ms};"
-            f"SET transaction_timeout = {self.transaction_ms}"
+            f"SELECT set_config('transaction_timeout', '{self.transaction_ms}', false)"
+            " WHERE current_setting('transaction_timeout', true) IS NOT NULL"
         )
 
 
@@ -92,17 +98,25 @@ use_system_certificates()  # at import, before other threads can read the enviro
 
 
 class BoundedConnection(psycopg.Connection[TupleRow]):
-    """A connection that waits at most `answer_s` for a reply, and never past `give_up_at` (monotonic)."""
+    """A connection that enforces its `bounds`, and never waits past `give_up_at` (monotonic)."""
 
-    answer_s: float = 30.0
+    bounds: Bounds = Bounds()
     give_up_at: float | None = None
+    _transaction_began: float = 0.0
 
     def wait(self, gen: PQGen[RV], interval: float = 0.1, timeout: float | None = None) -> RV:
         """Wait for the server. After a timeout the connection is closed, because its state is unknown."""
-        allowed = self.answer_s if timeout is None else timeout
-        if self.give_up_at is not None:
-            allowed = max(0.0, min(allowed, self.give_up_at - time.monotonic()))
         started = time.monotonic()
+        if self.pgconn.transaction_status in (TransactionStatus.IDLE, TransactionStatus.UNKNOWN):
+            self._transaction_began = started
+        transaction_s = self.bounds.transaction_ms / 1000
+        remaining = self._transaction_began + transaction_s + GRACE_S - started
+        if remaining <= 0:
+            self.pgconn.finish()
+            raise psycopg.OperationalError(f"the transaction took longer than {transaction_s:g} s")
+        allowed = min(remaining, self.bounds.statement_ms / 1000 + GRACE_S if timeout is None else timeout)
+        if self.give_up_at is not None:
+            allowed = max(0.0, min(allowed, self.give_up_at - started))
         try:
             return super().wait(gen, interval, allowed)
         except psycopg.OperationalError as error:
@@ -127,18 +141,25 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
         )
     except (psycopg.Error, OSError) as error:
         raise StorageError(f"PostgreSQL ({where}) cannot be reached: {describe(error)}") from None
-    connection.answer_s = bounds.statement_ms / 1000 + GRACE_S
+    connection.bounds = bounds
+    if (major := major_version(connection)) < OLDEST_SERVER:
+        connection.close()
+        raise StorageError(
+            f"PostgreSQL ({where}) is version {major}; ConnServer needs {OLDEST_SERVER} or newer"
+        )
     try:
         connection.execute(f"{bounds.settings()};{DETECT_LOST_CLIENTS};{PREFER_OWN_SCHEMA}")
-    except psycopg.errors.UndefinedObject:
-        connection.close()
-        raise StorageError(f"PostgreSQL ({where}) is older than 18; upgrade it") from None
     except psycopg.Error as error:
         connection.close()
         raise StorageError(
             f"PostgreSQL ({where}) refused the settings of the session: {describe(error)}"
         ) from None
     return connection
+
+
+def major_version(connection: BoundedConnection) -> int:
+    """The server's major version, such as 15."""
+    return connection.info.server_version // 10_000
 
 
 def _resolve_hosts(options: Mapping[str, object]) -> dict[str, str]:

@@ -12,8 +12,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
+import psycopg
 from msgspec import Struct
 
 from connserver.errors import StorageError
@@ -46,6 +48,14 @@ OTHER_ARCHIVERS: Final = (
     "AND NOT starts_with(application_name, %s) ORDER BY 1"
 )
 """Also finds archivers of releases without cluster ids, and archivers that are waiting for the lock."""
+END_STALLED: Final = (
+    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
+    "WHERE datname = current_database() AND usename = current_user AND starts_with(application_name, %s) "
+    "AND state = 'active' AND wait_event_type = 'Client' AND query_start < now() - make_interval(secs => %s)"
+)
+"""Ends the sessions of clients that were suspended while they sent a statement or received its result. They
+keep their locks, and only `transaction_timeout`, which is new in PostgreSQL 17, applies in that state."""
+STALLED_S: Final = Bounds().transaction_ms / 1000
 
 
 class ForeignArchive(StorageError):
@@ -90,6 +100,8 @@ class ArchiveAccess(Struct):
     def _enter(self, connection: BoundedConnection) -> None:
         # A connection pooler may hand over a session that still holds an earlier client's locks.
         connection.execute("SELECT pg_advisory_unlock_all()")
+        with suppress(psycopg.errors.InsufficientPrivilege):  # an administrator can revoke the function
+            connection.execute(END_STALLED, (f"connserver {self.cluster_id} ", STALLED_S))
         connection.execute("SELECT pg_advisory_lock_shared(%s)", (_lock_key(self.cluster_id),))
         owner = connection.execute("SELECT id FROM cluster").fetchone()
         if owner == (None,):

@@ -37,8 +37,10 @@ VERSION_TABLE: Final = "connserver_schema"
 """Holds the schema version in its only row. All releases share this table, so its definition is fixed."""
 MIGRATION_LOCK: Final = 0x436F6E6E_53727601
 """The advisory lock of a migration."""
-OLDEST_SERVER: Final = 180_000
-"""The first `server_version_num` with `RETURNING old.…` and `transaction_timeout`."""
+READ_PRIVILEGE: Final = (
+    "SELECT has_schema_privilege(current_schema(), 'CREATE'), quote_ident(current_schema()), "
+    "quote_ident(current_user)"
+)
 CHECK_BOUNDS: Final = Bounds()
 MIGRATION_BOUNDS: Final = Bounds(
     statement_ms=600_000, lock_ms=120_000, idle_in_transaction_ms=60_000, transaction_ms=600_000
@@ -70,7 +72,7 @@ def ensure_schema(
     if not 1 <= groups <= PARTITIONS:
         raise StorageError(f"partition_groups = {groups} is not between 1 and {PARTITIONS}")
     with connect(dsn, "schema", CHECK_BOUNDS) as connection, storage_errors(dsn):
-        _check_server(connection, dsn)
+        _check_encoding(connection, dsn)
         current = _read_version(connection)
         _refuse_newer(current, dsn)
         needed = at(KNOWN if level is None and current is None else level or FeatureLevel.FIRST, SCHEMAS)
@@ -85,12 +87,7 @@ def ensure_schema(
     return ensure_schema(dsn, cluster_name, groups, progress, level)
 
 
-def _check_server(connection: BoundedConnection, dsn: str) -> None:
-    if connection.info.server_version < OLDEST_SERVER:
-        raise StorageError(
-            f"PostgreSQL ({describe_dsn(dsn)}) is version {connection.info.server_version // 10_000}; "
-            f"ConnServer needs {OLDEST_SERVER // 10_000} or newer"
-        )
+def _check_encoding(connection: BoundedConnection, dsn: str) -> None:
     (encoding,) = connection.execute("SHOW server_encoding").fetchone() or ("",)
     if encoding != "UTF8":
         raise StorageError(
@@ -134,6 +131,7 @@ def _create(dsn: str, name: str, groups: int, needed: str, on_progress: Callable
         lock_tables(session)
         if _has_version_table(session) and _read_version(session) is not None:
             return False
+        require_create_privilege(session, dsn)
         on_progress("creating the tables of the database")
         try:
             apply_migrations(session, upto=needed)
@@ -145,6 +143,21 @@ def _create(dsn: str, name: str, groups: int, needed: str, on_progress: Callable
             ) from None
         _enter_cluster(session, name, groups)
     return True
+
+
+def require_create_privilege(connection: BoundedConnection, dsn: str) -> None:
+    """Raise StorageError if the role cannot create tables. By default, only a database's owner can."""
+    is_allowed, namespace, role = connection.execute(READ_PRIVILEGE).fetchone() or (True, "", "")
+    if is_allowed:
+        return
+    remedy = f"CREATE SCHEMA {role} AUTHORIZATION {role}"
+    problem = f"has no usable schema in its search_path; add one, for example with `{remedy}`"
+    if namespace is not None:
+        problem = (
+            f"cannot create tables in the schema {namespace}; as the owner of the database, run "
+            f"`GRANT CREATE ON SCHEMA {namespace} TO {role}`"
+        )
+    raise StorageError(f"PostgreSQL ({describe_dsn(dsn)}): the role {role} {problem}")
 
 
 def lock_tables(connection: BoundedConnection) -> None:

@@ -25,7 +25,7 @@ from connserver.protocol.ids import (
     split_base_op,
     to_bigint,
 )
-from connserver.storage.connection import GRACE_S, BoundedConnection, Bounds, storage_errors
+from connserver.storage.connection import BoundedConnection, Bounds, storage_errors
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.ranges import bigint_ranges
 from partition.archive import history
@@ -41,9 +41,13 @@ FENCE: Final = (
     "UPDATE partition_groups SET view = %(view)s, archived_op = %(op)s, round = %(round)s, "
     "changed = CASE WHEN %(changes)s THEN %(round)s ELSE changed END, "
     "exact = CASE WHEN %(whole)s THEN %(round)s ELSE exact END, updated_at = now() "
+    "FROM (SELECT archived_op, updated_at FROM partition_groups WHERE group_id = %(group)s "
+    "FOR NO KEY UPDATE) AS previous (op, at) "
     "WHERE group_id = %(group)s AND era = %(era)s AND view <= %(view)s AND archived_op <= %(op)s "
-    "RETURNING old.archived_op, first_partition, last_partition, (SELECT round FROM cluster), old.updated_at"
+    "RETURNING previous.op, first_partition, last_partition, (SELECT round FROM cluster), previous.at"
 )
+"""The subquery locks the row. Otherwise, after waiting for a deposed primary's last write, it would return
+the values from before that write, and the history would get those operations twice."""
 READ_NEW_GROUPS: Final = (
     "SELECT first_partition FROM partition_groups, cluster "
     "WHERE group_id >= cluster.partition_groups AND archived_op > 0"
@@ -216,7 +220,7 @@ class _Rollback(Exception):
 def set_bounds(connection: BoundedConnection, bounds: Bounds) -> None:
     """Change the time limits of an open session."""
     connection.execute(bounds.settings())
-    connection.answer_s = bounds.statement_ms / 1000 + GRACE_S
+    connection.bounds = bounds
 
 
 def _write_rows(connection: BoundedConnection, request: Write, ranges: tuple[tuple[int, int], ...]) -> None:

@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 import itertools
-import shutil
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from connserver.storage.embedded import EmbeddedPostgres
-from connserver.storage.lock import StateLock
 from tests.support.cluster import cluster, fake_cluster
-from tests.support.shared import give_database
+from tests.support.postgres import as_owner, running_server
 
 __all__ = ["cluster", "fake_cluster", "postgres"]
 
@@ -23,25 +18,18 @@ _numbers = itertools.count(1)
 
 
 @pytest.fixture(scope="session")
-def _postgres_server() -> Iterator[str]:
-    # Not pytest's own folder: that is private, and root's server runs under another account.
-    state = Path(tempfile.mkdtemp(prefix="connserver-test-"))
-    give_database(state)
-    with StateLock(state) as lock:
-        server = EmbeddedPostgres(state, lock=lock)
-        try:
-            yield server.start()
-        finally:
-            server.stop()
-    shutil.rmtree(state)
+def _postgres_server(pytestconfig: pytest.Config) -> Iterator[str]:
+    with running_server(pytestconfig) as server:
+        yield server.dsn
 
 
 @pytest.fixture
-def postgres(_postgres_server: str) -> Iterator[str]:
-    """The DSN of a new, empty database."""
+def postgres(_postgres_server: str, pytestconfig: pytest.Config) -> Iterator[str]:
+    """The DSN of a new, empty database. With `--postgres`, its role is not a superuser."""
     name = f"test_{next(_numbers)}"
     with psycopg.connect(_postgres_server, autocommit=True) as connection:
         connection.execute(f"CREATE DATABASE {name}")
-    yield make_conninfo(_postgres_server, dbname=name)
+    dsn = make_conninfo(_postgres_server, dbname=name)
+    yield as_owner(dsn) if pytestconfig.getoption("postgres") else dsn
     with psycopg.connect(_postgres_server, autocommit=True) as connection:
         connection.execute(f"DROP DATABASE {name} WITH (FORCE)")

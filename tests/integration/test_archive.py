@@ -23,7 +23,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from connserver.cluster.messages import Image
 from connserver.errors import StorageError
 from connserver.protocol.ids import even_groups, object_id
-from connserver.storage.connection import Bounds, connect
+from connserver.storage.connection import Bounds, connect, major_version
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.schema import ensure_schema
 from partition.archive import sql
@@ -410,9 +410,10 @@ def test_database_sessions_set_timeouts_and_the_isolation_level(bench: Bench) ->
         "statement_timeout": "10s",
         "lock_timeout": "3s",
         "idle_in_transaction_session_timeout": "5s",
-        "transaction_timeout": "1min",
     }
     with connect(bench.dsn, "test", sql.WRITE_BOUNDS) as session:
+        if major_version(session) >= 17:
+            expected["transaction_timeout"] = "1min"
         assert {name: session.execute(f"SHOW {name}").fetchone() for name in expected} == {
             name: (value,) for name, value in expected.items()
         }

@@ -5,13 +5,10 @@ from __future__ import annotations
 import itertools
 import os
 import queue
-import shutil
 import signal
-import tempfile
 import threading
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import psutil
@@ -24,14 +21,13 @@ from connserver.errors import StorageError
 from connserver.storage import connection
 from connserver.storage.connection import BoundedConnection, Bounds
 from connserver.storage.embedded import EmbeddedPostgres, Stage
-from connserver.storage.lock import StateLock
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.schema import ensure_schema
 from partition.archive import sql
 from partition.archive.archiver import Archiver
 from partition.archive.outcomes import Down, Flushed, Outcome
 from partition.archive.sql import open_snapshot
-from tests.support.shared import give_database
+from tests.support.postgres import running_server
 
 pytestmark = pytest.mark.integration
 access = partial(ArchiveAccess, cluster_id="c" * 16, has_log=True)
@@ -41,18 +37,10 @@ OBJECTS = 500
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[EmbeddedPostgres]:
+def server(pytestconfig: pytest.Config) -> Iterator[EmbeddedPostgres]:
     """A PostgreSQL server that these tests can kill and suspend."""
-    state = Path(tempfile.mkdtemp(prefix="connserver-faults-"))
-    give_database(state)
-    with StateLock(state) as lock:
-        server = EmbeddedPostgres(state, lock=lock)
-        try:
-            server.start()
-            yield server
-        finally:
-            server.stop()
-    shutil.rmtree(state)
+    with running_server(pytestconfig) as server:
+        yield server
 
 
 @pytest.fixture

@@ -134,8 +134,8 @@ def test_tables_of_another_program_are_not_changed(postgres: str) -> None:
 
 
 def test_an_older_server_is_refused(postgres: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(schema, "OLDEST_SERVER", 990_000)
-    with pytest.raises(StorageError, match=r"is version 18; ConnServer needs 99"):
+    monkeypatch.setattr("connserver.storage.connection.OLDEST_SERVER", 99)
+    with pytest.raises(StorageError, match=r"is version \d\d; ConnServer needs 99"):
         ensure_schema(postgres, "demo", 4)
 
 

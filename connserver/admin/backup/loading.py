@@ -48,7 +48,7 @@ UPDATE cluster SET id = %s, name = %s, partition_groups = %s, round = %s, comple
 def load_as_it_is(dsn: str, backup: BackupFile) -> None:
     """Load a backup into an empty database, keeping the identity of its original cluster."""
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
-        if _owner(connection) is not None:
+        if _owner(connection, dsn) is not None:
             raise _has_world(dsn)
         backup.load(connection, lambda rows: None)
 
@@ -64,7 +64,7 @@ def load_as(
 ) -> None:
     """Load a backup into an empty database, as the world of a new cluster. Idempotent."""
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
-        owner = _owner(connection)
+        owner = _owner(connection, dsn)
         if owner == cluster_id:
             return
         if owner is not None:
@@ -73,17 +73,18 @@ def load_as(
         _become(connection, dsn, name=name, groups=groups, cluster_id=cluster_id)
 
 
-def _owner(connection: BoundedConnection) -> str | None:
+def _owner(connection: BoundedConnection, dsn: str) -> str | None:
     """Return the id of the cluster that owns the database's world ("" if unowned), or None if it is empty.
 
     An empty database may have tables from a cluster's first start. They are dropped.
     """
     from connserver.storage.ownership import drop_tables
-    from connserver.storage.schema import lock_tables
+    from connserver.storage.schema import lock_tables, require_create_privilege
     from connserver.storage.tables import own_tables
 
     lock_tables(connection)
     if not own_tables(connection):
+        require_create_privilege(connection, dsn)
         return None
     owner, is_used = connection.execute(READ_USE).fetchone() or ("", True)
     if owner or is_used:

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver.admin.client import Admin
-from connserver.admin.host.database import database_of_stopped, postgres_programs
+from connserver.admin.host.database import database_of_stopped
 from connserver.admin.host.stored_state import database_problem
 from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
@@ -50,10 +50,11 @@ class RestoredBackup(AdminRecord):
 
 def open_backup(file: Path, folder: Path, cluster: str, show: Callable[[str], None]) -> BackupFile:
     """Read the header of a backup. See `find_programs` for `folder`, and `BackupFile.open` for `cluster`."""
-    from connserver.storage.account import current_account
-    from connserver.storage.backup_file import BackupFile
+    from connserver.storage.backup_file import BackupFile, require_signature
+    from connserver.storage.dump_programs import programs_for_file
 
-    return BackupFile.open(file, postgres_programs(current_account(), folder, show), cluster)
+    require_signature(file)
+    return BackupFile.open(file, programs_for_file(file, folder, show), cluster)
 
 
 def restore_backup(

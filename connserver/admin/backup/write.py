@@ -6,7 +6,7 @@ import os
 import subprocess
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
@@ -63,33 +63,37 @@ def write_backup(admin: Admin, file: Name, *, progress: Progress) -> WrittenBack
 
     An earlier backup is replaced only when the new one is complete.
     """
-    from connserver.storage.account import current_account
+    from connserver.storage.connection import Bounds, connect, major_version
+    from connserver.storage.dump_programs import programs_for_server
     from connserver.storage.embedded import embedded_dsn
-    from connserver.storage.programs import find_programs
 
     config, locations = admin.config, admin.locations
     name, folder = config.cluster.name, config.local.state_dir / config.cluster.name
     if not folder.is_dir():
         raise ClusterError(f"{name} has no world: {folder} does not exist")
     path = backup_path(file, name)
-    programs = find_programs(current_account(), locations.storage_dir, progress.show)
-    if size := replaced_bytes(path, programs):
+    if size := replaced_bytes(path, locations.storage_dir, progress.show):
         progress.say(f"This replaces the earlier backup in {path} ({megabytes(size)}).")
     is_online, as_of = is_running(config), ""
 
     def show_size(written: int) -> None:
         progress.show(f"writing {path.name}: {megabytes(written)}")
 
-    with replacing(path) as stream:
+    with replacing(path) as stream, ExitStack() as stack:
         if is_online:
             dsn = config.storage.dsn or embedded_dsn(locations.storage_dir)
-            as_of = wait_until_archived(admin, dsn)
-            dump_database(programs, dsn, stream, show_size)
         else:
-            with database_of_stopped(config, locations) as dsn:
-                refuse_incomplete(config, locations, dsn)
-                dump_database(programs, dsn, stream, show_size)
-        size = replaced_bytes(path, programs)  # another program may have written the file during the dump
+            dsn = stack.enter_context(database_of_stopped(config, locations))
+        with connect(dsn, "backup", Bounds()) as connection:
+            major = major_version(connection)
+        programs = programs_for_server(major, locations.storage_dir, progress.show)
+        if is_online:
+            as_of = wait_until_archived(admin, dsn)
+        else:
+            refuse_incomplete(config, locations, dsn)
+        dump_database(programs, dsn, stream, show_size)
+        # Another program may have written the file during the dump.
+        size = replaced_bytes(path, locations.storage_dir, progress.show)
     return WrittenBackup(name, str(path), complete=not is_online, as_of=as_of, replaced_bytes=size)
 
 
@@ -107,17 +111,18 @@ def backup_path(target: str, cluster: str) -> Path:
     return next(path / name for name in names if not os.path.lexists(path / name))
 
 
-def replaced_bytes(file: Path, programs: Path) -> int:
+def replaced_bytes(file: Path, folder: Path, show: Callable[[str], None]) -> int:
     """Return the size of the earlier backup at this path, or 0. Raises ClusterError for any other file.
 
-    `programs` is the directory of PostgreSQL's programs.
+    See `find_programs` for `folder` and `show`.
     """
-    from connserver.storage.backup_file import is_backup
+    from connserver.storage.backup_file import has_signature, is_backup
+    from connserver.storage.dump_programs import programs_for_file
 
     # The backup replaces a link itself, which must not happen to one such as /dev/stdout.
     if not has_content(file) and not file.is_symlink():
         return 0
-    if not is_backup(file, programs):
+    if not has_signature(file) or not is_backup(file, programs_for_file(file, folder, show)):
         raise ClusterError(
             f"{file} exists and is not a ConnServer backup, so it was not overwritten; choose another name, "
             "or delete the file"

@@ -170,11 +170,13 @@ def remember_file(config: ClusterConfig, folder: Path) -> None:
 
 
 def storage_problem(config: ClusterConfig) -> Finding:
-    """Check that the configured PostgreSQL accepts enough connections."""
+    """Check that the configured PostgreSQL accepts enough connections, and that the tables can be created."""
     if not config.storage.dsn:
         return Finding()
     from connserver.config.groups import current_group_count
     from connserver.storage.connection import Bounds, connect, storage_errors
+    from connserver.storage.schema import require_create_privilege
+    from connserver.storage.tables import own_tables
 
     dsn = config.storage.dsn
     try:
@@ -182,8 +184,13 @@ def storage_problem(config: ClusterConfig) -> Finding:
             row = connection.execute(
                 "SELECT current_setting('max_connections')::int"
                 " - current_setting('superuser_reserved_connections')::int"
-                " - current_setting('reserved_connections')::int"
+                " - coalesce(current_setting('reserved_connections', true)::int, 0)"  # new in PostgreSQL 16
             ).fetchone()
+            if not own_tables(connection):
+                try:
+                    require_create_privilege(connection, dsn)
+                except StorageError as error:
+                    return Finding(str(error))
     except StorageError as error:
         return Finding(note=f"not checked: {error}")
     allowed = row[0] if row else 0

@@ -92,7 +92,7 @@ def test_every_wait_is_bounded_on_the_server_too() -> None:
         "statement_timeout = 1",
         "lock_timeout = 2",
         "idle_in_transaction_session_timeout = 3",
-        "transaction_timeout = 4",
+        "set_config('transaction_timeout', '4', false)",
     ):
         assert setting in settings
     assert {"connect_timeout", "keepalives", "tcp_user_timeout"} <= set(CONNECTION_OPTIONS)
