@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from datetime import UTC, datetime, timedelta
 from random import Random
+from uuid import UUID
 
 import psycopg
 import pytest
@@ -161,7 +162,8 @@ def test_expired_rows_are_deleted_in_batches(postgres: str) -> None:
             "WHERE called = 'login'"
         )
         archive.execute(copy)
-        archive.execute("UPDATE history SET action = uuidv7(), at = now() WHERE called = 'object.put'")
+        recent = UUID(int=int(time.time() * 1000) << 80)
+        archive.execute("UPDATE history SET action = %s, at = now() WHERE called = 'object.put'", (recent,))
 
         def left() -> int:
             return int(archive.execute("SELECT count(*) FROM history").fetchone()[0])
