@@ -2,7 +2,8 @@
 # Runs cs-cluster from this clone: ./cs new gems    ./cs up cluster.toml    ./cs status
 # `./cs test [--slow] [pytest arguments]` runs ConnServer's own tests; in a game's directory, that game's tests.
 # The first call installs everything into .venv, and so does the first call after requirements.lock has changed.
-# ConnServer's own tests need more packages, which their first run adds.
+# ConnServer's own tests need more packages, which their first run adds. So do worlds: the first call for a game that
+# imports connserver.world adds them, and so does `./cs --install-world`.
 # PYTHON=/path/to/python selects the Python; the default is python3, or python3.X if that is too old.
 set -eu
 home=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
@@ -17,6 +18,23 @@ is_in_game() {
 own_tests=false
 [ "${1-}" != test ] || is_in_game || own_tests=true
 ! $own_tests || complete=$made-$(cksum <"$home/requirements-dev.lock" | tr ' ' -)
+imports_world() {
+  [ ! "$1" -ef "$home" ] &&
+    grep -qsE '^(from|import) connserver\.world' "$1"/*.py "$1"/plugin/*.py "$1"/plugins/*/*.py
+}
+needs_world() {
+  # .world outlives the stamps, so that a new lock file does not take the libraries away from a stored world.
+  [ "${1-}" != --install-world ] && [ ! -e "$venv/.world" ] || return 0
+  for word in . "$@"; do
+    case $word in *.toml) word=$(dirname -- "$word") ;; esac
+    [ ! -d "$word" ] || case $word in /*) ! imports_world "$word" ;; *) ! imports_world "./$word" ;; esac || return 0
+  done
+  return 1
+}
+world=false
+if ! $own_tests && needs_world "$@"; then
+  world=true complete=$made-$(cksum <"$home/requirements-world.lock" | tr ' ' -)
+fi
 is_usable() { [ -e "$made" ] && [ -x "$venv/bin/python" ]; }
 is_made() { is_usable && [ -e "$complete" ]; }
 say() { echo "cs: $*" >&2; }
@@ -69,18 +87,27 @@ except BlockingIOError:
     fi
     say "installing into $venv, once; this takes about 20 seconds"
     rm -f "$venv"/.made-*  # first, so that an interrupted installation does not count as complete
+    [ ! -e "$venv/.world" ] || had_world=true
     "$python" -m venv --clear "$venv" >&2
+    ! ${had_world-false} || : >"$venv/.world"
     pip --require-hashes -r "$home/requirements.lock"
     pip --no-build-isolation -e "$home"
     : >"$made"
   fi
   if ! is_made; then
-    say "installing what the tests need"
-    pip --require-hashes -r "$home/requirements-dev.lock"
+    if $world; then
+      say "installing what worlds need"
+      pip --require-hashes -r "$home/requirements-world.lock"
+      : >"$venv/.world"
+    else
+      say "installing what the tests need"
+      pip --require-hashes -r "$home/requirements-dev.lock"
+    fi
     : >"$complete"
   fi
   exec 9<&-
 fi
+[ "${1-}" != --install-world ] || { say "the libraries for worlds are installed"; exit 0; }
 # Without bytecode, every process would compile all modules again: a second for each start and each command.
 unset PYTHONDONTWRITEBYTECODE
 ! $own_tests || { shift; cd "$home"; exec "$venv/bin/python" -m pytest "$@"; }

@@ -24,6 +24,7 @@ TREE = (
     "pyproject.toml",
     "requirements.lock",
     "requirements-dev.lock",
+    "requirements-world.lock",
     "README.md",
     "ARCHITECTURE.md",
     "CHANGELOG.md",
@@ -73,7 +74,7 @@ class Tree:
         self.tools = folder / "tools"
         self.root.mkdir()
         self.tools.mkdir()
-        for name in ("cs", "pyproject.toml", "requirements.lock", "requirements-dev.lock"):
+        for name in ("cs", "pyproject.toml", *(path.name for path in ROOT.glob("requirements*.lock"))):
             shutil.copy(ROOT / name, self.root / name)
         for name, text in (("fake-python", FAKE_PYTHON), ("fake-venv-python", FAKE_VENV_PYTHON)):
             path = self.tools / name
@@ -202,6 +203,29 @@ def test_git_bash_on_windows_is_pointed_to_wsl(tree: Tree) -> None:
     (tree.tools / "uname").chmod(0o755)
     status, _, errors = tree.run("new", "game", path=f"{tree.tools}:/usr/bin:/bin")
     assert status == 1 and "WSL" in errors and errors.count("\n") == 1
+
+
+@pytest.mark.parametrize(
+    ("folder", "arguments"),
+    [
+        ("realm", ["dev"]),
+        (".", ["dev", "realm"]),
+        (".", ["up", "realm/cluster.toml"]),
+        (".", ["--install-world"]),
+    ],
+)
+def test_the_world_extra_is_installed_on_first_use(tree: Tree, folder: str, arguments: list[str]) -> None:
+    for game, module in (("gems", "connserver"), ("realm", "connserver.world")):
+        (tree.root / game / "plugin").mkdir(parents=True)
+        (tree.root / game / "plugin" / "main.py").write_text(f"from {module} import something\n")
+    assert tree.run("dev", "gems")[0] == 0 and not tree.calls("requirements-world.lock")
+    for _ in range(2):
+        assert tree.run(*arguments, cwd=tree.root / folder)[0] == 0
+        assert tree.calls("requirements-world.lock") == 1
+    with (tree.root / "requirements.lock").open("a") as lock:
+        lock.write("# changed\n")
+    assert tree.run("test")[0] == tree.run("status")[0] == 0
+    assert (tree.calls("requirements-world.lock"), tree.calls("-m venv")) == (2, 2)
 
 
 def test_test_dependencies_are_installed_on_first_use(tree: Tree) -> None:

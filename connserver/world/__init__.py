@@ -1,0 +1,1 @@
+"""Worlds: large, seamless maps with moving entities. `maps` has their geometry."""

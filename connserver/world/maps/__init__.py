@@ -1,0 +1,12 @@
+"""The geometry of a world: tiles, collision, pathfinding and areas. Start with `tile_map.py`.
+
+Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points down. This package can be
+imported without the `world` extra. Only `pathfinding`, `layers` and `tiled` import its libraries, and
+`TileMap` imports those modules when a map is created.
+"""
+
+from connserver.world.maps.contents import CHUNK_TILES, MAX_MAP_TILES, Chunk, MapDescription, MapError
+from connserver.world.maps.objects import MapObject
+from connserver.world.maps.tile_map import TileMap
+
+__all__ = ["CHUNK_TILES", "MAX_MAP_TILES", "Chunk", "MapDescription", "MapError", "MapObject", "TileMap"]

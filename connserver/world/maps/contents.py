@@ -1,0 +1,77 @@
+"""What a map consists of, whichever source it came from, and the records that clients get."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final, TypedDict
+
+from connserver.world.maps.objects import MapObject, Properties
+
+if TYPE_CHECKING:
+    from connserver.world.maps.layers import Layer
+
+MAX_MAP_TILES: Final = 4096
+"""The largest width and height of a map."""
+MAX_OBJECTS: Final = 100_000
+CHUNK_TILES: Final = 32
+"""The width and height of the squares in which clients get a map."""
+
+
+class MapError(ValueError):
+    """A map cannot be created. The message names the file, the problem and the remedy."""
+
+
+class Chunk(TypedDict):
+    """A square of tiles: a bitmask of solid tiles per row, and the run-length encoded IDs per layer."""
+
+    solid: list[int]
+    layers: list[list[int]]
+
+
+class TilesetDescription(TypedDict):
+    """Where a client finds the pictures of tiles. `image` is relative to the map's file."""
+
+    name: str
+    first_id: int
+    image: str
+    columns: int
+    tile_size: list[int]
+    margin: int
+    spacing: int
+
+
+class MapDescription(TypedDict):
+    """What a client needs besides chunks to draw a map. `digest` changes whenever a chunk does."""
+
+    width: int
+    height: int
+    tile_size: list[int]
+    layers: list[str]
+    tilesets: list[TilesetDescription]
+    digest: str
+
+
+@dataclass(frozen=True, slots=True)
+class Contents:
+    """The data of a map. `solid` and `opaque` have one byte per tile, 0 or 1, row by row."""
+
+    width: int
+    height: int
+    solid: bytes
+    opaque: bytes
+    layers: Sequence[Layer] = ()
+    objects: Sequence[MapObject] = ()
+    tile_size: tuple[int, int] = (32, 32)
+    tilesets: Sequence[TilesetDescription] = ()
+    properties: Properties = field(default_factory=dict)
+    origin: tuple[int, int] = (0, 0)
+
+
+def check_size(width: int, height: int) -> None:
+    """Raise `MapError` unless a map can have this size."""
+    if not (1 <= width <= MAX_MAP_TILES and 1 <= height <= MAX_MAP_TILES):
+        raise MapError(
+            f"the map has {width} × {height} tiles, but each side must have 1 to {MAX_MAP_TILES}; "
+            "resize it, or divide it into several maps"
+        )

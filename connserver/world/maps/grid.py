@@ -1,0 +1,95 @@
+"""Point and line queries on a grid of blocked and free tiles."""
+
+from __future__ import annotations
+
+from math import ceil, floor, hypot
+from typing import Final
+
+TOUCH: Final = 1e-9
+"""A line this close to a tile touches it, so that rounding errors cannot open a gap between two corners."""
+WALL_DISTANCE: Final = 0.25
+"""How far from a wall the positions that the map chooses are."""
+MAX_SEARCH_TILES: Final = 256
+"""The largest `max_distance` of a search."""
+
+
+class Grid:
+    """One byte per tile, row by row: 1 if the tile is blocked, else 0. Outside, everything is blocked."""
+
+    __slots__ = ("cells", "height", "width")
+
+    def __init__(self, width: int, height: int, cells: bytes) -> None:
+        self.width = width
+        self.height = height
+        self.cells = cells
+
+    def is_free(self, x: float, y: float) -> bool:
+        """Whether the point is on a free tile."""
+        width = self.width
+        return 0 <= x < width and 0 <= y < self.height and not self.cells[int(y) * width + int(x)]
+
+    def is_clear(self, x0: float, y0: float, x1: float, y1: float, margin: float = TOUCH) -> bool:
+        """Whether no blocked tile is within `margin` of the line, along either axis.
+
+        Only the rectangle of tiles that the ends span is examined, so an end may be next to a wall.
+        """
+        width, height, find = self.width, self.height, self.cells.find
+        if not (0 <= x0 < width and 0 <= x1 < width and 0 <= y0 < height and 0 <= y1 < height):
+            return False
+        if y0 > y1:
+            x0, y0, x1, y1 = x1, y1, x0, y0
+        first, last = (int(x0), int(x1)) if x0 < x1 else (int(x1), int(x0))
+        top, bottom = int(y0), int(y1)
+        if top == bottom:
+            return find(1, top * width + first, top * width + last + 1) < 0
+        slope = (x1 - x0) / (y1 - y0)
+        reach = abs(slope) * (0.5 + margin) + margin
+        for row in range(top, bottom + 1):
+            middle = x0 + (row + 0.5 - y0) * slope
+            left, right, start = middle - reach, middle + reach, row * width
+            begin = start + (int(left) if left > first else first)
+            if find(1, begin, start + (int(right) if right < last else last) + 1) >= 0:
+                return False
+        return True
+
+    def nearest_free(self, x: float, y: float, max_distance: float) -> tuple[float, float] | None:
+        """Return the point itself if it is free, else the nearest one that is well inside a free tile."""
+        check_search_distance(max_distance)
+        if self.is_free(x, y):
+            return x, y
+        width, cells = self.width, self.cells
+        if not (
+            -max_distance <= x <= width + max_distance and -max_distance <= y <= self.height + max_distance
+        ):
+            return None
+        radius = ceil(max_distance)
+        left, right = max(0, floor(x) - radius), min(width, floor(x) + radius + 1)
+        column = min(max(floor(x), 0), width - 1)
+        nearest, shortest = None, max_distance + TOUCH
+        for row in range(max(0, floor(y) - radius), min(self.height, floor(y) + radius + 1)):
+            start = row * width
+            to_the_left = cells.rfind(0, start + left, start + column + 1)
+            for index in (to_the_left, cells.find(0, start + column, start + right)):
+                if index >= 0:
+                    point = _clamp_into(x, index - start), _clamp_into(y, row)
+                    distance = hypot(point[0] - x, point[1] - y)
+                    if distance < shortest:
+                        nearest, shortest = point, distance
+        return nearest
+
+
+def _clamp_into(coordinate: float, tile: int) -> float:
+    return min(max(coordinate, tile + WALL_DISTANCE), tile + 1 - WALL_DISTANCE)
+
+
+def to_hundredths(coordinate: float) -> int:
+    """Round a coordinate to hundredths of a tile, but never up into the next tile, which may be solid."""
+    return min(floor(coordinate * 100 + 0.5), floor(coordinate) * 100 + 99)
+
+
+def check_search_distance(max_distance: float) -> None:
+    """Raise `ValueError` unless a search may reach this far."""
+    if not 0 <= max_distance <= MAX_SEARCH_TILES:
+        raise ValueError(
+            f"max_distance is {max_distance}, but must be between 0 and {MAX_SEARCH_TILES} tiles"
+        )

@@ -1,0 +1,160 @@
+"""The public interface of a map."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from copy import deepcopy
+from functools import lru_cache, partial
+from hashlib import sha256
+from pathlib import Path
+from types import MappingProxyType
+from typing import Final, Self
+
+from connserver.world.maps.areas import AreaIndex
+from connserver.world.maps.contents import Chunk, Contents, MapDescription, check_size
+from connserver.world.maps.extra import import_libraries
+from connserver.world.maps.grid import Grid
+from connserver.world.maps.objects import MapObject, Properties
+from connserver.world.maps.sliding import slide
+
+CACHED_CHUNKS: Final = 256
+
+
+class TileMap:
+    """An immutable map of up to 4096 × 4096 tiles. Create it with `load`, `from_text` or `empty`.
+
+    Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points down. A route is a flat
+    list of points, `[x0, y0, x1, y1, ...]`. `tile_size` is in pixels, and `origin` is the position that
+    tile (0, 0) has in Tiled, which is negative if an infinite map extends up or to the left.
+    """
+
+    def __init__(self, contents: Contents) -> None:
+        import_libraries()
+        from connserver.world.maps.layers import encode_chunk
+        from connserver.world.maps.pathfinding import Pathfinder
+
+        self.width: Final = contents.width
+        self.height: Final = contents.height
+        self.tile_size: Final = contents.tile_size
+        self.origin: Final = contents.origin
+        self.objects: Final[Sequence[MapObject]] = tuple(contents.objects)
+        self.properties: Final[Properties] = MappingProxyType(contents.properties)
+        self._solid = Grid(self.width, self.height, contents.solid)
+        self._opaque = Grid(self.width, self.height, contents.opaque)
+        self._pathfinder = Pathfinder(self._solid)
+        self._areas = AreaIndex(self.objects, self.width, self.height)
+        self._chunk = lru_cache(CACHED_CHUNKS)(partial(encode_chunk, contents))
+        self._description = _describe(contents)
+
+    @classmethod
+    def load(cls, path: str | os.PathLike[str], *, collision: str | Sequence[str] | None = None) -> Self:
+        """Read an orthogonal map of the Tiled editor, as TMX or JSON. Raises `MapError` if it is invalid.
+
+        `collision` names the layers whose tiles and objects are solid. By default, those are the layers
+        named `collision` or `walls`, whatever has a true `solid` or `collides` property, and tiles with
+        collision shapes. The property `opaque = false` lets sight through something solid.
+        """
+        import_libraries()
+        from connserver.world.maps.tiled import read_tiled
+
+        return cls(read_tiled(Path(path), [collision] if isinstance(collision, str) else collision))
+
+    @classmethod
+    def from_text(
+        cls,
+        text: str,
+        *,
+        solid: str = "#",
+        transparent: str = "~",
+        objects: Mapping[str, str] = MappingProxyType({}),
+    ) -> Self:
+        """Create a map from one character per tile, ignoring indentation and surrounding blank lines.
+
+        The characters in `solid` block movement and sight, and those in `transparent` only movement.
+        `objects` maps a character to the type of a 1 × 1 `MapObject`. The map has one layer, `ground`, whose
+        tile IDs are the characters' code points.
+        """
+        import_libraries()
+        from connserver.world.maps.text import read_text
+
+        return cls(read_text(text, solid, transparent, objects))
+
+    @classmethod
+    def empty(cls, width: int, height: int) -> Self:
+        """Create a map without walls, layers or objects."""
+        check_size(width, height)
+        cells = bytes(width * height)
+        return cls(Contents(width, height, cells, cells))
+
+    def __repr__(self) -> str:
+        return f"<TileMap of {self.width} × {self.height} tiles>"
+
+    def is_free(self, x: float, y: float) -> bool:
+        """Whether the point is inside the map and not on a solid tile."""
+        return self._solid.is_free(x, y)
+
+    def nearest_free(self, x: float, y: float, max_distance: float = 8) -> tuple[float, float] | None:
+        """Return the point if it is free, else the nearest one at least 0.25 inside a free tile, or None."""
+        return self._solid.nearest_free(x, y, max_distance)
+
+    def is_clear(self, x0: float, y0: float, x1: float, y1: float) -> bool:
+        """Whether the straight line is walkable. Touching the corner of a solid tile blocks it."""
+        return self._solid.is_clear(x0, y0, x1, y1)
+
+    def line_of_sight(self, x0: float, y0: float, x1: float, y1: float) -> bool:
+        """Whether the straight line is inside the map and touches no opaque tile."""
+        return self._opaque.is_clear(x0, y0, x1, y1)
+
+    def find_path(
+        self, x0: float, y0: float, x1: float, y1: float, max_distance: float = 48
+    ) -> list[float] | None:
+        """Return a smoothed route from start to goal, with all coordinates rounded to 1/100.
+
+        Returns None if an end is solid, if the goal is more than `max_distance` (at most 256) away, or if
+        no path exists within that many tiles of the start along each axis.
+        """
+        return self._pathfinder.find(x0, y0, x1, y1, max_distance)
+
+    def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
+        """Return the route of movement by keys: in direction (dx, dy), each -1, 0 or 1, for `distance`.
+
+        A diagonal slides along walls. The route ends 0.25 tiles before a wall, and has only its start if
+        no movement is possible. Coordinates are rounded to 1/100.
+        """
+        return slide(self._solid, x, y, dx, dy, distance)
+
+    def objects_at(self, x: float, y: float) -> Sequence[MapObject]:
+        """Return the objects that contain a point of the map."""
+        return self._areas.at(x, y)
+
+    def objects_along(self, route: Sequence[float]) -> list[tuple[float, MapObject]]:
+        """Return (distance along the route, object) for each entry into an area, nearest first.
+
+        An area that contains the start is listed only if the route leaves it and comes back.
+        """
+        return self._areas.along(route)
+
+    def chunk(self, cx: int, cy: int) -> Chunk:
+        """Return the 32 × 32 tiles from (32 cx, 32 cy) for clients. The result is shared: don't modify it."""
+        return self._chunk(cx, cy)
+
+    def describe(self) -> MapDescription:
+        """Return the size, layer names and tilesets for clients, and a digest of the tiles."""
+        return deepcopy(self._description)
+
+
+def _describe(contents: Contents) -> MapDescription:
+    digest = sha256(f"{contents.width} {contents.height}".encode())
+    digest.update(contents.solid)
+    for layer in contents.layers:
+        digest.update(bytes([layer.ids.itemsize]))
+        digest.update(layer.ids.data)
+    return {
+        "width": contents.width,
+        "height": contents.height,
+        "tile_size": list(contents.tile_size),
+        "layers": [layer.name for layer in contents.layers],
+        "tilesets": list(contents.tilesets),
+        "digest": digest.hexdigest()[:16],
+    }

@@ -1,0 +1,52 @@
+"""Reads one file of Tiled, in either format, into a validated record."""
+
+from __future__ import annotations
+
+from codecs import BOM_UTF8
+from pathlib import Path
+from typing import Final, TypeVar
+from xml.parsers.expat import ExpatError
+
+import msgspec
+
+from connserver.limits import PLUGIN_BYTES
+from connserver.world.maps.contents import MapError
+from connserver.world.maps.tiled.schema import Map, Template, Tileset
+from connserver.world.maps.tiled.tmx import parse_xml, translate
+
+RESAVE: Final = "open it in a current version of Tiled and save it again"
+
+Record = TypeVar("Record", Map, Tileset, Template)
+
+
+def read_file(path: Path, kind: type[Record]) -> Record:
+    """Read a map, tileset or template. The format is recognized by content. Errors don't name the file."""
+    name = kind.__name__.lower()
+    try:
+        if not path.is_file():
+            raise MapError(
+                f"there is no such file; keep the {name} inside the plugin's folder, because only that is "
+                "copied to the workers, and give its path relative to "
+                + ("the code: Path(__file__).with_name(...)" if kind is Map else "the map")
+            )
+        if (size := path.stat().st_size) > PLUGIN_BYTES:
+            raise MapError(
+                f"it has {size} bytes, and at most {PLUGIN_BYTES} are allowed; in Tiled's map properties, "
+                "choose a compressed tile layer format"
+            )
+        data = path.read_bytes().removeprefix(BOM_UTF8).lstrip()
+        if data.startswith(b"<"):
+            root = parse_xml(data)
+            actual, document = root.tag, translate(root)
+        else:
+            document = msgspec.json.decode(data, type=dict[str, object])
+            actual = str(document.get("type", name))
+        if actual != name:
+            raise MapError(f"it contains a {actual[:40]!r} instead of a {name}; give the {name}'s file")
+        return msgspec.convert(document, kind, strict=False)
+    except MapError:
+        raise
+    except OSError as error:
+        raise MapError(f"it cannot be read ({error.strerror}); check its permissions") from None
+    except (ValueError, LookupError, ExpatError, RecursionError) as error:
+        raise MapError(f"it is not a valid Tiled {name} ({str(error)[:200]}); {RESAVE}") from None

@@ -1,0 +1,159 @@
+"""Builds a map from Tiled's layers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from connserver.world.maps import layers
+from connserver.world.maps.contents import MAX_MAP_TILES, MAX_OBJECTS, Contents, MapError, check_size
+from connserver.world.maps.objects import Point
+from connserver.world.maps.tiled.collision import (
+    SOLID_LAYER_NAMES,
+    SOLID_PROPERTIES,
+    Collision,
+    first_set,
+    flag,
+)
+from connserver.world.maps.tiled.files import read_file
+from connserver.world.maps.tiled.references import Templates, Tilesets
+from connserver.world.maps.tiled.schema import Block, Layer, Map
+from connserver.world.maps.tiled.shapes import convert_object
+from connserver.world.maps.tiled.tile_data import decode_tiles
+
+MAX_LAYERS: Final = 256
+MAX_LAYER_TILES: Final = 4 * MAX_MAP_TILES**2
+"""The tiles of all layers together."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlacedLayer:
+    """A layer with the settings that it inherits from its groups. `offset` is in pixels."""
+
+    source: Layer
+    offset: Point = (0, 0)
+    visible: bool = True
+    solid: bool | None = None
+    opaque: bool | None = None
+
+
+def read_tiled(path: Path, collision: Sequence[str] | None) -> Contents:
+    """Read a map. `collision` names its solid layers, or is None for the default rules."""
+    try:
+        return _build(read_file(path, Map), path.parent, collision)
+    except MapError as error:
+        raise MapError(f"{path}: {error}") from None
+
+
+def _build(source: Map, folder: Path, solid_names: Sequence[str] | None) -> Contents:
+    if source.orientation != "orthogonal":
+        raise MapError(
+            f"the map is {source.orientation[:40]}, and only orthogonal maps are supported; "
+            "in Tiled's map properties, set the orientation to Orthogonal"
+        )
+    placed = list(_place(source.layers, PlacedLayer(Layer()), solid_names))
+    _check_names(placed, solid_names or ())
+    tile_layers = [(layer, _blocks(source, layer)) for layer in placed if layer.source.type == "tilelayer"]
+    blocks = [block for _, layer_blocks in tile_layers for block in layer_blocks]
+    left, top, width, height = _bounds(source, blocks)
+    check_size(width, height)
+    stored_tiles = sum(block.width * block.height for block in blocks)
+    _check_count("layers", len(placed), MAX_LAYERS)
+    _check_count("tiles in all layers", max(len(tile_layers) * width * height, stored_tiles), MAX_LAYER_TILES)
+    _check_count("objects", sum(len(layer.source.objects) for layer in placed), MAX_OBJECTS)
+
+    tilesets, tile_size = Tilesets(source.tilesets, folder), (source.tilewidth, source.tileheight)
+    collision = Collision(width, height, tilesets, use_properties=solid_names is None)
+    visible = []
+    for layer, layer_blocks in tile_layers:
+        gids = np.zeros((height, width), np.uint32)
+        for block in layer_blocks:
+            _paste(gids, decode_tiles(layer.source, block), block.x - left, block.y - top)
+        collision.add_tiles(gids, layer.solid, layer.opaque)
+        if layer.visible:
+            visible.append(layers.Layer(layer.source.name, gids))
+    templates, objects = Templates(folder, tilesets), []
+    for layer in placed:
+        offset = layer.offset[0] - left * tile_size[0], layer.offset[1] - top * tile_size[1]
+        for instance in layer.source.objects:
+            objects.append(convert_object(*templates.apply(instance), layer.source.name, offset, tile_size))
+            collision.add_object(objects[-1], layer.solid, layer.opaque)
+    return Contents(
+        width,
+        height,
+        solid=collision.solid.tobytes(),
+        opaque=collision.opaque.tobytes(),
+        layers=visible,
+        objects=objects,
+        tile_size=tile_size,
+        tilesets=tilesets.describe(),
+        properties=source.values(),
+        origin=(left, top),
+    )
+
+
+def _place(
+    members: Sequence[Layer], group: PlacedLayer, solid_names: Sequence[str] | None
+) -> Iterator[PlacedLayer]:
+    """Yield the layers and groups within a group, from the bottom one up."""
+    for layer in members:
+        properties, name = layer.values(), layer.name.lower()
+        if solid_names is None:
+            solid = first_set(flag(properties, *SOLID_PROPERTIES), name in SOLID_LAYER_NAMES or group.solid)
+        else:
+            solid = bool(group.solid) or name in map(str.lower, solid_names)
+        placed = PlacedLayer(
+            layer,
+            offset=(group.offset[0] + layer.offsetx, group.offset[1] + layer.offsety),
+            visible=group.visible and layer.visible,
+            solid=solid,
+            opaque=first_set(flag(properties, "opaque"), group.opaque),
+        )
+        yield placed
+        yield from _place(layer.layers, placed, solid_names)
+
+
+def _check_names(placed: Sequence[PlacedLayer], solid_names: Sequence[str]) -> None:
+    names = [layer.source.name for layer in placed]
+    for name in solid_names:
+        if name.lower() not in map(str.lower, names):
+            raise MapError(
+                f"collision names the layer {name!r}, which does not exist; choose from {names[:20]}"
+            )
+
+
+def _check_count(what: str, count: int, limit: int) -> None:
+    if count > limit:
+        raise MapError(
+            f"it has {count} {what}, and at most {limit} are allowed; remove some, or divide the map"
+        )
+
+
+def _blocks(source: Map, layer: PlacedLayer) -> list[Block]:
+    """Return the rectangles of tiles in a layer, moved by its offset, which is rounded to whole tiles."""
+    x, y = round(layer.offset[0] / source.tilewidth), round(layer.offset[1] / source.tileheight)
+    tiles = layer.source
+    if tiles.chunks or (source.infinite and not tiles.data):
+        return [Block(part.x + x, part.y + y, part.width, part.height, part.data) for part in tiles.chunks]
+    return [Block(x, y, tiles.width or source.width, tiles.height or source.height, tiles.data or [])]
+
+
+def _bounds(source: Map, blocks: Sequence[Block]) -> tuple[int, int, int, int]:
+    """Return the map's left, top, width and height. An infinite map's declared size means nothing."""
+    if not (source.infinite and blocks):
+        return 0, 0, source.width, source.height
+    left, top = min(0, *(block.x for block in blocks)), min(0, *(block.y for block in blocks))
+    right = max(block.x + block.width for block in blocks)
+    return left, top, right - left, max(block.y + block.height for block in blocks) - top
+
+
+def _paste(target: NDArray[np.uint32], tiles: NDArray[np.uint32], x: int, y: int) -> None:
+    """Copy `tiles` to (x, y), except for those outside the target."""
+    tiles, x, y = tiles[max(0, -y) :, max(0, -x) :], max(0, x), max(0, y)
+    window = target[y : y + tiles.shape[0], x : x + tiles.shape[1]]
+    window[:] = tiles[: window.shape[0], : window.shape[1]]
