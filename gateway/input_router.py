@@ -140,7 +140,10 @@ class InputRouter:
         """Forward one checked input, or drop it."""
         link = self._routes.get(frame.room) or self._route(frame.room)
         if self.is_enabled and link.add_input(binding, payload):
-            binding.cycle = self.schedule.added(link.group, link.input_methods.get(frame.method, 0.0))
+            period_s = link.input_methods.get(frame.method)
+            if period_s is None:
+                period_s = link.input_methods.get(frame.room[: frame.room.find(":") + 1], 0.0)
+            binding.cycle = self.schedule.added(link.group, period_s)
         else:
             binding.cycle = None
             self.dropped += 1

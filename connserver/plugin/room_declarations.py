@@ -118,7 +118,7 @@ def _collect_handlers(name: str, cls: type[RoomObject]) -> tuple[_Methods, _Tick
         if attribute.startswith("__annotat"):
             continue  # since Python 3.14, reading these evaluates names that the module may define later
         function: Any = getattr(cls, attribute, None)
-        declared = _declaration_of(cls, attribute) if callable(function) else None
+        declared = declaration_of(cls, attribute) if callable(function) else None
         if isinstance(declared, RoomMethod):
             methods.append((declared, checked_callback(function, declared.name)))
         elif isinstance(declared, RoomTick):
@@ -154,7 +154,7 @@ def _check_step_rates(name: str, methods: _Methods, ticks: _Ticks) -> None:
             )
 
 
-def _declaration_of(cls: type, attribute: str) -> RoomMethod | RoomTick | None:
+def declaration_of(cls: type, attribute: str) -> RoomMethod | RoomTick | None:
     """Return the `@method` or `@every` declaration of an attribute, which an override inherits."""
     declarations = (getattr(vars(base).get(attribute), DECLARED, None) for base in cls.__mro__)
     return next((declared for declared in declarations if declared is not None), None)
@@ -163,7 +163,7 @@ def _declaration_of(cls: type, attribute: str) -> RoomMethod | RoomTick | None:
 def has_hook(cls: type[RoomObject], hook: str) -> bool:
     """Whether a room class overrides a lifecycle handler."""
     function = getattr(cls, hook)
-    if hook in LATER_HOOKS and not (callable(function) and _declaration_of(cls, hook) is None):
+    if hook in LATER_HOOKS and not (callable(function) and declaration_of(cls, hook) is None):
         return False
     return function is not getattr(RoomObject, hook)
 

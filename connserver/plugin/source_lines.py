@@ -14,7 +14,9 @@ from typing import Any, NoReturn
 
 from connserver.errors import PluginLoadError
 
-_LIBRARY_FOLDERS = tuple(f"{Path(__file__).parents[1] / name}{os.sep}" for name in ("plugin", "parts"))
+_LIBRARY_FOLDERS = tuple(
+    f"{Path(__file__).parents[1] / name}{os.sep}" for name in ("plugin", "parts", "world")
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -66,10 +66,10 @@ class Object:
         return self._named
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Object) and bool(other._oid == self._oid)
+        return isinstance(other, Object) and other.oid == self.oid
 
     def __hash__(self) -> int:
-        return hash(self._oid)
+        return hash(self.oid)
 
     def __repr__(self) -> str:
         fields = ", ".join(f"{name}={value!r}" for name, value in self.__dict__.items())

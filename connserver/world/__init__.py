@@ -1,1 +1,12 @@
-"""Worlds: large, seamless maps with moving entities. `maps` has their geometry."""
+"""Seamless worlds: entities on tile maps, which are spread over the partition groups.
+
+Start with `world` and `entity`. This package is the API that games use; `partition/group/worlds/` runs it.
+"""
+
+from connserver.world.avatar import Avatar
+from connserver.world.entity import Entity
+from connserver.world.fields import nearby, own
+from connserver.world.maps import MapObject, TileMap
+from connserver.world.world import World
+
+__all__ = ["Avatar", "Entity", "MapObject", "TileMap", "World", "nearby", "own"]

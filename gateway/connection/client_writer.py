@@ -163,6 +163,10 @@ class ClientWriter:
             plain = PlainUpdate(update.plain)
         if self.is_blocked:
             self.keep_volatile(plain, ack)
+        elif update.is_world and self.compact is not None and encoding is not None:
+            self._write_now(frame(_MSGPACK, plain.payload(_MSGPACK, ack)))
+        elif update.is_world and self.compact is not None and self._may_send_packed(update):
+            self.send_encoded(plain.payload(_MSGPACK, ack))
         elif encoding is not None:
             self._write_now(
                 frame(encoding, plain.payload(encoding, ack)) if ack else plain.shared_frame(encoding)
@@ -172,6 +176,11 @@ class ClientWriter:
         else:
             self.send_broadcast(plain)
         return plain
+
+    def _may_send_packed(self, update: StateUpdate) -> bool:
+        """Whether a client with frames of its own can get a world's frame as MessagePack."""
+        is_split = self.window is not None and self.window.splits(len(update.plain) + MAX_OVERHEAD_BYTES)
+        return self._machine.encoding is not None and self._last_number < 0 and not is_split
 
     def _would_split(self, update: StateUpdate) -> bool:
         """Whether the window could split the compact form. Parts for a JSON client must be text."""

@@ -24,6 +24,7 @@ from connserver.plugin.results import Login
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.objects import Object
+from connserver.world import Entity
 from partition.callbacks.arguments import read_signature
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
@@ -31,6 +32,7 @@ from partition.callbacks.kind_assembly import add_kind, add_migrations_down, req
 from partition.callbacks.mistakes import refuse_mistakes
 from partition.callbacks.plugin_table import BackgroundFunction, Every, Method, PluginTable
 from partition.callbacks.room_assembly import add_room, refuse_taken
+from partition.callbacks.world_assembly import add_worlds
 from partition.objects.kinds import USER, Kind, Kinds
 
 
@@ -63,6 +65,8 @@ def assemble(
             add_room(room, plugin, table)
         for http in plugin.http_routes:
             add_http(http, plugin, table)
+    for plugin in listed:
+        add_worlds(plugin, table)
     add_export_methods(table)
     _choose_user_kind(table, kinds)
     _check_visible(table, kinds)
@@ -159,6 +163,8 @@ class _Callbacks:
                     f"{declared.name}: create=True cannot create a room; its first member does: use "
                     f'ctx.room("{kind.name}").join(…)'
                 )
+            if issubclass(kind.cls, Entity):
+                declared.source.refuse(f"{declared.name}: create=True cannot create an entity; spawn it")
             require_defaults(kind, declared.source, f"{declared.name} creates objects of kind {kind.name}")
         self._table.internals[declared.name] = method
         self._table.by_function[declared.function] = method

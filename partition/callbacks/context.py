@@ -30,7 +30,9 @@ from connserver.protocol.model import Message, is_name, is_text
 from connserver.protocol.names import is_displayable
 from connserver.protocol.objects import Object, Sensitive, copied
 from connserver.protocol.references import Ref
+from connserver.world import Entity
 from partition.callbacks.arguments import NAME_ARGUMENT, outgoing_argument
+from partition.callbacks.context_entities import RunEntities
 from partition.callbacks.context_objects import RunObjects
 from partition.callbacks.context_rooms import RunBot, RunRoom, checked_room_name
 from partition.callbacks.context_views import (
@@ -183,6 +185,19 @@ class RunContext(Context):
         """The table of the attached plugins."""
         return self._environment.plugins
 
+    @property
+    def entities(self) -> RunEntities:
+        """The queries and effects of entities."""
+        zones = self._environment.zones
+        assert zones is not None, "only a group runs worlds"
+        return RunEntities(self, zones)
+
+    def stored_id(self, target: Target) -> int:
+        """Return the ID under which a target is stored. For an entity away from home, that is not its own."""
+        oid = oid_of(target)
+        me = self.transaction.get(self.me) if self.me is not None and self.plugins.worlds else None
+        return me._oid if me is not None and me.oid == oid else oid
+
     # --- effects ---
 
     def room(self, name: str | None = None) -> Room:
@@ -328,7 +343,7 @@ class RunContext(Context):
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
         continuation = self.continuation(then)
         hidden = {name: value.default for name, value in arguments.items() if isinstance(value, Sensitive)}
-        packed = self._arguments(callee, continuation, arguments | hidden)
+        packed = self.checked_arguments(callee, continuation, arguments | hidden)
         named = target.named if isinstance(target, Ref) else ""
         if callee.create and named:
             packed[NAME_ARGUMENT] = named
@@ -353,6 +368,7 @@ class RunContext(Context):
 
     def _waiting_in_memory(self, call: Call, callee: Method) -> Background:
         """Turn a call whose `then` has sensitive arguments into work that a crash discards."""
+        self._refuse_entity("a `then` with sensitive arguments")
         withheld = {name for name in call.sensitive if not callee.signature.takes(name)}
         sent = {name: value for name, value in call.arguments.items() if name not in withheld}
         return Background(
@@ -376,7 +392,7 @@ class RunContext(Context):
                 kind=self.plugins.kinds.of_class(kind).name,
                 origin=self.me or 0,
                 method=callee.name,
-                arguments=self._arguments(callee, continuation, arguments),
+                arguments=self.checked_arguments(callee, continuation, arguments),
                 then=continuation.name if continuation else "",
             )
         )
@@ -390,14 +406,16 @@ class RunContext(Context):
             raise ValueError(
                 f"timer {name!r}: this callback has no `me`; name the object of the timer with on=…"
             )
-        oid = cast(int, self.me) if on is None else oid_of(on)
-        if self.transaction.get(oid) is None:
+        oid = cast(int, self.me) if on is None else self.stored_id(on)
+        if RunObjects(self).get(oid) is None:
             raise ValueError(f"timer {name!r}: there is no object {oid:016x}")
         return RunTimer(self, oid, name)
 
     def background(self, function: Callback, /, *, then: Callback | None = None, **arguments: Any) -> Reply:
         name = self.plugins.background_of(function)
         continuation = self.continuation(then)
+        if continuation is not None:
+            self._refuse_entity("ctx.background with `then`")
         packed = {key: outgoing_argument(key, value) for key, value in arguments.items()}
         reply = self.next_reply()
         self.add(
@@ -410,6 +428,13 @@ class RunContext(Context):
             )
         )
         return reply
+
+    def _refuse_entity(self, what: str) -> None:
+        """Refuse a continuation that waits in memory, which could not follow an entity to another zone."""
+        if self.me is not None and isinstance(self.transaction.get(self.me), Entity):
+            raise TypeError(
+                f"{what} is not possible in an entity; use it in a method of the user, with ctx.call"
+            )
 
     def next_reply(self) -> Reply:
         """The reply of the next effect."""
@@ -441,9 +466,10 @@ class RunContext(Context):
             raise TypeError(f"{method.name} cannot be used as `then`: add a parameter `result` to it")
         return method
 
-    def _arguments(
+    def checked_arguments(
         self, callee: Method, continuation: Method | None, arguments: Mapping[str, Any]
     ) -> Message:
+        """Copy the arguments of a call. Raises TypeError unless they fit the method and its `then`."""
         packed = {name: outgoing_argument(name, value) for name, value in arguments.items()}
         methods = [callee, continuation] if continuation else [callee]
         for name in packed:

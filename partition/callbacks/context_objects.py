@@ -11,6 +11,7 @@ from connserver.plugin.context import Objects, Target
 from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
 from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
+from connserver.world import Entity
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.kinds import USER, Kind
 from partition.objects.references import oid_of
@@ -22,6 +23,11 @@ K = TypeVar("K", bound=Object)
 
 NOBODY: Final = named_id(USER, "")
 """The id for every name that no user can have."""
+
+ENTITY_ACCESS: Final = (
+    "ctx.objects cannot reach entities, because they move between partitions: use spawn, find and neighbors "
+    "of an entity, or ctx.call"
+)
 
 
 class RunObjects(Objects):
@@ -36,23 +42,30 @@ class RunObjects(Objects):
 
     def get(self, target: Target, kind: type[Any] | None = None) -> Any:
         self._context.require_open()
-        live = self._transaction.get(oid_of(target))
+        live = self._transaction.get(self._context.stored_id(target))
+        if (
+            isinstance(live, Entity)
+            and live._oid != self._context.me
+            and not self._transaction.has_created(live._oid)
+        ):
+            raise TypeError(ENTITY_ACCESS)
         return live if kind is None or isinstance(live, kind) else None
 
     def create(self, kind: type[K], /, *, near: Target | None = None, **fields: Any) -> K:
         self._context.require_open()
         if near is not None and oid_of(near) >> 48 != self._transaction.partition:
             self._transaction.get(oid_of(near))
-        return cast(K, self._transaction.create(self._new_kind(kind), _values(fields)))
+        return cast(K, self._transaction.create(self._new_kind(kind), with_references(fields)))
 
     def create_named(self, kind: type[K], name: str, /, **fields: Any) -> K:
         self._context.require_open()
         of = self._new_kind(kind)
-        return cast(K, self._transaction.create(of, _values(fields), self._named_id(of, name), name))
+        return cast(K, self._transaction.create(of, with_references(fields), self._named_id(of, name), name))
 
     def delete(self, target: Target, /) -> None:
-        self._context.require_open()
-        self._transaction.delete(oid_of(target))
+        live = self.get(target)
+        if live is not None:
+            self._transaction.delete(live._oid)
 
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:
         self._context.require_open()
@@ -65,6 +78,8 @@ class RunObjects(Objects):
         return Ref(named_id(USER, name), name) if len(str(name)) <= USER_NAME_CHARS else Ref(NOBODY)
 
     def _kind(self, cls: type[Object]) -> Kind:
+        if cls in self._plugins.entities:
+            raise TypeError(ENTITY_ACCESS)
         return self._plugins.kinds.of_class(cls)
 
     def _new_kind(self, cls: type[Object]) -> Kind:
@@ -95,5 +110,6 @@ def room_object_id(room: str) -> ObjectId:
     return object_id(partition_of(named_id("room", room)), local_of(named_id("room.object", room)))
 
 
-def _values(fields: Mapping[str, Any]) -> dict[str, Any]:
+def with_references(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Return fields in which objects are replaced by their references."""
     return {name: value.ref if isinstance(value, Object) else value for name, value in fields.items()}

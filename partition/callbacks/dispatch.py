@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import time
 import traceback
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from random import Random
 from typing import Any
@@ -31,6 +31,7 @@ from connserver.protocol.model import Message, Value
 from connserver.protocol.names import new_user_problem
 from connserver.protocol.objects import Object
 from connserver.runtime.metrics import Histogram
+from connserver.world.context import running
 from partition.callbacks import object_administration
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.batches import Batch
@@ -39,14 +40,16 @@ from partition.callbacks.context import RunContext
 from partition.callbacks.context_objects import NOBODY, id_of_named
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
 from partition.callbacks.effects import OPERATOR, SYSTEM_CALLER, Caller, Outcome
-from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People
+from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People, Zones
 from partition.callbacks.hang_guard import HangGuard
 from partition.callbacks.http_results import is_error_response, without_envelope
 from partition.callbacks.incidents import Incidents
+from partition.callbacks.input_arguments import NO_KEYWORDS
 from partition.callbacks.plugin_table import HttpRoute, Method, PluginTable
 from partition.callbacks.rate_limits import MethodRates
 from partition.callbacks.return_values import read_return_value, reply_fields_of
 from partition.callbacks.task_schedule import TaskSchedule
+from partition.callbacks.world_table import WorldKind
 from partition.objects.kinds import USER
 from partition.objects.memory import MemoryLimit, MemoryLimitReached
 from partition.objects.store import Store
@@ -105,6 +108,7 @@ class Dispatcher:
         self.times = CallbackTimes()
         self.schedule = TaskSchedule(store)
         self._people: People = Nobody()
+        self._zones: Zones | None = None
         self._level: int = KNOWN
         self.use(plugins)
 
@@ -113,15 +117,17 @@ class Dispatcher:
         plugins.refuse_unreadable(self.store)
         self.plugins = plugins
         self._incidents.clear_failing()
-        self._environment = CallbackEnvironment(plugins, self.random, self._on_log, self._people, self._level)
+        self._environment = CallbackEnvironment(
+            plugins, self.random, self._on_log, self._people, self._level, self._zones
+        )
         for problem in self.store.bind(plugins.kinds):
             self.report(problem)
         self.schedule.use(plugins.periodic_tasks)
 
-    def serve(self, people: People) -> None:
-        """Give callbacks access to the group's sessions and rooms."""
-        self._people = people
-        self._environment = replace(self._environment, people=people)
+    def serve(self, people: People, zones: Zones) -> None:
+        """Give callbacks access to the group's sessions, rooms and zones."""
+        self._people, self._zones = people, zones
+        self._environment = replace(self._environment, people=people, zones=zones)
 
     @property
     def level(self) -> int:
@@ -218,6 +224,35 @@ class Dispatcher:
         """Execute steps of a room in one transaction. The outcome is that of step `batch.last`."""
         step = batch.steps[batch.first]
         return self._run(step.method, me >> 48, me, step.caller, now, [], {}, batch=batch)
+
+    def on_entity(
+        self,
+        method: Method,
+        body: int,
+        caller: Caller,
+        now: float,
+        positional: Sequence[Any] = (),
+        keywords: Mapping[str, Any] = NO_KEYWORDS,
+        input_time: float = 0.0,
+    ) -> Outcome:
+        """Execute an input or a hook of an entity, with arguments that are already converted."""
+        return self._run(method, body >> 48, body, caller, now, positional, keywords, input_time=input_time)
+
+    def run_for_world(
+        self,
+        world: WorldKind,
+        name: str,
+        function: Callable[[RunContext], None],
+        partition: int,
+        caller: Caller,
+        now: float,
+    ) -> Outcome:
+        """Execute a function of the server that creates entities, as a callback of the world's plugin."""
+        template = self.plugins.internal_of(world.avatar.cls._remove)
+        method = replace(
+            template, name=f"{world.name}.{name}", function=function, plugin=world.avatar.kind.plugin
+        )
+        return _with_stored_cause(self._run(method, partition, None, caller, now, (), NO_KEYWORDS))
 
     def choose(self, route: HttpRoute, request: HttpRequest, partition: int, now: float) -> Outcome:
         """Evaluate an HTTP request's idempotency key and target object; see `http_assembly`."""
@@ -428,10 +463,11 @@ class Dispatcher:
         me: int | None,
         caller: Caller,
         now: float,
-        positional: list[Any],
-        keywords: dict[str, Any],
+        positional: Sequence[Any],
+        keywords: Mapping[str, Any],
         *,
         dt: float = 0.0,
+        input_time: float = 0.0,
         named: str = "",
         values: Message | None = None,
         begun: bool = False,
@@ -451,6 +487,11 @@ class Dispatcher:
             caller = replace(caller, action=new_payment(now, self.random))
         transaction = Transaction(self.store, self.plugins.kinds, partition)
         context = RunContext(self._environment, transaction, method, caller, me, now, dt, runs_again)
+        if self.plugins.worlds:
+            running.set(context)
+            context.input_time = input_time
+            if me is not None and self._zones is not None:
+                self._zones.prepare(me)
         context.started = self.clock()
         try:
             targets = () if me is None else (self._target(method, transaction, me, named, values),)

@@ -191,6 +191,35 @@ class Background(Struct, frozen=True, kw_only=True):
     call: Call | None = None
 
 
+class SendToEntity(Struct, frozen=True):
+    """`entity.send(target, method, …)`: a message that may be lost. `zone` is the sender's."""
+
+    zone: str
+    target: str
+    method: str
+    arguments: Message
+
+
+class EmitEvent(Struct, frozen=True):
+    """`entity.emit(name, …)`: an event for the players near a point. `fields` is a packed map."""
+
+    zone: str
+    place: str
+    entity: str
+    name: str
+    x: float
+    y: float
+    radius: float
+    fields: bytes
+
+
+class WakeEntity(Struct, frozen=True):
+    """`entity.wake()`: runs the entity's brain at the next tick."""
+
+    zone: str
+    entity: str
+
+
 CallEffect: TypeAlias = (
     RoomSend
     | RoomUpdate
@@ -208,6 +237,9 @@ CallEffect: TypeAlias = (
     | EachObject
     | SetTimer
     | Background
+    | SendToEntity
+    | EmitEvent
+    | WakeEntity
 )
 
 
@@ -232,7 +264,7 @@ def carried_bytes(effects: list[CallEffect]) -> int:
     )
 
 
-VOLATILE = (RoomUpdate, BotUpdate, SetView)
+VOLATILE = (RoomUpdate, BotUpdate, SetView, SendToEntity, EmitEvent, WakeEntity)
 """Effects that may be lost in a crash; a callback with no others has nothing to commit."""
 
 

@@ -11,6 +11,7 @@ from msgspec import Struct
 from connserver.plugin.rooms import Member
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object, copied
+from connserver.world import Entity
 from partition.callbacks.context_views import (
     Smoothing,
 )
@@ -49,6 +50,22 @@ class People(Protocol):
 
     def rewind(self, room: Object, smoothing: Smoothing, at: float, now: float) -> dict[str, Any]:
         """Copies of the entries of a room's fast field, as its clients drew them at a time."""
+
+
+class Zones(Protocol):
+    """The zones of the dispatcher's group, as callbacks see them."""
+
+    def prepare(self, body: int) -> None:
+        """Load the zone of a callback's target, if that is an entity."""
+
+    def neighbors(self, entity: Entity, cls: type[Entity], radius: float, now: float) -> list[Entity]:
+        """See `Entity.neighbors`."""
+
+    def find(self, entity: Entity, key: str) -> Entity | None:
+        """Return a read-only copy of an entity that this one's zone knows."""
+
+    def avatar_of(self, world: str, user: int) -> int:
+        """Return the ID of the avatar of a user of this group, or 0 if it has none."""
 
 
 class Nobody:
@@ -95,3 +112,4 @@ class CallbackEnvironment(Struct, frozen=True):
     on_log: OnLog
     people: People
     level: int
+    zones: Zones | None = None

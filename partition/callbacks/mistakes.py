@@ -23,6 +23,7 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import DECLARED, RoomObject
 from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.objects import Object
+from connserver.world import Entity
 from partition.callbacks.arguments import type_hints
 from partition.callbacks.kind_assembly import type_of_default
 
@@ -56,7 +57,7 @@ def refuse_mistakes(plugin: Plugin) -> None:
 def _check_kind(kind: KindDeclaration) -> None:
     hints = type_hints(kind.cls, f"kind {kind.name}", kind.source)
     for owner, name, value in _attributes(kind.cls):
-        if hasattr(value, DECLARED) and not issubclass(kind.cls, RoomObject):
+        if hasattr(value, DECLARED) and not issubclass(kind.cls, RoomObject | Entity):
             source_of(value).refuse(
                 f"kind {kind.name}: @method and @every are for rooms, so nothing calls {name}; write a "
                 "function outside of the class, with @plugin.method or @plugin.every"

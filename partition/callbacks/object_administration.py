@@ -15,6 +15,8 @@ from connserver.errors import ClientError, PluginLoadError, WrongPartition
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, Value
+from connserver.protocol.objects import Object
+from connserver.world.entity import SERVER_FIELDS, Entity
 from partition.callbacks.effects import Outcome
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.kinds import NAME, SYSTEM, Kind
@@ -131,6 +133,8 @@ def put(
         target = transaction.get(oid) if oid is not None else None
         if target is None and kind_name in plugins.rooms:
             raise ValueError(f"the object of a room is created when a user joins {kind_name}")
+        if issubclass(kind.cls, Entity):
+            _check_entity_change(target, values)
         if target is None:
             return transaction.create(kind, values, oid)
         if type(target) is not kind.cls:
@@ -140,6 +144,15 @@ def put(
         return target
 
     return _execute(transaction, change)
+
+
+def _check_entity_change(entity: Object | None, values: Mapping[str, Any]) -> None:
+    """Refuse an operator's change that would put an entity in two places, or in none."""
+    if entity is None:
+        raise ValueError("an entity must be spawned by its plugin")
+    for name in sorted(SERVER_FIELDS.intersection(values)):
+        if values[name] != getattr(entity, name):
+            raise ValueError(f"the server manages the field {name!r} of an entity; leave it out")
 
 
 def reverse(
@@ -167,6 +180,10 @@ def reverse(
             raise ClientError("refused", str(conflict)) from None
         if fields == present:
             return None
+        if issubclass(kind.cls, Entity) and (
+            fields is None or present is None or any(fields.get(n) != present.get(n) for n in SERVER_FIELDS)
+        ):
+            raise ClientError("refused", "is an entity that was spawned, removed or has changed zones")
         if fields is None:
             transaction.delete(oid)
             return None

@@ -20,7 +20,10 @@ from connserver.plugin.room_declarations import RoomDeclaration
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.model import Message
+from connserver.protocol.objects import Object
+from connserver.world import Entity
 from partition.callbacks.arguments import Parameter, Signature, describe_arguments
+from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import USER, Kind, Kinds
 from partition.objects.store import Store
 
@@ -239,6 +242,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     periodic_tasks: dict[str, Every] = field(default_factory=dict)
     hooks: dict[Presence, list[Method]] = field(default_factory=dict)
     rooms: dict[str, RoomKind] = field(default_factory=dict)
+    worlds: dict[str, WorldKind] = field(default_factory=dict)
+    entities: dict[type[Object], EntityKind] = field(default_factory=dict)
     backgrounds: dict[str, BackgroundFunction] = field(default_factory=dict)
     login: Method | None = None
     profiles: list[Method] = field(default_factory=list)
@@ -271,6 +276,7 @@ class PluginTable(Struct, kw_only=True, eq=False):
         """All that clients can call, sorted by name: a method of several kinds of rooms once for each."""
         methods = [method for method in self.methods.values() if not method.room]
         methods += [method for room in self.rooms.values() for method in room.methods.values()]
+        methods += [method for world in self.worlds.values() for method in world.methods.values()]
         return sorted(methods, key=lambda method: (method.name, method.room))
 
     def describe(self, roles: frozenset[str]) -> list[Message]:
@@ -288,9 +294,11 @@ class PluginTable(Struct, kw_only=True, eq=False):
             method = self.internals.get(callback)
         elif isinstance(owner, RoomObject):
             method = self.by_function.get((type(owner), getattr(callback, "__func__", None)))
+        elif isinstance(owner, Entity):
+            method = self.by_function.get(getattr(callback, "__func__", None))
         else:
             method = self.by_function.get(callback)
-        if method is None and isinstance(owner, RoomObject):
+        if method is None and isinstance(owner, RoomObject | Entity):
             raise TypeError(
                 f"the server cannot call {getattr(callback, '__name__', callback)}: its parameters must be "
                 "(self, ctx, …), with types that can be stored"

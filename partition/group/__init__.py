@@ -5,6 +5,7 @@ Start with `group` and `turn`. `core` holds the services that all subpackages sh
 * `sessions`, `rooms`: the built-in objects.
 * `messaging`: operations between groups, including `ctx.call`.
 * `inputs`, `sync`: the real-time path, from a player's input to state updates.
+* `worlds`: zones and entities.
 * `scheduling`: timers and periodic tasks.
 * `http`, `administration`: requests from HTTP clients and from operators.
 * `faults`: quarantine for code that crashes or hangs workers.

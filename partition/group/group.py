@@ -42,6 +42,7 @@ from partition.group.sessions.people import People
 from partition.group.sessions.services import SessionServices
 from partition.group.sync.state_sync import StateSync
 from partition.group.turn import TURN_BYTES, Turn
+from partition.group.worlds.services import WorldServices
 from partition.objects.store import Store
 
 # Cached for the hot path, because Enum members are slow to look up in Python 3.11.
@@ -105,7 +106,10 @@ class Group:
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
         self.held = HeldCalls(core.turn, self.request)
         self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
-        self.inputs = InputRequests(core.rooms, self.input_runs, self.held, dispatcher, core.turn, limits)
+        self.worlds = WorldServices(core, self.input_runs, limits)
+        self.inputs = InputRequests(
+            core.rooms, self.input_runs, self.held, dispatcher, core.turn, limits, self.worlds.inputs.run
+        )
         self.sync = StateSync(core)
         self.room_services = RoomServices(core, self.input_runs, self.sync.shared, room_idle_s, secret)
         self.session_services = SessionServices(
@@ -116,6 +120,7 @@ class Group:
             sync=self.sync,
             rooms=self.room_services,
             sessions=self.session_services,
+            worlds=self.worlds,
             inputs=self.input_runs,
             held_calls=self.held,
             http_answers=self._http_answers,
@@ -127,7 +132,7 @@ class Group:
         self.http = HttpRequests(self, self._http_answers)
         self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
         self._background = BackgroundWork(core, self.people, background)
-        dispatcher.serve(self.people)
+        dispatcher.serve(self.people, self.worlds.zones)
         core.router.handle(Wake, lambda operation: None)
 
         self._registries = (
@@ -150,7 +155,7 @@ class Group:
         dependents = (
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
-            self.secrets,
+            self.secrets, self.worlds,
         )  # fmt: skip
         self._load_registries(on_turn)
         for part in dependents:
@@ -217,6 +222,7 @@ class Group:
         self.timers.release()
         self.scheduler.periodic_tasks.plugins_changed()
         self.room_services.members.load()
+        self.worlds.load()
         self._end_orphans()
 
     def set_level(self, level: int) -> None:
@@ -274,6 +280,7 @@ class Group:
         self.sync.room_states.gateway_connected(gateway)
         self.room_services.downtime.gateway_connected(gateway)
         self.inputs.gateway_connected(gateway)
+        self.worlds.gateway_connected(gateway)
 
     def gateway_lost(self, gateway: int, now: float) -> None:
         """Handle a gateway that is presumed dead: disconnect its sessions and drop its outputs."""
@@ -357,5 +364,5 @@ class Group:
 
     def check_invariants(self) -> None:
         """Assert that all subsystems are consistent. Used by tests."""
-        for part in (self.store, *self._registries):
+        for part in (self.store, self.worlds, *self._registries):
             part.check_invariants()

@@ -35,6 +35,7 @@ class Outcomes:
         self._handlers: dict[type[Any], EffectHandler[Any]] = {}
         self._deleted: list[Callable[[int], None]] = []
         self._shared: Callable[[], None] = lambda: None
+        self._entities: Callable[[], None] = lambda: None
         self._http: Callable[[Outcome, Caller, PendingRequest], None] = self.apply_effects
 
     @property
@@ -59,6 +60,12 @@ class Outcomes:
     def on_shared_change(self, listener: Callable[[], None]) -> None:
         """Register the listener for changes to objects that clients see."""
         self._shared = listener
+
+    def on_entities_changed(self, listener: Callable[[], None]) -> None:
+        """Register the listener for changes to entities. It runs after the effects, which it may move
+        away.
+        """
+        self._entities = listener
 
     def on_http_outcome(self, handler: Callable[[Outcome, Caller, PendingRequest], None]) -> None:
         """Register the handler that replies to an HTTP request and then applies the outcome's effects."""
@@ -139,3 +146,5 @@ class Outcomes:
             self._handlers[type(effect)](effect, caller, request)
         if self.dispatcher.store.previous_images and self.dispatcher.causes is not None:
             self.dispatcher.causes.add(caller, "ctx.timer")
+        if self.dispatcher.store.changed_entities:
+            self._entities()

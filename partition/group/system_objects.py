@@ -143,6 +143,11 @@ class SystemObjects:
             if decoded is not None:
                 yield image.oid, decoded
 
+    def in_partition(self, record: type[R], partition: int) -> list[tuple[int, R]]:
+        """Like `all`, for one partition."""
+        records = ((oid, self.get(oid, record)) for oid in self._store.ids_in(record.KIND, partition))
+        return [(oid, decoded) for oid, decoded in records if decoded is not None]
+
     def _put(self, image: Image) -> None:
         self._store.put(image)
         self.turn.image(image)

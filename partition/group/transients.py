@@ -120,6 +120,20 @@ class Transients:
             problems[image.kind, name] = describe_reset(image.kind, name, reason)
         return problems
 
+    def adopt(self, oid: int, values: TransientValues) -> None:
+        """Store the transient fields of an entity that has arrived, even if no attached plugin can read
+        them.
+        """
+        snapshot = self._unpaged[oid] = self._objects.allocate(partition_of(oid))
+        self._objects.put(snapshot, StoredSnapshot(oid, dict(values.values), values.schema))
+        self._store.restore_later(oid, values)
+        image = self._store.image(oid)
+        kind = self._dispatcher.plugins.kinds.of_image(image) if image is not None else None
+        if kind is not None and values.schema <= kind.schema and values.need_conversion(kind):
+            for problem in self._convert_object(oid).values():
+                self._dispatcher.report(problem)
+            self.save(partition_of(oid))
+
     def forget(self, oid: int) -> None:
         """Delete the snapshot of a deleted object: a later object with the same name must not get it."""
         self._too_large.discard(oid)

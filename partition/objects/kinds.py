@@ -23,6 +23,7 @@ from connserver.plugin.rooms import Shared
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
 from connserver.protocol.packing import reusable_packer
+from connserver.world import Entity
 from partition.objects.fields import FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
 from partition.objects.migration_fields import MigrationFields
@@ -353,8 +354,10 @@ class Kinds(Struct, eq=False):
     user: str = USER
     once_sensitive: frozenset[tuple[str, str]] = frozenset()
     """The kinds and names of fields that earlier plugins of the group declared sensitive."""
+    has_entities: bool = False
 
     def __post_init__(self) -> None:
+        self.has_entities = any(issubclass(cls, Entity) for cls in self.by_class)
         plain = Kind(name=USER, cls=Object, schema=1, plugin="", fields={})
         self.by_name.setdefault(USER, plain)
 

@@ -11,7 +11,7 @@ from connserver.protocol.references import Ref
 def oid_of(target: Target) -> int:
     """Return the id of a target. Raises TypeError or ValueError if the value is not a valid target."""
     if isinstance(target, Object):
-        return target._oid
+        return target.oid
     if isinstance(target, str):
         return int(target, 16) if isinstance(target, Ref) else parse_oid(target)
     if isinstance(target, int) and 0 <= target < 1 << 64:

@@ -27,6 +27,7 @@ from connserver.errors import PluginLoadError
 from connserver.limits import ID_RANGE
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, local_of, object_id, partition_of
 from connserver.protocol.objects import Object, copied
+from connserver.world import Entity
 from partition.objects.conversion import Conversion, TransientValues, convert
 from partition.objects.indexes import KindIndex
 from partition.objects.kinds import MISFIT_ERRORS, SYSTEM, TIMER, USER, Kind, Kinds
@@ -78,6 +79,8 @@ class Store:
         """The unsaved entries of each object whose snapshot is split into parts."""
         self.changed_fast: dict[int, Entries] = {}
         """Objects whose fast fields may have changed since they were last sent, with the affected entries."""
+        self.changed_entities: dict[int, Entity] = {}
+        """The entities that transactions have changed, created or deleted since their zones were updated."""
         self.deleted_users: list[str] = []
         """The login names of deleted users whose deletion handlers have not run yet."""
         self.shared_changes: list[SharedChange] = []
@@ -458,6 +461,10 @@ class Store:
             return oids
         return oids | self._of_kind.get("user", {}).get(partition, set())
 
+    def ids_in(self, kind: str, partition: int) -> list[int]:
+        """The ids of a partition's objects that are stored as this kind, in order."""
+        return sorted(self._of_kind.get(kind, {}).get(partition, ()))
+
     def partitions(self, kind: str) -> list[int]:
         """The partitions that have objects of a kind, in order."""
         return sorted(self._of_kind.get(kind, ()))
@@ -600,7 +607,7 @@ class Store:
 
     def _check_live(self, live: Object, image: Image) -> None:
         kind = self._kinds.of_image(image) or _unknown_kind(image)
-        assert image.data is not None and local_of(live.oid) == local_of(image.oid)
+        assert image.data is not None and live._oid == image.oid
         fresh = kind.load(image)
         for name in kind.stored:
             value, stored = live.__dict__[name], fresh.__dict__[name]

@@ -15,6 +15,7 @@ from connserver.errors import ClientError, WrongPartition
 from connserver.limits import CALLBACK_BYTES, OBJECT_BYTES
 from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.objects import Object
+from connserver.world import Entity
 from partition.objects import storing
 from partition.objects.drafts import Draft
 from partition.objects.invisible import Parts, parts_of
@@ -164,6 +165,10 @@ class Transaction:
             f"{self.partition}: call a method of the object with ctx.call"
         )
 
+    def has_created(self, oid: int) -> bool:
+        """Whether this transaction has created the object."""
+        return oid in self._created
+
     def has_stored_changes(self) -> bool:
         """Whether anything but transient fields of one object may have changed so far."""
         if self._created or self._deleted or len(self._touched) > 1:
@@ -219,6 +224,8 @@ class Transaction:
             draft.commit()
             if draft.transients:
                 self._report_transients(self._kind_of(draft.live), oid, draft.transients)
+        if changed and self._kinds.has_entities:
+            self._report_entities()
         return self._apply(changes) if changes or self._deleted else self._id_images
 
     def _report_transients(self, kind: Kind, oid: int, entries: Entries) -> None:
@@ -226,6 +233,15 @@ class Transaction:
         for field in kind.fast:
             if field.name in entries:
                 self._store.fast_changed(oid, {field.name: entries[field.name]})
+
+    def _report_entities(self) -> None:
+        used = [draft.live for draft in self._touched.values()]
+        if self._created or self._deleted:
+            used += [draft.live for draft in self._deleted.values()]
+            used += [live for _, live in self._created.values()]
+        for live in used:
+            if isinstance(live, Entity):
+                self._store.changed_entities[live._oid] = live
 
     def _image(self, oid: int) -> Image:
         image = self._store.image(oid)

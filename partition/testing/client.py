@@ -17,6 +17,7 @@ from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.model import Message, Value, pack, unpack_trusted
 from connserver.protocol.shared_changes import apply
 from partition.testing.gateway_checks import check_request
+from partition.testing.world_view import WorldView
 
 if TYPE_CHECKING:
     from partition.testing.cluster import Cluster
@@ -58,6 +59,7 @@ class Client:
         """Room → what the client has of its state; "" for the user's own."""
         self._inputs: dict[str, int] = {}
         self._acks: dict[str, int] = {}
+        self._worlds: dict[str, WorldView] = {}
         self._cluster = cluster
         self._last_id = 0
 
@@ -114,6 +116,20 @@ class Client:
             raise error_of(reply)
         return str(reply.get("room", room))
 
+    def world(self, name: str, /) -> WorldView:
+        """Join a world, and advance the clock to its first frame. Raises `ClientError` if it refuses."""
+        former, view = self._worlds.get(name), WorldView(self, name)
+        self._worlds[name] = view
+        try:
+            self.join(name)
+        except ClientError:
+            self._worlds.pop(name)
+            self._worlds |= {name: former} if former else {}
+            raise
+        declared = self._cluster.plugins.worlds[name].declared
+        self._cluster.advance(1 / declared.hz)
+        return view
+
     def shared(self, room: str = "") -> Message:
         """Return this client's copy of a room's shared state or, without a name, of its own user object's.
 
@@ -148,6 +164,11 @@ class Client:
             if message["msg"] == "room.left":
                 self.rooms.pop(str(message["room"]), None)
                 self._shared.pop(str(message["room"]), None)
+            elif message["msg"] == "room.shared" and (
+                view := self._worlds.get(str(message["room"]).partition(":")[0])
+            ):
+                view._receive(message)
+                return
             elif message["msg"] in ("room.shared", "session.shared"):
                 room = str(message.get("room", ""))
                 if type(ack := message.get("ack")) is int:
@@ -165,11 +186,12 @@ class Client:
 
     def _checkpoint(self) -> dict[str, Any]:
         """A copy of the client's state, for `_restore`."""
-        return {
+        state = {
             name: pack(value) if name == "_shared" else copy(value)
             for name, value in self.__dict__.items()
             if name not in ("_cluster", "user", "oid")
         }
+        return state | {"views": [view._checkpoint() for view in self._worlds.values()]}
 
     def _restore(self, checkpoint: dict[str, Any]) -> None:
         """Return to the state of a `_checkpoint`."""
@@ -177,8 +199,14 @@ class Client:
             {
                 name: unpack_trusted(value) if name == "_shared" else copy(value)
                 for name, value in checkpoint.items()
+                if name != "views"
             }
         )
+        for view, state in zip(self._worlds.values(), checkpoint["views"], strict=True):
+            view._restore(state)
+
+    def _as_sent(self, fields: dict[str, Any]) -> Message:
+        return as_sent(fields)
 
 
 def as_sent(fields: dict[str, Any]) -> Message:

@@ -40,6 +40,8 @@ from partition.testing.steps import Causes, RecordingDispatcher, Step, secrets_f
 MAX_TURNS = 10_000
 """The limit on turns after one event. Exceeding it means that plugins call each other endlessly."""
 
+TICK_S = 0.05
+
 LOGIN = 0
 """The id of a client's login. The ids of its calls begin with 1."""
 
@@ -109,6 +111,7 @@ class Cluster:
         self._gateway = 1
         self._connections = 0
         self._background: list[tuple[int, Background, Caller]] = []
+        self._inputs: list[tuple[int, list[Value]]] = []
         self._causes = [Causes.none() for _ in range(partitions)]
         self._begun = self._ranges = even_groups(partitions)
         self.groups: list[Group] = []
@@ -198,10 +201,19 @@ class Cluster:
 
     def send_input(self, client: Client, frame: list[Value]) -> None:
         """Send a client's input to the group of its room."""
+        self.queue_input(client, frame)
+        self.settle()
+
+    def queue_input(self, client: Client, frame: list[Value]) -> None:
+        """Like `send_input`, but the input is sent when the cluster next settles."""
         if client.connected:
+            self._inputs.append((client.connection, frame))
+
+    def _send_inputs(self) -> None:
+        inputs, self._inputs = self._inputs, []
+        for connection, frame in inputs:
             group = self.group_of(named_id("room", str(frame[0])))
-            self.request(group, client.connection, RequestKind.INPUT, 0, msgpack.packb(frame), str(frame[2]))
-            self.settle()
+            self.request(group, connection, RequestKind.INPUT, 0, msgpack.packb(frame), str(frame[2]))
 
     def drop(self, client: Client) -> None:
         """Break the connection of a client."""
@@ -245,6 +257,16 @@ class Cluster:
         self.settle()
         return outcome
 
+    def advance(self, seconds: float) -> None:
+        """Advance the clock, and execute what falls due."""
+        periods = [every.period_s for every in self.plugins.periodic_tasks.values()]
+        periods += [0.5 / world.declared.hz for world in self.plugins.worlds.values()]
+        step, until = min([TICK_S, *periods]), self.now + seconds
+        while self.now < until - 1e-9:
+            due = min(group.scheduler.ticks.next_due() for group in self.groups)
+            self.now = min(max(self.now + step, due), until)
+            self.tick()
+
     def tick(self) -> None:
         """Execute what is due at the current time, in all groups."""
         for number, group in enumerate(list(self.groups)):
@@ -275,6 +297,7 @@ class Cluster:
         active: set[int] = set()
         for _ in range(MAX_TURNS):
             changed = False
+            self._send_inputs()
             for number in range(len(self.groups)):
                 turn = self.groups[number].end_turn()
                 if not turn.empty:
@@ -417,6 +440,8 @@ class Cluster:
         del self.clients[client.connection]
         client.connection, client.connected = self.new_connection(), True
         self.clients[client.connection] = client
+        for view in client._worlds.values():
+            view._state.restart()
 
     def _resume(self, client: Client) -> None:
         self._reconnect(client)

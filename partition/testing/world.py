@@ -25,16 +25,18 @@ from connserver.plugin.http import CALLS
 from connserver.plugin.http_answers import HttpAnswer, answer_of
 from connserver.protocol.ids import format_oid, named_id, object_id, parse_oid
 from connserver.protocol.model import Message, pack
+from connserver.protocol.routes import read_route
+from connserver.world import Entity
+from connserver.world.places import split_place
 from partition.callbacks.assembly import assemble
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.plugin_table import PluginTable
+from partition.group.worlds.records import Locator, locator_id
 from partition.objects.references import oid_of
 from partition.testing.client import Client, as_sent
 from partition.testing.cluster import Cluster, Crash
 from partition.testing.gateway_checks import check_request, read_http_arguments
 from partition.testing.steps import Step
-
-TICK_S = 0.05
 
 Source = str | Path | Plugin
 """A plugin to load: the path of its directory, or the `Plugin` itself."""
@@ -240,13 +242,7 @@ class TestWorld:
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, running whatever falls due: timers, ticks, state sync and session expiry."""
-        cluster = self._cluster
-        shortest = min((every.period_s for every in cluster.plugins.periodic_tasks.values()), default=TICK_S)
-        step, until = min(TICK_S, shortest), cluster.now + seconds
-        while cluster.now < until - 1e-9:
-            due = min(group.scheduler.ticks.next_due() for group in cluster.groups)
-            cluster.now = min(max(cluster.now + step, due), until)
-            cluster.tick()
+        self._cluster.advance(seconds)
 
     def restart(self, seconds: float) -> None:
         """Stop the whole cluster and restart it `seconds` later. All clients reconnect immediately.
@@ -312,21 +308,36 @@ class TestWorld:
     # --- objects and plugins ---
 
     def fields(self, target: Target | Client) -> dict[str, Any]:
-        """Return all fields of an object, including transient ones. Raises `KeyError` if it is missing."""
-        live = self._cluster.store(_oid(target)).live(_oid(target))
+        """Return all fields of an object, including transient ones. Raises `KeyError` if it is missing.
+
+        An entity also has `x`, `y`, `map` and `instance`.
+        """
+        oid = self._stored_id(target)
+        live = self._cluster.store(oid).live(oid)
         if live is None:
-            raise KeyError(f"there is no object {_oid(target):016x}")
-        return dict(live.__dict__)
+            raise KeyError(f"there is no object {oid:016x}")
+        if not isinstance(live, Entity):
+            return dict(live.__dict__)
+        (x, y), (map_name, instance) = read_route(live.route).position(self.now), split_place(live.place)
+        return {**live.__dict__, "x": x, "y": y, "map": map_name, "instance": instance}
+
+    def _stored_id(self, target: Target | Client) -> int:
+        oid = _oid(target)
+        locator = self._cluster.groups[self._cluster.group_of(oid)].system_objects.get(
+            locator_id(oid), Locator
+        )
+        return oid if locator is None else locator.body
 
     def all(self, kind: type[Object] | str) -> dict[str, dict[str, Any]]:
         """Return the fields of every object of a kind (given as a class or a name), by object ID."""
         name = self._kind(kind)
         oids = [image.oid for group in self._cluster.groups for image in group.store.images(name)]
-        return {format_oid(oid): self.fields(oid) for oid in oids}
+        objects = {oid: self.fields(oid) for oid in oids}
+        return {str(fields.get("entity_id") or format_oid(oid)): fields for oid, fields in objects.items()}
 
     def put(self, target: Target | Client, /, **fields: Any) -> None:
         """Set fields of an object, as an operator would. Raises `ClientError` if a value is invalid."""
-        oid = _oid(target)
+        oid = self._stored_id(target)
         image = self._cluster.store(oid).image(oid)
         if image is None:
             raise KeyError(f"there is no object {oid:016x}")

@@ -34,7 +34,9 @@ class InputFrame(Struct, array_like=True, gc=False):
 InputMethods: TypeAlias = dict[str, float]
 """The body of `OutputKind.INPUT_METHODS`, which has no targets: the methods that accept inputs, each with a
 period in seconds. Its inputs run at the multiples of that period in Unix time, or on arrival if it is 0.
-A worker sends it when a stream opens and whenever it changes."""
+A key such as `realm:` stands for all inputs to the zones of that world. A worker sends it when a stream opens
+and whenever it changes.
+"""
 
 Receipts: TypeAlias = list[str | dict[str, Any]]
 """The body of `OutputKind.RECEIVED`, with one item for each target: the method's name if the call was

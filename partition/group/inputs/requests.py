@@ -6,7 +6,8 @@ record of the subscriber.
 
 from __future__ import annotations
 
-from math import inf
+from collections.abc import Callable
+from math import ceil, inf
 from typing import Final
 
 import msgpack
@@ -35,6 +36,9 @@ REJECTIONS_HZ: Final = 1.0
 
 _DECODERS: Final = msgspec.msgpack.Decoder(InputFrame).decode, msgspec.json.Decoder(InputFrame).decode
 
+AvatarInput = Callable[[Binding, InputFrame, bool, ClientError | None], bool]
+"""Runs an input for a zone of a world; see `partition.group.worlds.inputs`."""
+
 
 class InputRequests:
     """The receiving end of the input streams of a group."""
@@ -47,7 +51,9 @@ class InputRequests:
         dispatcher: Dispatcher,
         turn: TurnBuilder,
         limits: Limits,
+        avatar_input: AvatarInput,
     ) -> None:
+        self._avatar_input = avatar_input
         self._room = rooms.get
         self._runs = runs
         self._held = held
@@ -69,6 +75,13 @@ class InputRequests:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return False  # the gateway has decoded it, so only the nesting can be too deep here
         sender = gateway, connection
+        worlds = self._dispatcher.plugins.worlds
+        if worlds and frame.number and frame.room.partition(":")[0] in worlds:
+            try:
+                return self._avatar_input(sender, frame, is_json, refusal)
+            except ClientError as rejection:
+                self._reject(sender, frame, rejection)
+                return False
         room = self._room(frame.room) or self._room(composed(frame.room))
         viewer = room.by_binding.get(sender) if room is not None else None
         if room is None or viewer is None:
@@ -172,6 +185,9 @@ def input_methods(plugins: PluginTable) -> InputMethods:
         period = kind.tick_period_s if kind.tick_period_s <= MAX_INPUT_DELAY_S else 0.0
         for name in kind.methods:
             periods.setdefault(name, set()).add(period if name in kind.inputs else inf)
+    for name, world in plugins.worlds.items():
+        tick_s = 1 / world.declared.hz
+        periods[f"{name}:"] = {tick_s / ceil(tick_s / MAX_INPUT_DELAY_S)}
     return {
         name: min(values) if len(values) == 1 else 0.0
         for name, values in periods.items()

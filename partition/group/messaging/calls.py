@@ -18,11 +18,12 @@ from connserver.errors import ClientError
 from connserver.plugin import Result
 from connserver.plugin.http import Envelope
 from connserver.protocol.ids import format_oid, partition_of
+from connserver.world import Entity
 from partition.callbacks.effects import Call, Caller, Outcome
 from partition.callbacks.http_results import is_body
 from partition.callbacks.missing_objects import name_missing_object
 from partition.group.messaging.call_routing import CallRouter
-from partition.group.messaging.operations import CallObject, Refusal, Return, error_of
+from partition.group.messaging.operations import CallEntity, CallObject, Refusal, Return, error_of
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.system_objects import Fields, StoredRecord, SystemObjects
@@ -39,7 +40,10 @@ class Parked(msgspec.Struct):
 
 
 class Continuation(StoredRecord):
-    """The stored callback that awaits a call's result. `parked` is set if it has failed."""
+    """The stored callback that awaits a call's result. `parked` is set if it has failed.
+
+    `entity` is the ID of the entity whose body `origin` is, or 0.
+    """
 
     KIND: ClassVar[str] = "cs.call"
 
@@ -49,6 +53,7 @@ class Continuation(StoredRecord):
     caller: Caller
     question: PendingRequest | None
     parked: Parked | None = None
+    entity: int = 0
 
 
 class Calls:
@@ -63,6 +68,9 @@ class Calls:
         self._outcomes = outcomes
         self.on_http_result: Callable[[PendingRequest, Return, bool], None] = lambda *_: None
         """Called before the outcome of a continuation is applied: (request, result, whether it is parked)."""
+        self.forward: Callable[[CallObject], bool] = lambda call: False
+        """Called for a missing target. Returns whether it has taken the call, because that is an entity."""
+        self._store = outcomes.dispatcher.store
         router.handle(CallObject, self._on_call)
         router.handle(Return, self._on_return)
         outcomes.handle(Call, self.send)
@@ -109,15 +117,22 @@ class Calls:
         if not then and question is None:
             return 0
         oid = self._objects.allocate(partition_of(origin or (question.session if question else 0)))
-        self._objects.put(oid, Continuation(origin, then, arguments, caller, question))
+        live = self._store.live(origin) if then and self._outcomes.plugins.worlds else None
+        entity = live.oid if isinstance(live, Entity) else 0
+        self._objects.put(oid, Continuation(origin, then, arguments, caller, question, entity=entity))
         return oid
 
     def _on_call(self, call: CallObject) -> None:
+        if call.target in self._store or not self.forward(call):
+            self.run(call, call.target)
+
+    def run(self, call: CallObject, me: int) -> None:
+        """Run a call on the object `me`, which is its target or the target's body, and return the result."""
         quarantined = self._router.quarantined
         outcome = Outcome(error=quarantined)
         if outcome.error is None:
             outcome = self._outcomes.dispatcher.internal(
-                call.method, call.arguments, me=call.target, caller=call.caller, now=self._outcomes.now
+                call.method, call.arguments, me=me, caller=call.caller, now=self._outcomes.now
             )
             name_missing_object(outcome, self._outcomes.dispatcher, call.target, call.named)
         self._outcomes.apply(outcome, call.caller)
@@ -138,6 +153,9 @@ class Calls:
             return
         continuation = self._objects.get(result.continuation, Continuation)
         if continuation is None:
+            return
+        if continuation.entity and continuation.origin not in self._store:
+            self._follow_entity(continuation, result)
             return
         error, quarantined = error_of(result.error), self._router.quarantined
         caller, question, value = continuation.caller, continuation.question, result.value
@@ -166,6 +184,21 @@ class Calls:
         if question is not None and question.has_key:
             self.on_http_result(question, msgspec.structs.replace(result, value=value), failure is not None)
         self._outcomes.apply(outcome, caller, question)
+
+    def _follow_entity(self, continuation: Continuation, result: Return) -> None:
+        """Send a continuation after the entity that has left its zone since it made the call."""
+        self._objects.delete(result.continuation, Continuation.KIND)
+        call = CallObject(
+            continuation.entity, continuation.then, continuation.arguments, continuation.caller, 0
+        )
+        self._router.send(call.target, CallEntity(call, result=result, question=continuation.question))
+
+    def resume(self, body: int, then: CallObject, result: Return, question: PendingRequest | None) -> None:
+        """Run a continuation that has caught up with its entity. It is stored first, so that it can be
+        parked.
+        """
+        oid = self.wait(body, then.method, then.arguments, then.caller, question)
+        self._on_return(msgspec.structs.replace(result, continuation=oid))
 
     def _park(self, continuation: Continuation, result: Return, error: ClientError) -> None:
         """Store a failed continuation with its result and incident, so that an operator can retry it.

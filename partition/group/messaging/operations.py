@@ -13,7 +13,7 @@ import msgspec
 
 from connserver.errors import ClientError, WireError
 from connserver.limits import BOT_ROLE
-from connserver.protocol.records import Record, field, record_reader
+from connserver.protocol.records import Record, Row, field, record_reader
 from partition.callbacks.effects import Caller
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sync.grid import Point, View
@@ -499,12 +499,144 @@ class Wake(Operation, tag="archive.wake"):
     """Does nothing itself, but storing its receipt makes the group's archiver connect."""
 
 
+# --- worlds ---------------------------------------------------------------------------------------------
+
+
+class Controller(Record):
+    """The connected session that controls an avatar. `join` is the number of its join to the world."""
+
+    session: int
+    join: int
+    binding: Binding
+    name: str
+    roles: frozenset[str]
+
+
+class TimerInTransit(Record):
+    """A timer that travels with its entity."""
+
+    name: str
+    method: str
+    due: float
+    arguments: Fields
+
+
+class Handover(Operation, tag="entity.handover", kw_only=True):
+    """An entity on its way from a zone to its home or, if `body` is set, from its home to `zone`.
+
+    `kind`, `schema` and `data` are its image. Without `data`, it was removed; without `zone`, it is parked.
+    `transients` is the packed map of its transient fields. `user` and `controller` are for avatars.
+    """
+
+    entity: int
+    world: str
+    epoch: int
+    zone: str = ""
+    body: int = 0
+    kind: str = ""
+    schema: int = 0
+    data: bytes | None = None
+    transients: bytes = b""
+    transient_schema: int = 0
+    timers: list[TimerInTransit] = field(default_factory=list)
+    spawn_point: str = ""
+    user: int = 0
+    controller: Controller | None = None
+
+
+class CallEntity(Operation, tag="entity.call"):
+    """A call on its way to an entity's home or, if `body` is set, from there to its zone.
+
+    `epoch` is the entity's when the call was last forwarded. With `result`, the method is the `then` of a
+    call that the entity has made. With `world`, it is a method that the avatar's client has called.
+    """
+
+    call: CallObject
+    body: int = 0
+    epoch: int = 0
+    result: Return | None = None
+    world: str = ""
+    question: PendingRequest | None = None
+
+
+class SyncAvatar(Operation, tag="avatar.sync"):
+    """Asks an avatar's home to bring it in line with the sessions of its user."""
+
+    user: int
+    world: str
+
+
+class SetController(Operation, tag="avatar.controller"):
+    """Tells a zone which session controls an avatar, if any."""
+
+    body: int
+    controller: Controller | None
+
+
+class GhostRow(Row, gc=False):
+    """What a neighboring zone learns about an entity; see `partition.group.worlds.entries`."""
+
+    id: str
+    epoch: int
+    user: str
+    kind: int
+    route: bytes
+    values: bytes
+
+
+class ZoneEvent(Row, gc=False):
+    """An event at a point, packed for clients. A `radius` of 0 reaches everyone who sees the point."""
+
+    x: float
+    y: float
+    radius: float
+    data: bytes
+
+
+class Ghosts(Operation, tag="zone.ghosts", kw_only=True):
+    """The changes near the border between the zone `source` and `zone`. It is volatile.
+
+    `handed_over` lists entities with their new zones. `has_avatar` wakes the receiver.
+    """
+
+    zone: str
+    source: str
+    stream: int
+    number: int
+    row_format: int
+    has_avatar: bool = False
+    is_whole: bool = False
+    rows: list[GhostRow] = field(default_factory=list)
+    gone: list[str] = field(default_factory=list)
+    handed_over: list[tuple[str, str]] = field(default_factory=list)
+    events: list[ZoneEvent] = field(default_factory=list)
+
+
+class GhostsWanted(Operation, tag="zone.ghosts.wanted"):
+    """The zone `by` asks `zone` for all its ghosts. It is volatile."""
+
+    zone: str
+    by: str
+
+
+class EntityMessage(Operation, tag="entity.message"):
+    """An `entity.send` to an entity that `zone` knows. It is volatile."""
+
+    zone: str
+    target: str
+    method: str
+    arguments: Fields
+    caller: Caller
+    hops: int = 0
+
+
 Known: TypeAlias = (
     Join | Joined | Leave | Removed | Resume | Lose | Close | Move | Find | Report
     | Send | Who | CallRoom | Update | SetRoomView | SetUserView | EventsDropped
     | InitialStateSent | Answered | TellUser
     | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
     | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
+    | Handover | CallEntity | SyncAvatar | SetController | Ghosts | GhostsWanted | EntityMessage
 )  # fmt: skip
 
 

@@ -31,6 +31,16 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.target
         case op.Return():
             return operation.continuation
+        case op.Handover():
+            return operation.body or operation.entity
+        case op.CallEntity():
+            return operation.body or operation.call.target
+        case op.SyncAvatar():
+            return operation.user
+        case op.SetController():
+            return operation.body
+        case op.Ghosts() | op.GhostsWanted() | op.EntityMessage():
+            return named_id("room", operation.zone)
         case op.Sweep():
             return object_id(operation.partition, 0)
         case op.Undo():

@@ -14,6 +14,7 @@ from partition.group.scheduling.timers import TimerRuns
 from partition.group.sessions.held_calls import HeldCalls
 from partition.group.sessions.services import SessionServices
 from partition.group.sync.state_sync import StateSync
+from partition.group.worlds.services import WorldServices
 
 
 class Scheduler:
@@ -26,6 +27,7 @@ class Scheduler:
         sync: StateSync,
         rooms: RoomServices,
         sessions: SessionServices,
+        worlds: WorldServices,
         inputs: InputRuns,
         held_calls: HeldCalls,
         http_answers: HttpAnswers,
@@ -41,6 +43,7 @@ class Scheduler:
                 TimerRuns(core.timers, outcomes, router, turn),
                 self.periodic_tasks,
                 sync.tick_updates,
+                worlds.ticks,
                 rooms.members,
                 sessions.presence,
                 held_calls,

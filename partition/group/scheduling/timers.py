@@ -52,7 +52,7 @@ class Timers:
 
     def __init__(self, objects: SystemObjects) -> None:
         self._objects = objects
-        self._by_name: dict[tuple[int, str], Timer] = {}
+        self._by_target: dict[int, dict[str, Timer]] = {}
         self._queue: list[tuple[float, int]] = []
         self._by_oid: dict[int, Timer] = {}
         self._held: list[tuple[float, int]] = []
@@ -77,7 +77,7 @@ class Timers:
 
     def apply(self, change: SetTimer) -> None:
         """Set, replace or cancel a timer."""
-        former = self._by_name.get((change.oid, change.name))
+        former = self._by_target.get(change.oid, {}).get(change.name)
         if change.cancel:
             if former:
                 self._remove(former)
@@ -99,6 +99,13 @@ class Timers:
         """Return the pending timers of these objects."""
         return [timer for timer in self._by_oid.values() if timer.target in targets]
 
+    def take(self, target: int) -> list[Timer]:
+        """Cancel and return the timers of one object."""
+        timers = list(self._by_target.get(target, {}).values())
+        for timer in timers:
+            self._remove(timer)
+        return timers
+
     def reverse(self, oid: int, after: Message | None, before: Message | None) -> str:
         """Cancel the timer `after` and restore `before`. Return why that is impossible, or "" on success."""
         if after is not None:
@@ -106,9 +113,11 @@ class Timers:
             if present is None or _stored(present) != after:
                 return "has run or was changed"
             self._remove(present)
-        if before is not None and (before["target"], before["name"]) not in self._by_name:
-            self._objects.write(oid, TIMER, before)
-            self._add(Timer(oid, **before))  # type: ignore[arg-type]
+        if before is not None:
+            timer = Timer(oid, **before)  # type: ignore[arg-type]
+            if timer.name not in self._by_target.get(timer.target, ()):
+                self._objects.write(oid, TIMER, before)
+                self._add(timer)
         return ""
 
     @property
@@ -152,7 +161,7 @@ class Timers:
         return [timer for due, timer in entries if timer is not None and timer.due == due]
 
     def _add(self, timer: Timer) -> None:
-        self._by_name[timer.target, timer.name] = timer
+        self._by_target.setdefault(timer.target, {})[timer.name] = timer
         self._by_oid[timer.oid] = timer
         heapq.heappush(self._queue, (timer.due, timer.oid))
         if len(self._queue) > 2 * len(self._by_oid) + MAX_STALE_ENTRIES:
@@ -164,7 +173,9 @@ class Timers:
             heapq.heapify(self._queue)
 
     def _remove(self, timer: Timer) -> None:
-        del self._by_name[timer.target, timer.name]
+        del self._by_target[timer.target][timer.name]
+        if not self._by_target[timer.target]:
+            del self._by_target[timer.target]
         del self._by_oid[timer.oid]
         self._objects.delete(timer.oid, TIMER)
 

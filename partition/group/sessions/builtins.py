@@ -151,7 +151,8 @@ def resume(group: Group, session: Session, request: PendingRequest, fields: Mess
 def room_join(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message | None:
     """Join a room, or find one of a kind. The room's group replies, and then sends `history` past events."""
     room = _room(session, fields)
-    if not _is_open(group, room) and room not in session.rooms:
+    world = group.plugins.worlds.get(room)
+    if world is None and not _is_open(group, room) and room not in session.rooms:
         why = UNDECLARED if group.plugins.room_kind(room) is PLAIN else ""
         raise ClientError("forbidden", f"{room}: only plugins let users into this room{why}")
     if group.plugins.room_kind(room) is PLAIN:
@@ -163,6 +164,9 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
         raise ClientError(
             "conflict", f"this user's sessions are in {ROOMS_PER_SESSION} rooms: leave one first"
         )
+    if world is not None:
+        group.worlds.players.join(session, world, request)
+        return None
     own = {name: value for name, value in fields.items() if name not in ("msg", "id", "room", "history")}
     group.session_services.memberships.join(session, room, request, own, history=history)
     return None
@@ -198,6 +202,7 @@ def room_who(group: Group, session: Session, request: PendingRequest, fields: Me
         raise ClientError("bad_argument", "after: must be a user name")
     limit = _integer(fields, "limit", ROOM_WHO_PAGE, ROOM_WHO_PAGE)
     _require_member(session, room)
+    _refuse_world(group, room)
     _ask(group, Who(room, after, limit, request))
     return None
 
@@ -244,6 +249,13 @@ def _require_member(session: Session, room: str) -> None:
         raise ClientError("forbidden", f"not a member of {room}: send room.join first")
 
 
+def _refuse_world(group: Group, room: str) -> None:
+    if room in group.plugins.worlds:
+        raise ClientError(
+            "forbidden", f"{room} is a world, in which clients only call their avatar's methods"
+        )
+
+
 def _is_open(group: Group, room: str) -> bool:
     """Whether clients may join a room on their own and, if it is a plain room, send to it."""
     kind = group.plugins.room_kind(room)
@@ -254,6 +266,7 @@ def _is_open(group: Group, room: str) -> bool:
 
 def _require_open(group: Group, room: str) -> None:
     """Raise unless clients may send to this room, which is true only of open plain rooms."""
+    _refuse_world(group, room)
     kind = group.plugins.room_kind(room)
     if kind is PLAIN and not _is_open(group, room):
         raise ClientError("forbidden", f"{room}: only plugins speak in this room{UNDECLARED}")
@@ -268,10 +281,14 @@ def room_method(group: Group, session: Session, request: PendingRequest, fields:
     """Call a method that a plugin declares for a room."""
     room = _room(session, fields)
     _require_member(session, room)
-    method = group.plugins.room_method(room, request.msg)
+    world = group.plugins.worlds.get(room)
+    method = group.plugins.room_method(room, request.msg) if world is None else world.methods.get(request.msg)
     if method is None:
         raise ClientError("unknown_method", f"{room} has no method {request.msg}")
-    group.session_services.memberships.call(session, room, request, fields, method)
+    if world is not None:
+        group.worlds.players.call(session, method, request, fields)
+    else:
+        group.session_services.memberships.call(session, room, request, fields, method)
 
 
 _ROOM = argument("room", str)

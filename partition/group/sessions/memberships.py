@@ -29,6 +29,7 @@ from partition.group.messaging.operations import (
     Removed,
     Resume,
     Return,
+    SyncAvatar,
     error_of,
 )
 from partition.group.outcomes import Outcomes
@@ -77,6 +78,10 @@ class Memberships:
 
         `fields` are the join's arguments for the plugin. For `party` and `continuation`, see `Join`.
         """
+        if room.partition(":")[0] in self._outcomes.plugins.worlds:
+            raise ClientError(
+                "forbidden", f"{room} belongs to a world, which only its clients join, by its name"
+            )
         kind = self._outcomes.plugins.room_kind(room)
         fields = kind.said(fields)
         is_search = kind.declared.max_members is not None and ":" not in room
@@ -233,7 +238,21 @@ class Memberships:
             room = max(matches, key=session.rooms.__getitem__)
         self._outcomes.replies.mark_pending(request)
         number = self._sessions.leave_room(session, room)
-        self._router.send(named_id("room", room), Leave(room, session.oid, number, removed, request))
+        if not self._notify_world(session, room):
+            self._router.send(named_id("room", room), Leave(room, session.oid, number, removed, request))
+        elif request is not None:
+            self._outcomes.replies.reply(request, {}, durable=True)
+        else:
+            self._sessions.send(session, {"msg": "room.left", "room": room, "reason": REMOVED})
+
+    def _notify_world(self, session: Session, room: str) -> bool:
+        """If a room is a world, have the avatar's home check the user's sessions. Returns whether it is
+        one.
+        """
+        is_world = room in self._outcomes.plugins.worlds
+        if is_world:
+            self._router.send(session.user, SyncAvatar(session.user, room))
+        return is_world
 
     def _cancel_searches(self, session: Session, kind: str) -> bool:
         """Cancel the session's searches for a kind of room. Return whether there were any."""
@@ -255,7 +274,8 @@ class Memberships:
     def end(self, session: Session) -> None:
         """Remove an ending session from all its rooms and searches."""
         for room, number in sorted(session.rooms.items()):
-            self._router.send(named_id("room", room), Leave(room, session.oid, number))
+            if not self._notify_world(session, room):
+                self._router.send(named_id("room", room), Leave(room, session.oid, number))
         searches, session.searches = session.searches, {}
         for search in searches.values():
             self._start_queued(search, without=session.oid)
@@ -264,7 +284,8 @@ class Memberships:
 
     def report_loss(self, session: Session, room: str) -> None:
         """Tell a room that a session has no connection."""
-        self._router.send(named_id("room", room), Lose(room, session.oid))
+        if not self._notify_world(session, room):
+            self._router.send(named_id("room", room), Lose(room, session.oid))
 
     def lose_all(self, session: Session) -> None:
         """Report a session's disconnect to all rooms that track presence."""
@@ -272,9 +293,9 @@ class Memberships:
             self.report_loss(session, room)
 
     def rooms_tracking_presence(self, session: Session) -> list[str]:
-        """Return the session's rooms that track whether it is connected: those with an object."""
-        kind_of = self._outcomes.plugins.room_kind
-        return sorted(room for room in session.rooms if kind_of(room).kind is not None)
+        """Return the session's rooms that track whether it is connected: worlds and those with an object."""
+        kind_of, worlds = self._outcomes.plugins.room_kind, self._outcomes.plugins.worlds
+        return sorted(room for room in session.rooms if kind_of(room).kind is not None or room in worlds)
 
     def resume(self, session: Session, seen: dict[str, int] | None) -> None:
         """Redirect the session's rooms to its new connection, and have them replay missed events.
@@ -287,6 +308,8 @@ class Memberships:
             self._resume(session, room, None if seen is None else seen.get(room, SINCE_JOIN), profile)
 
     def _resume(self, session: Session, room: str, seq: int | None, profile: Message | None = None) -> None:
+        if self._notify_world(session, room):
+            return
         session.view_source = ""  # this carries a view, which can cross a newer one that the room has set
         resume = Resume(
             room=room,

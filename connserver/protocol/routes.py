@@ -1,0 +1,85 @@
+"""`Route`, an entity's position as a function of time.
+
+A route is stored and sent as the MessagePack list `[start, speed, x0, y0, x1, y1, …]`, with the start in Unix
+milliseconds and the rest in hundredths of a tile. Server and clients compute positions from these integers,
+so they agree, and a walking entity causes no updates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import floor, sqrt
+from typing import Final
+
+import msgpack
+
+from connserver.protocol.packing import reusable_packer
+
+PRECISION: Final = 100
+"""Coordinates and speeds are multiples of 1 / PRECISION."""
+
+MAX_CACHED_ROUTES: Final = 32_768
+
+_pack = reusable_packer()
+
+
+def to_units(coordinate: float) -> int:
+    """Convert tiles to hundredths. It rounds down, because rounding up could cross into a solid tile."""
+    return floor(coordinate * PRECISION + 1e-6)
+
+
+class Route:
+    """A polyline that is walked at constant `speed` from `start` to `end`. `data` is its packed form."""
+
+    __slots__ = ("_legs", "data", "destination", "end", "origin", "speed", "start", "xs", "ys")
+
+    def __init__(self, numbers: Sequence[int], data: bytes) -> None:
+        self.data = data
+        time = self.start = numbers[0] / 1000
+        speed = self.speed = numbers[1] / PRECISION
+        xs = self.xs = [number / PRECISION for number in numbers[2::2]]
+        ys = self.ys = [number / PRECISION for number in numbers[3::2]]
+        x, y = self.origin = xs[0], ys[0]
+        self._legs: list[tuple[float, float, float, float, float]] = []
+        """For each leg: the time and place at which it ends, and its velocity."""
+        for index in range(1, len(xs) if speed else 0):
+            dx, dy = xs[index] - x, ys[index] - y
+            if duration := sqrt(dx * dx + dy * dy) / speed:
+                x, y = xs[index], ys[index]
+                time += duration
+                self._legs.append((time, x, y, dx / duration, dy / duration))
+        self.end = time
+        self.destination = x, y
+
+    def position(self, now: float) -> tuple[float, float]:
+        """Return the position at a time."""
+        if now >= self.end:
+            return self.destination
+        if now > self.start:
+            for end, x, y, velocity_x, velocity_y in self._legs:
+                if now < end:
+                    return x - velocity_x * (end - now), y - velocity_y * (end - now)
+        return self.origin
+
+
+class _Routes(dict[bytes, Route]):
+    def __missing__(self, data: bytes) -> Route:
+        return self.add(msgpack.unpackb(data), data)
+
+    def add(self, numbers: Sequence[int], data: bytes) -> Route:
+        if len(self) >= MAX_CACHED_ROUTES:
+            self.clear()
+        route = self[data] = Route(numbers, data)
+        return route
+
+
+_routes = _Routes()
+
+read_route = _routes.__getitem__
+"""Return the `Route` for a packed one."""
+
+
+def pack_route(start: float, speed: float, points: Sequence[float]) -> bytes:
+    """Pack a route along `points`, which is a flat list of coordinates."""
+    numbers = [round(start * 1000), round(speed * PRECISION), *map(to_units, points)]
+    return _routes.add(numbers, _pack(numbers)).data

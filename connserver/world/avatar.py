@@ -1,0 +1,91 @@
+"""`Avatar`, the entity that a player controls."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final
+
+from connserver.plugin.context import Context
+from connserver.plugin.rooms import method
+from connserver.protocol.annotations import Bounds
+from connserver.protocol.objects import Object, transient
+from connserver.protocol.references import Ref
+from connserver.protocol.routes import PRECISION, pack_route, read_route, to_units
+from connserver.world.context import running
+from connserver.world.entity import Entity
+
+STEER_S: Final = 2.0
+"""How long one `avatar.steer` keeps an avatar walking. Clients repeat it while a key is held."""
+
+MAX_STEER_DELAY_S: Final = 0.3
+"""How far into the past a change of direction is moved, to the moment at which the player made it."""
+
+CLICK_RANGE: Final = 2
+"""A click on a solid tile leads to a free one within this distance."""
+
+Direction = Annotated[int, Bounds(min=-1, max=1)]
+
+
+class Avatar(Entity):
+    """The base class of the entity that a player controls. Subclass it and apply `@world.avatar`.
+
+    Each user has one avatar per world, which is created when the user first joins the world. The field `user`
+    refers to the user object. Methods with `@method` are called by the player's client, and have the
+    signature `(self, ctx, …)`; those with `fast=True` also accept inputs.
+
+    Clients move it with `avatar.walk` and `avatar.steer`. Override those to restrict them, or assign None to
+    remove them.
+
+    Example:
+
+        from connserver.world import Avatar, TileMap, World, nearby
+
+        plaza = World(plugin, "plaza", TileMap.empty(64, 64))
+
+        @plaza.avatar("visitor")
+        class Visitor(Avatar):
+            name: str = nearby("")
+
+            def on_join(self, ctx: Context) -> None:
+                self.name = ctx.user_name
+
+            @method("plaza.wave", fast=True, rate_hz=1)
+            def wave(self, ctx: Context) -> None:
+                self.emit("waved", radius=8)
+    """
+
+    user: Ref[Object]
+    input_ack: int = transient(0)
+    input_source: str = transient("")
+
+    def on_join(self, ctx: Context) -> None:
+        """Called before the avatar appears in the world. Raise `Refused` to keep the player out.
+
+        It runs in the user's partition, so `ctx.objects.get(self.user)` works here and in `on_spawn`. It does
+        not run for a player who returns while the avatar still lingers.
+        """
+
+    def on_leave(self, ctx: Context) -> None:
+        """Called before the avatar disappears, `linger_s` after its player has left or disconnected."""
+
+    @method("avatar.walk", fast=True, rate_hz=20)
+    def walk(self, ctx: Context, x: float, y: float) -> None:
+        """Walk to the point that the player has clicked."""
+        tiles = self.tiles
+        if 0 <= x < tiles.width and 0 <= y < tiles.height:
+            goal = (x, y) if tiles.is_free(x, y) else tiles.nearest_free(x, y, CLICK_RANGE)
+            if goal is not None:
+                self.walk_to(*goal)
+
+    @method("avatar.steer", fast=True)
+    def steer(self, ctx: Context, dx: Direction, dy: Direction) -> None:
+        """Walk in the direction of the keys that the player holds, sliding along walls; (0, 0) stops."""
+        # Never before the start of the current route: time only moves forwards, so no distance is gained.
+        earliest = max(ctx.now - MAX_STEER_DELAY_S, read_route(self.route).start)
+        time = round(max(ctx.render_time, earliest), 3)
+        x, y = (to_units(coordinate) / PRECISION for coordinate in self._free_position(time))
+        speed = self._checked_speed(None)
+        self.route = pack_route(time, speed, self.tiles.slide(x, y, dx, dy, speed * STEER_S))
+
+    def _export(self, ctx: Context) -> dict[str, Any]:
+        """Return the game's fields, for an export of the user's data."""
+        return running.get().entities.export(self)

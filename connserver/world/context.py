@@ -1,0 +1,69 @@
+"""What the methods of an entity need from the running handler. The worker implements it.
+
+Entities reach the handler through a context variable, so that `self.x` and `self.walk_to(…)` need no `ctx`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextvars import ContextVar
+from random import Random
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from connserver.plugin.context import Callback, Target
+
+if TYPE_CHECKING:
+    from connserver.world.entity import Entity
+
+E = TypeVar("E", bound="Entity")
+
+
+class EntityActions(Protocol):
+    """The queries and effects of entities, in the running handler's transaction."""
+
+    def neighbors(self, entity: Entity, kind: type[E], radius: float) -> list[E]:
+        """See `Entity.neighbors`."""
+
+    def find(self, entity: Entity, target: Target) -> Entity | None:
+        """Return a read-only copy of a target that the entity's zone knows."""
+
+    def create(self, kind: type[E], fields: Mapping[str, Any]) -> E:
+        """Create an entity in the handler's partition."""
+
+    def remove(self, entity: Entity) -> None:
+        """See `Entity.remove`."""
+
+    def emit(self, entity: Entity, event: str, radius: float, fields: Mapping[str, Any]) -> None:
+        """See `Entity.emit`. A `radius` of 0 reaches everyone who sees the entity."""
+
+    def send(self, entity: Entity, target: Target, method: Callback, arguments: Mapping[str, Any]) -> None:
+        """See `Entity.send`."""
+
+    def wake(self, entity: Entity) -> None:
+        """See `Entity.wake`."""
+
+    def export(self, entity: Entity) -> dict[str, Any]:
+        """Return the fields that the game has declared, except sensitive ones."""
+
+    def avatar_of(self, world: str, user: Target) -> int:
+        """Return the ID of a user's avatar if it has one, or 0. The user must be in the handler's
+        partition.
+        """
+
+
+class RunningHandler(Protocol):
+    """The part of `ctx` that entities use."""
+
+    now: float
+
+    @property
+    def random(self) -> Random:
+        """See `Context.random`."""
+
+    @property
+    def entities(self) -> EntityActions:
+        """The queries and effects of entities."""
+
+
+running: ContextVar[RunningHandler] = ContextVar("running")
+"""The handler that is running, or that ran last."""

@@ -1,0 +1,89 @@
+"""What a plugin has declared about a world and its kinds of entities."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from math import ceil
+from typing import Any, Final
+
+from connserver.plugin.fixed_options import ChangeableOption
+from connserver.plugin.source_lines import SourceLine
+from connserver.world.maps import TileMap
+
+HANDOVER_MARGIN: Final = 4.0
+"""How many tiles an entity must be beyond a border before it is handed over, so that it does not flap."""
+
+CELL_HYSTERESIS: Final = 0.5
+"""How many tiles an entity must be beyond its cell of the interest grid before it changes cells."""
+
+VIEW_CELLS: Final = 2
+"""A player sees this many cells in each direction around the avatar's cell."""
+
+START: Final = "start"
+"""The type of the map objects at which avatars start."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorldDeclaration:
+    """The options of a `World`, which describes them. `maps` begins with the map on which avatars start."""
+
+    name: str
+    maps: Mapping[str, TileMap]
+    zone_size: int
+    sight: float
+    hz: float
+    bytes_per_s: int
+    instance_kept_s: Mapping[str, float]
+    source: SourceLine
+
+    @property
+    def cell_size(self) -> float:
+        """The side of a cell of the interest grid, in tiles."""
+        return self.sight / VIEW_CELLS + CELL_HYSTERESIS
+
+    @property
+    def ghost_range(self) -> float:
+        """How far beyond its borders a zone's avatars can see."""
+        return HANDOVER_MARGIN + (VIEW_CELLS + 1) * self.cell_size + CELL_HYSTERESIS
+
+    def zone_grid(self, map_name: str) -> tuple[int, int]:
+        """Return the number of columns and rows of zones in a map."""
+        tiles = self.maps[map_name]
+        return ceil(tiles.width / self.zone_size), ceil(tiles.height / self.zone_size)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EntityDeclaration:
+    """A kind of entity: `World.entity` or `World.avatar`, which describe the options."""
+
+    world: WorldDeclaration
+    name: str
+    respawn_s: float | None = None
+    lasts_s: float | None = None
+    linger_s: float = 0.0
+    source: SourceLine
+
+
+@dataclass(frozen=True)
+class FixedZoneGrid(ChangeableOption):
+    """Keeps a reload from changing a map's zones, which decide in which partitions its entities are
+    stored.
+    """
+
+    world: WorldDeclaration
+    map_name: str
+
+    def stored(self) -> Any:
+        """Return the zone size, and the number of columns and rows."""
+        return [self.world.zone_size, *self.world.zone_grid(self.map_name)]
+
+    def objection(self, stored: Any, now: float) -> str:
+        """Refuse every change."""
+        size, columns, rows = stored
+        return (
+            f"world {self.world.name}: the map {self.map_name!r} has {columns} × {rows} zones of {size} "
+            f"tiles, which cannot change while entities exist; keep zone_size={size}, a width of "
+            f"{(columns - 1) * size + 1} to {columns * size} and a height of {(rows - 1) * size + 1} to "
+            f"{rows * size} tiles, or give the map a new name, which starts it afresh"
+        )

@@ -1,0 +1,334 @@
+"""`Entity`, an object with a position in a world."""
+
+from __future__ import annotations
+
+from math import hypot, isfinite
+from typing import Any, ClassVar, Final, Self, TypeVar
+
+from connserver.plugin.context import Callback, Context, Target
+from connserver.protocol.ids import ObjectId
+from connserver.protocol.objects import Object, transient
+from connserver.protocol.references import Ref
+from connserver.protocol.routes import pack_route, read_route
+from connserver.world.context import running
+from connserver.world.declarations import EntityDeclaration
+from connserver.world.fields import own, resolve_markers
+from connserver.world.maps import MapObject, TileMap
+from connserver.world.places import (
+    Point,
+    Position,
+    area_ids,
+    checked_place,
+    landing_point,
+    objects_by_id,
+    split_place,
+)
+
+E = TypeVar("E", bound="Entity")
+
+MAX_SPEED: Final = 40.0
+"""In tiles per second. A faster entity could outrun the neighboring zone's copy of it."""
+
+WANDER_ATTEMPTS: Final = 4
+
+
+class Entity(Object):
+    """The base class of everything that has a position in a `World`. Subclass it and apply `@world.entity`.
+
+    Positions are in tiles. A handler can change only its own entity and those that it spawns. It sees others
+    as read-only copies with their position and `nearby` fields, and reaches them with `Entity.send` or
+    `ctx.call`. Game code is therefore the same whether or not they are on the same server.
+
+    Any method with the signature `(self, ctx, …)` can be the target of a timer, `ctx.call`, `then` or
+    `Entity.send`. The field `speed` is the default for movement, in tiles per second.
+
+    Example:
+
+        from connserver.world import Avatar, Entity, TileMap, World, nearby
+
+        meadow = World(plugin, "meadow", TileMap.empty(64, 64))
+
+        @meadow.entity("sheep")
+        class Sheep(Entity):
+            wool: int = nearby(1)
+
+            def think(self, ctx: Context) -> float:
+                if self.nearest(Avatar, 3) is None:
+                    self.wander(4, speed=1)
+                return 2.0
+    """
+
+    DECLARATION: ClassVar[EntityDeclaration]
+
+    # The server's fields. An entity outside its home partition is stored under another ID than `entity_id`.
+    entity_id: Ref[Object]
+    zone: str = ""
+    epoch: int = 0
+    spawn_point: str = ""
+    spawn_x: float = 0.0
+    spawn_y: float = 0.0
+    place: str = transient("")
+    route: bytes = transient(b"")
+    area_ids: str = transient("")
+
+    speed: float = own(4.0, fast=True)
+
+    def __init_subclass__(cls) -> None:
+        resolve_markers(cls)
+
+    # --- handlers that games override ---
+
+    def on_spawn(self, ctx: Context) -> None:
+        """Called once, after the entity was created."""
+
+    def think(self, ctx: Context) -> float | None:
+        """The entity's brain. Return the seconds until it runs again, or None to wait for `Entity.wake`.
+
+        It runs only while a player can see the entity. The schedule is not stored, so it also runs soon after
+        a failover or a reload, and may run early after a long walk. Keep cooldowns in fields.
+        """
+        return None
+
+    def on_enter_area(self, ctx: Context, area: MapObject) -> None:
+        """Called when the entity has walked into a shape of the map. Arriving by teleport does not count."""
+
+    def on_exit_area(self, ctx: Context, area: MapObject) -> None:
+        """Called when the entity has walked out of a shape of the map."""
+
+    # --- identity and position ---
+
+    @property
+    def oid(self) -> ObjectId:
+        """The entity's 64-bit ID, which never changes."""
+        return self.entity_id.oid
+
+    @property
+    def ref(self) -> Ref[Self]:
+        """A reference to the entity, which stays valid wherever it goes. Clients know it as `id`."""
+        return Ref(self.oid)
+
+    @property
+    def position(self) -> Point:
+        """The current `(x, y)`."""
+        return read_route(self.route).position(running.get().now)
+
+    @property
+    def x(self) -> float:
+        """The current distance from the left edge of the map."""
+        return self.position[0]
+
+    @property
+    def y(self) -> float:
+        """The current distance from the top edge of the map."""
+        return self.position[1]
+
+    @property
+    def is_moving(self) -> bool:
+        """Whether the entity has not yet reached the end of its route."""
+        return running.get().now < read_route(self.route).end
+
+    @property
+    def spawn_position(self) -> Point:
+        """The `(x, y)` at which the entity was spawned."""
+        return self.spawn_x, self.spawn_y
+
+    @property
+    def map(self) -> str:
+        """The name of the entity's map."""
+        return split_place(self.place)[0]
+
+    @property
+    def instance(self) -> str:
+        """The name of the instance of that map, or "" for the shared one."""
+        return split_place(self.place)[1]
+
+    @property
+    def tiles(self) -> TileMap:
+        """The entity's map."""
+        maps = self.DECLARATION.world.maps
+        return maps.get(self.place) or maps[self.map]
+
+    def distance_to(self, other: Position) -> float:
+        """Return the straight distance to an entity or to a point `(x, y)`."""
+        (x, y), (other_x, other_y) = self.position, _point_of(other)
+        return hypot(other_x - x, other_y - y)
+
+    def can_see(self, other: Position) -> bool:
+        """Whether no wall blocks the line of sight to an entity or a point."""
+        return self.tiles.line_of_sight(*self.position, *_point_of(other))
+
+    # --- other entities ---
+
+    def neighbors(self, kind: type[E], radius: float) -> list[E]:
+        """Return the other entities of a class within `radius`, nearest first. It is at most the `sight`."""
+        return running.get().entities.neighbors(self, kind, radius)
+
+    def nearest(self, kind: type[E], radius: float) -> E | None:
+        """Return the first of `Entity.neighbors`, or None."""
+        neighbors = running.get().entities.neighbors(self, kind, radius)
+        return neighbors[0] if neighbors else None
+
+    def find(self, target: Target | None, kind: type[E], within: float | None = None) -> E | None:
+        """Return an entity by its reference, if it is of this class and no farther away than `within`.
+
+        The default distance is the world's `sight`. Use this to check a target that a client has named.
+        """
+        other = None if target is None else running.get().entities.find(self, target)
+        sight = self.DECLARATION.world.sight
+        reach = sight if within is None else min(within, sight)
+        return other if isinstance(other, kind) and self.distance_to(other) <= reach else None
+
+    def send(self, target: Target, method: Callback, /, **arguments: Any) -> None:
+        """Run a method of an entity within sight, cheaply and without a result: `self.send(foe, foe.hurt)`.
+
+        The message is not committed. It is lost if the target is out of sight, and a failover can lose it or
+        roll back its sender. Use `ctx.call` for anything of value.
+        """
+        running.get().entities.send(self, target, method, arguments)
+
+    def emit(self, event: str, /, *, radius: float | None = None, **fields: Any) -> None:
+        """Send an event to the players within `radius`, by default to all who see the entity.
+
+        Events are for effects and speech bubbles. They can be lost in a failover, and are dropped in a crowd
+        that exceeds the byte budget.
+        """
+        if radius is not None and not 0 < radius <= self.DECLARATION.world.sight:
+            raise ValueError(
+                f"emit: `radius` must be above 0 and at most the world's `sight`, not {radius!r}"
+            )
+        running.get().entities.emit(self, event, radius or 0.0, fields)
+
+    def spawn(self, kind: type[E], /, *, at: Position | None = None, **fields: Any) -> E:
+        """Create an entity on the same map, at this one's position or `at` another, and return it."""
+        x, y = self.position if at is None else _point_of(at)
+        # It starts in this zone, which hands it over at once if the position belongs to another.
+        return create_entity(kind, self.place, (x, y), fields, zone=self.zone)
+
+    def remove(self) -> None:
+        """Delete the entity with its timers. Later calls to it fail with `not_found`."""
+        running.get().entities.remove(self)
+
+    def wake(self) -> None:
+        """Run `think` at the next tick."""
+        running.get().entities.wake(self)
+
+    # --- movement ---
+
+    def walk_to(self, x: float, y: float, *, speed: float | None = None) -> bool:
+        """Start walking to a point, around obstacles. Returns False, and changes nothing, if there is no
+        path.
+
+        The search covers 48 tiles in each direction; walk longer distances in stages.
+        """
+        now = running.get().now
+        points = self.tiles.find_path(*self._free_position(now), x, y) if isfinite(x + y) else None
+        if points is not None:
+            self.route = pack_route(now, self._checked_speed(speed), points)
+        return points is not None
+
+    def follow(self, target: Position, *, speed: float | None = None, distance: float = 1.0) -> bool:
+        """Walk towards an entity, or stop if it is within `distance`. Call it at every `think`.
+
+        Returns False if there is no path.
+        """
+        x, y = goal = _point_of(target)
+        if self.distance_to(goal) <= distance:
+            self.stop()
+            return True
+        end_x, end_y = read_route(self.route).destination
+        is_on_course = self.is_moving and hypot(end_x - x, end_y - y) <= distance / 2
+        return is_on_course or self.walk_to(x, y, speed=speed)
+
+    def wander(self, radius: float, *, speed: float | None = None) -> None:
+        """Walk to a random point within `radius` of the spawn position on each axis, unless already
+        walking.
+        """
+        uniform = running.get().random.uniform
+        for _ in range(0 if self.is_moving else WANDER_ATTEMPTS):
+            x, y = self.spawn_x + uniform(-radius, radius), self.spawn_y + uniform(-radius, radius)
+            if self.tiles.is_free(x, y):
+                self.walk_to(x, y, speed=speed)
+                return
+
+    def stop(self) -> None:
+        """Stop at the current position."""
+        if self.is_moving:
+            self.route = pack_route(running.get().now, 0, self.position)
+
+    def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
+        """Move at once to a point, an entity, or the map object with this name.
+
+        * `to`: by default an object of the type `start`, or else the middle of the map. If the tile is
+          solid, the entity lands on the nearest free one.
+        * `map`: another map of the world, whose shared copy is meant unless `instance` is given.
+        * `instance`: the name of a private copy of the map, such as a party's. It is created on first use.
+        """
+        world = self.DECLARATION.world
+        place = checked_place(world, map or self.map, instance) if map or instance else self.place
+        tiles = world.maps[split_place(place)[0]]
+        x, y = landing_point(tiles, to if to is None or isinstance(to, str) else _point_of(to))
+        self.place, self.route = place, pack_route(running.get().now, 0, (x, y))
+        self.area_ids = area_ids(tiles, x, y)
+
+    def _free_position(self, time: float) -> Point:
+        """Return the position at a time, moved out of any wall that a new version of the map has put
+        there.
+        """
+        tiles, (x, y) = self.tiles, read_route(self.route).position(time)
+        return (x, y) if tiles.is_free(x, y) else tiles.nearest_free(x, y) or landing_point(tiles, None)
+
+    def _checked_speed(self, speed: float | None) -> float:
+        speed = self.speed if speed is None else speed
+        if not 0 <= speed <= MAX_SPEED:
+            raise ValueError(f"the speed must be from 0 to {MAX_SPEED:g} tiles per second, not {speed!r}")
+        return speed
+
+    # --- handlers that the server calls ---
+
+    def _remove(self, ctx: Context) -> None:
+        self.remove()
+
+    def _cross_areas(self, ctx: Context) -> None:
+        """Run the handlers of the areas that the entity has left and entered."""
+        tiles, place, route = self.tiles, self.place, self.route
+        before, self.area_ids = self.area_ids.split(), area_ids(tiles, *self.position)
+        after = self.area_ids.split()
+        for number in before:
+            if number not in after and (area := objects_by_id(tiles).get(number)) is not None:
+                self.on_exit_area(ctx, area)
+        for area in tiles.objects_at(*read_route(route).position(ctx.now)):
+            if (
+                str(area.id) not in before and self.place == place
+            ):  # an earlier handler may have teleported it
+                self.on_enter_area(ctx, area)
+
+
+resolve_markers(Entity)
+
+SERVER_FIELDS: Final = frozenset(
+    {"entity_id", "zone", "epoch", "spawn_point", "spawn_x", "spawn_y", "place", "route", "area_ids"}
+    | {"user", "input_ack", "input_source"}
+)
+"""The fields of `Entity` and `Avatar` that only the server sets."""
+
+
+def create_entity(
+    kind: type[E], place: str, at: Point | str | None, fields: dict[str, Any], **server_fields: Any
+) -> E:
+    """Create an entity in the running handler's partition. For `at`, see `Entity.teleport`."""
+    if "DECLARATION" not in vars(kind):
+        raise TypeError(f"{kind.__name__} cannot be spawned: declare it with @world.entity")
+    if hasattr(kind, "input_ack") and "user" not in server_fields:
+        raise TypeError(f"{kind.__name__} is an avatar, which is created when its player joins the world")
+    if reserved := SERVER_FIELDS.intersection(fields):
+        raise TypeError(f"spawn: the server sets the field {min(reserved)!r}; leave it out")
+    handler = running.get()
+    tiles = kind.DECLARATION.world.maps[split_place(place)[0]]
+    x, y = landing_point(tiles, at)
+    route = pack_route(handler.now, 0, (x, y))
+    located = {"place": place, "route": route, "spawn_x": x, "spawn_y": y, "area_ids": area_ids(tiles, x, y)}
+    return handler.entities.create(kind, {**fields, **located, **server_fields})
+
+
+def _point_of(position: Position) -> Point:
+    return position if isinstance(position, tuple | list) else position.position

@@ -1,0 +1,94 @@
+"""Places and points. A *place* is a map or one instance of it, named `MAP` or `MAP/INSTANCE`."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from math import isfinite
+from typing import Final, Protocol, TypeAlias
+
+from connserver.protocol.names import composed
+from connserver.world.context import running
+from connserver.world.declarations import START, WorldDeclaration
+from connserver.world.maps import MapObject, TileMap
+
+Point: TypeAlias = tuple[float, float]
+
+MAX_INSTANCE_CHARS: Final = 64
+"""With the names of the world and the map, this fits the name of a room, which inputs carry."""
+
+LANDING_RANGE: Final = 32
+"""How far from the middle of a map a free tile is looked for."""
+
+CACHED_MAPS: Final = 64
+
+
+class Located(Protocol):
+    """Anything with a position, such as an entity."""
+
+    @property
+    def position(self) -> Point:
+        """The current `(x, y)`."""
+
+
+Position: TypeAlias = Point | Located
+
+
+def split_place(place: str) -> tuple[str, str]:
+    """Return the names of a place's map and instance."""
+    map_name, _, instance = place.partition("/")
+    return map_name, instance
+
+
+def checked_place(world: WorldDeclaration, map_name: str, instance: str) -> str:
+    """Return the name of a place. Raises ValueError if there can be no such place."""
+    if map_name not in world.maps:
+        raise ValueError(f"world {world.name} has no map {map_name!r}; its maps: {', '.join(world.maps)}")
+    if not (isinstance(instance, str) and len(instance) <= MAX_INSTANCE_CHARS and instance.isprintable()):
+        raise ValueError(
+            f"the name of an instance must be a string of at most {MAX_INSTANCE_CHARS} printable characters, "
+            f"not {instance!r:.80}"
+        )
+    return f"{map_name}/{composed(instance)}" if instance else map_name
+
+
+def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
+    """Return the free point nearest to a point, to the map object with this name, or to a start object."""
+    if isinstance(to, tuple | list):
+        x, y = to
+        if not (isfinite(x + y) and 0 <= x < tiles.width and 0 <= y < tiles.height):
+            raise ValueError(f"({x}, {y}) is outside the map, which has {tiles.width} × {tiles.height} tiles")
+    else:
+        objects = start_objects(tiles) if to is None else _objects_by_name(tiles).get(to, [])
+        if to is not None and not objects:
+            raise ValueError(f"the map has no object with the name {to!r:.80}")
+        x, y = running.get().random.choice(objects).center if objects else (tiles.width / 2, tiles.height / 2)
+    point = (x, y) if tiles.is_free(x, y) else tiles.nearest_free(x, y, LANDING_RANGE)
+    if point is None:
+        raise ValueError(f"the map has no free tile within {LANDING_RANGE} tiles of ({x:g}, {y:g})")
+    return float(point[0]), float(point[1])
+
+
+@lru_cache(maxsize=CACHED_MAPS)
+def start_objects(tiles: TileMap) -> list[MapObject]:
+    """Return the objects at which avatars start."""
+    return [shape for shape in tiles.objects if shape.type == START]
+
+
+@lru_cache(maxsize=CACHED_MAPS)
+def objects_by_id(tiles: TileMap) -> dict[str, MapObject]:
+    """Return a map's objects by their IDs, in the form that `area_ids` has."""
+    return {str(shape.id): shape for shape in tiles.objects}
+
+
+@lru_cache(maxsize=CACHED_MAPS)
+def _objects_by_name(tiles: TileMap) -> dict[str, list[MapObject]]:
+    by_name: dict[str, list[MapObject]] = {}
+    for shape in tiles.objects:
+        by_name.setdefault(shape.name, []).append(shape)
+    return by_name
+
+
+def area_ids(tiles: TileMap, x: float, y: float) -> str:
+    """Return the IDs of the map objects that contain a point, separated by spaces."""
+    areas = tiles.objects_at(x, y)
+    return " ".join([str(area.id) for area in areas]) if areas else ""

@@ -1,0 +1,242 @@
+"""`World`, which declares a world's maps and kinds of entities."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from math import ceil, inf
+from typing import Any, Final, TypeVar
+
+from connserver.errors import Refused
+from connserver.plugin.context import Context, Target
+from connserver.plugin.registry import Plugin
+from connserver.plugin.rooms import RESERVED_PREFIXES
+from connserver.plugin.source_lines import SourceLine, caller
+from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
+from connserver.protocol.objects import Object
+from connserver.protocol.references import Ref
+from connserver.world.avatar import Avatar
+from connserver.world.context import running
+from connserver.world.declarations import HANDOVER_MARGIN, EntityDeclaration, FixedZoneGrid, WorldDeclaration
+from connserver.world.entity import Entity, create_entity
+from connserver.world.maps import CHUNK_TILES, TileMap
+from connserver.world.places import Point, checked_place
+
+E = TypeVar("E", bound=Entity)
+A = TypeVar("A", bound=Avatar)
+
+MAX_ZONES: Final = 4_096
+"""Per map. Finding the name of a zone takes as many hashes as the map has zones."""
+
+_is_name = re.compile(r"[a-z][a-z0-9_-]{0,23}\Z").match
+
+
+class World:
+    """A seamless world of one or more maps, which clients join by its `name`.
+
+    * `maps`: a map, or several by name. A single one is named `main`. Avatars start on the first.
+    * `sight`: how many tiles players see at least, in each direction. It also limits range queries.
+    * `hz`: ticks per second. Brains run, and clients get changes, at this rate.
+    * `bytes_per_s`: the budget for what one client is sent. In a crowd, distant entities update less often.
+    * `zone_size`: the side of a zone in tiles. Zones are the units that are spread over the servers. It
+      cannot change once entities exist.
+    * `instance_kept_s`: how long an instance keeps its entities without a player, for all maps or by map.
+      With `math.inf` they are kept forever.
+
+    Example:
+
+        from connserver.world import Avatar, TileMap, World
+
+        island = World(plugin, "island", {"beach": TileMap.empty(256, 256), "cave": TileMap.empty(32, 32)})
+
+        @island.avatar("pirate")
+        class Pirate(Avatar):
+            @method("island.dig")
+            def dig(self, ctx: Context) -> None:
+                self.teleport(map="cave", instance=self.ref)
+    """
+
+    DEFAULT_KEPT_S: Final = 600.0
+
+    def __init__(
+        self,
+        plugin: Plugin,
+        name: str,
+        maps: TileMap | Mapping[str, TileMap],
+        *,
+        sight: float = 16,
+        hz: float = 10,
+        bytes_per_s: int = 16_000,
+        zone_size: int = 128,
+        instance_kept_s: float | Mapping[str, float] = DEFAULT_KEPT_S,
+    ) -> None:
+        self.name = name
+        self.maps: Mapping[str, TileMap] = dict(maps) if isinstance(maps, Mapping) else {"main": maps}
+        self._plugin = plugin
+        self._avatar: type[Avatar] | None = None
+        if isinstance(instance_kept_s, Mapping):
+            kept_s = dict.fromkeys(self.maps, self.DEFAULT_KEPT_S) | dict(instance_kept_s)
+        else:
+            kept_s = dict.fromkeys(self.maps, instance_kept_s)
+        self._declared = WorldDeclaration(
+            name=name,
+            maps=self.maps,
+            zone_size=zone_size,
+            sight=sight,
+            hz=hz,
+            bytes_per_s=bytes_per_s,
+            instance_kept_s=kept_s,
+            source=caller(),
+        )
+        _check_options(self._declared)
+
+    def entity(
+        self,
+        name: str,
+        *,
+        respawn_s: float | None = None,
+        lasts_s: float | None = None,
+        schema: int = 1,
+        index: Iterable[str] = (),
+    ) -> Callable[[type[E]], type[E]]:
+        """Register a subclass of `Entity` as a kind.
+
+        Each map object whose type is `name` is a spawn point. It gets its entity when a player first comes
+        near, and its name and custom properties set the fields of the same names.
+
+        * `respawn_s`: how long after the removal of its entity a spawn point gets a new one. By default
+          never.
+        * `lasts_s`: each entity is removed this long after it was spawned.
+        * `schema`, `index`: as in `@plugin.kind`.
+        """
+        source = caller()
+        for option, seconds in (("respawn_s", respawn_s), ("lasts_s", lasts_s)):
+            if seconds is not None:
+                _check_range(source, f"entity {name}", option, seconds, 0, 1e9)
+        declared = EntityDeclaration(
+            world=self._declared, name=name, respawn_s=respawn_s, lasts_s=lasts_s, source=source
+        )
+
+        def declare(cls: type[E]) -> type[E]:
+            if not (isinstance(cls, type) and issubclass(cls, Entity)):
+                source.refuse(f"entity {name}: write class {getattr(cls, '__name__', 'X')}(Entity)")
+            if issubclass(cls, Avatar):
+                source.refuse(f"entity {name}: declare a subclass of Avatar with @world.avatar")
+            self._register(cls, declared, schema, index)
+            return cls
+
+        return declare
+
+    def avatar(self, name: str, *, linger_s: float = 10, schema: int = 1) -> Callable[[type[A]], type[A]]:
+        """Register a subclass of `Avatar` as the kind of the world's avatars.
+
+        * `linger_s`: how long an avatar stays in the world after its player has left or disconnected, so that
+          logging out is no escape from a fight. It is then *parked* with its user, and still takes calls.
+        * `schema`: as in `@plugin.kind`.
+        """
+        source = caller()
+        _check_range(source, f"avatar {name}", "linger_s", linger_s, 0, 1e9)
+        declared = EntityDeclaration(world=self._declared, name=name, linger_s=linger_s, source=source)
+
+        def declare(cls: type[A]) -> type[A]:
+            if not (isinstance(cls, type) and issubclass(cls, Avatar)):
+                source.refuse(f"avatar {name}: write class {getattr(cls, '__name__', 'X')}(Avatar)")
+            if self._avatar is not None:
+                source.refuse(f"world {self.name} already has the avatar {self._avatar.__name__}; keep one")
+            self._avatar = cls
+            self._register(cls, declared, schema, ())
+            self._add_handlers(cls)
+            return cls
+
+        return declare
+
+    def spawn(
+        self,
+        kind: type[E],
+        /,
+        *,
+        at: Point | str | None = None,
+        map: str = "",
+        instance: str = "",
+        **fields: Any,
+    ) -> E:
+        """Create an entity from any handler, and return it. For the position, see `Entity.teleport`."""
+        place = checked_place(self._declared, map or next(iter(self.maps)), instance)
+        return create_entity(kind, place, at, fields)
+
+    def avatar_of(self, user: Target) -> Ref[Any]:
+        """Return a reference to a user's avatar, for `ctx.call`. A user who never joined has none."""
+        return Ref(avatar_id(self.name, Ref(user).oid))
+
+    def _register(
+        self, cls: type[Entity], declared: EntityDeclaration, schema: int, index: Iterable[str]
+    ) -> None:
+        cls.DECLARATION = declared
+        fixed = {f"{self.name}:{name}": FixedZoneGrid(self._declared, name) for name in self.maps}
+        self._plugin.kind(declared.name, schema=schema, index=index, undo="protect", fixed=fixed)(cls)
+
+    def _add_handlers(self, avatar: type[Avatar]) -> None:
+        """Declare the method with which clients load the maps, and the handlers for users' data."""
+
+        def chunk(ctx: Context, me: Object, map: str, x: int, y: int) -> Mapping[str, Any]:
+            tiles = self.maps.get(map)
+            if tiles is None or not (
+                0 <= x * CHUNK_TILES < tiles.width and 0 <= y * CHUNK_TILES < tiles.height
+            ):
+                raise Refused("no_chunk", f"world {self.name} has no such map, or the chunk is outside it")
+            return tiles.chunk(x, y)
+
+        def delete_avatar(ctx: Context, user: str) -> None:
+            if oid := running.get().entities.avatar_of(self.name, ctx.objects.user(user)):
+                ctx.call(oid, avatar._remove)
+
+        def export_avatar(ctx: Context, me: Object) -> dict[str, Any]:
+            oid = running.get().entities.avatar_of(self.name, me)
+            return {avatar.DECLARATION.name: ctx.call(oid, avatar._export)} if oid else {}
+
+        self._plugin.method(f"{self.name}.chunk")(chunk)
+        for handler, declare in (
+            (delete_avatar, self._plugin.on_delete),
+            (export_avatar, self._plugin.on_export),
+        ):
+            handler.__name__ = f"{self.name}.{handler.__name__}"
+            declare(handler)
+
+
+def avatar_id(world: str, user: int) -> ObjectId:
+    """Return the ID of a user's avatar, whose home is the user's partition."""
+    return object_id(partition_of(user), local_of(named_id("avatar", f"{world}:{user:016x}")))
+
+
+def _check_options(world: WorldDeclaration) -> None:
+    source, label = world.source, f"world {world.name}"
+    for name in (world.name, *world.maps):
+        if not isinstance(name, str) or not _is_name(name) or world.name in RESERVED_PREFIXES:
+            source.refuse(
+                f"{name!r} cannot be the name of a world or a map: use at most 24 of a-z, 0-9, '_' and '-', "
+                f"beginning with a letter, and none of {', '.join(sorted(RESERVED_PREFIXES))}"
+            )
+    if not world.maps or not all(isinstance(tiles, TileMap) for tiles in world.maps.values()):
+        source.refuse(f"{label}: `maps` must be a TileMap, or a dict of them; use TileMap.load(path)")
+    _check_range(source, label, "sight", world.sight, 2, 128)
+    _check_range(source, label, "hz", world.hz, 1, 30)
+    _check_range(source, label, "bytes_per_s", world.bytes_per_s, 2_000, 1_000_000)
+    min_size = ceil(world.ghost_range + HANDOVER_MARGIN)  # so that only adjacent zones see an entity
+    if type(world.zone_size) is not int or world.zone_size < min_size:
+        source.refuse(
+            f"{label}: with sight={world.sight:g}, `zone_size` must be an integer of at least {min_size}"
+        )
+    for name, seconds in world.instance_kept_s.items():
+        if name not in world.maps:
+            source.refuse(f"{label}: `instance_kept_s` names {name!r}, which is not one of its maps")
+        _check_range(source, label, "instance_kept_s", seconds, 0, inf)
+        columns, rows = world.zone_grid(name)
+        if columns * rows > MAX_ZONES:
+            source.refuse(
+                f"{label}: the map {name!r} would have more than {MAX_ZONES} zones; raise `zone_size`"
+            )
+
+
+def _check_range(source: SourceLine, label: str, option: str, value: float, low: float, high: float) -> None:
+    if type(value) not in (int, float) or not low <= value <= high:
+        source.refuse(f"{label}: `{option}` must be a number from {low:g} to {high:g}, not {value!r}")

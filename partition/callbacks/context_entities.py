@@ -1,0 +1,127 @@
+"""The queries and effects of entities in a running callback; see `connserver.world.context`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+from connserver.plugin.context import Callback, Target
+from connserver.plugin.values import outgoing_fields
+from connserver.protocol.model import is_name, pack
+from connserver.protocol.references import Ref
+from connserver.world import Entity
+from connserver.world.entity import SERVER_FIELDS
+from partition.callbacks.context_objects import with_references
+from partition.callbacks.effects import EmitEvent, SendToEntity, WakeEntity
+from partition.callbacks.environment import Zones
+from partition.objects.references import oid_of
+
+if TYPE_CHECKING:
+    from partition.callbacks.context import RunContext
+
+E = TypeVar("E", bound=Entity)
+
+MAX_EVENT_BYTES: Final = 1_024
+
+EXPIRY_TIMER: Final = "cs.expiry"
+
+_NO_ID: Final = Ref[Any](0)
+
+
+class RunEntities:
+    """Implements `EntityActions`."""
+
+    __slots__ = ("_context", "_zones")
+
+    def __init__(self, context: RunContext, zones: Zones) -> None:
+        self._context = context
+        self._zones = zones
+
+    def neighbors(self, entity: Entity, kind: type[E], radius: float) -> list[E]:
+        """See `Entity.neighbors`."""
+        sight = entity.DECLARATION.world.sight
+        if not 0 <= radius <= sight:
+            raise ValueError(f"the radius must be from 0 to the world's `sight`, {sight:g}, not {radius!r}")
+        self._require_own(entity, "look around")
+        return cast("list[E]", self._zones.neighbors(entity, kind, radius, self._context.now))
+
+    def find(self, entity: Entity, target: Target) -> Entity | None:
+        """Return a read-only copy of a target that the entity's zone knows."""
+        self._require_own(entity, "look around")
+        return self._zones.find(entity, _id_of(target))
+
+    def create(self, kind: type[E], fields: Mapping[str, Any]) -> E:
+        """Create an entity in the handler's partition."""
+        context = self._context
+        context.require_open()
+        declared, known_id = context.plugins.entities[kind], fields.get("entity_id")
+        values = {"entity_id": _NO_ID, **with_references(fields)}
+        entity = cast(E, context.transaction.create(declared.kind, values, known_id and known_id.oid))
+        entity.entity_id = Ref(entity._oid)
+        if declared.declared.lasts_s is not None:
+            context.timer(EXPIRY_TIMER, entity).set(Entity._remove, after_s=declared.declared.lasts_s)
+        if "on_spawn" in declared.hooks and not declared.is_avatar:
+            context.call(entity, declared.hooks["on_spawn"].name)
+        return entity
+
+    def remove(self, entity: Entity) -> None:
+        """See `Entity.remove`."""
+        self._require_own(entity, "be removed")
+        self._context.transaction.delete(entity._oid)
+
+    def emit(self, entity: Entity, event: str, radius: float, fields: Mapping[str, Any]) -> None:
+        """See `Entity.emit`."""
+        self._require_own(entity, "emit events")
+        if not (isinstance(event, str) and is_name(event)):
+            raise ValueError(
+                f"{event!r} cannot be the name of an event: use ASCII letters, digits, '_', '.' and '-'"
+            )
+        data = pack(outgoing_fields(fields, f"the event {event}"))
+        if len(data) > MAX_EVENT_BYTES:
+            raise ValueError(
+                f"the event {event} has {len(data)} bytes; at most {MAX_EVENT_BYTES} are possible"
+            )
+        x, y = entity.position
+        emitted = EmitEvent(entity.zone, entity.place, str(entity.entity_id), event, x, y, radius, data)
+        self._context.add(emitted)
+
+    def send(self, entity: Entity, target: Target, method: Callback, arguments: Mapping[str, Any]) -> None:
+        """See `Entity.send`."""
+        context = self._context
+        self._require_own(entity, "send messages")
+        callee = context.plugins.internal_of(method)
+        if callee.signature.takes_result:
+            raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
+        packed = context.checked_arguments(callee, None, arguments)
+        context.add(SendToEntity(entity.zone, _id_of(target), callee.name, packed))
+
+    def wake(self, entity: Entity) -> None:
+        """See `Entity.wake`."""
+        self._require_own(entity, "be woken")
+        self._context.add(WakeEntity(entity.zone, str(entity.entity_id)))
+
+    def export(self, entity: Entity) -> dict[str, Any]:
+        """Return the fields that the game has declared, except sensitive ones."""
+        fields = self._context.plugins.kinds.of_class(type(entity)).fields
+        names = [name for name in fields if name not in SERVER_FIELDS and not fields[name].sensitive]
+        return {
+            "fields": {name: getattr(entity, name) for name in names},
+            "map": entity.map,
+            "position": entity.position,
+        }
+
+    def avatar_of(self, world: str, user: Target) -> int:
+        """Return the ID of a user's avatar if it has one, or 0."""
+        return self._zones.avatar_of(world, oid_of(user))
+
+    def _require_own(self, entity: Entity, what: str) -> None:
+        context = self._context
+        context.require_open()
+        if type(entity) not in context.plugins.entities:
+            raise TypeError(
+                f"another entity cannot {what} here; run one of its methods with self.send or ctx.call"
+            )
+
+
+def _id_of(target: Target) -> str:
+    return target.entity_id if isinstance(target, Entity) else f"{oid_of(target):016x}"

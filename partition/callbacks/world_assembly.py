@@ -1,0 +1,247 @@
+"""Prepares the worlds that plugins declare: their kinds of entities, methods and spawn points."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any, Final
+from zlib import crc32
+
+from msgspec.structs import replace
+
+from connserver.errors import PluginLoadError
+from connserver.plugin.registry import Plugin
+from connserver.plugin.room_declarations import declaration_of
+from connserver.plugin.rooms import RoomMethod
+from connserver.plugin.source_lines import source_of, source_of_attribute
+from connserver.protocol.objects import Object
+from connserver.world import Avatar, Entity, MapObject
+from connserver.world.declarations import WorldDeclaration
+from connserver.world.entity import SERVER_FIELDS
+from connserver.world.fields import visible_fields
+from partition.callbacks.arguments import read_room_signature
+from partition.callbacks.kind_assembly import require_defaults
+from partition.callbacks.plugin_table import Method, PluginTable
+from partition.callbacks.room_assembly import refuse_taken
+from partition.callbacks.world_table import EntityKind, SpawnPoint, WorldKind
+from partition.objects.kinds import MISFIT_ERRORS, Kind
+
+HOOKS: Final = ("on_spawn", "think", "on_join", "on_leave")
+"""The handlers with the parameters `(self, ctx)` that the server calls."""
+AREA_HOOKS: Final = ("on_enter_area", "on_exit_area")
+
+MAX_KINDS: Final = 128
+"""Per world, so that the number of a kind takes one byte."""
+
+
+def add_worlds(plugin: Plugin, table: PluginTable) -> None:
+    """Add the worlds of a plugin's entities. Raises PluginLoadError if something does not fit."""
+    by_world: dict[int, list[EntityKind]] = {}
+    for declared in plugin.kinds:
+        cls = declared.cls
+        if issubclass(cls, Entity):
+            if "DECLARATION" not in vars(cls):
+                declared.source.refuse(f"kind {declared.name}: declare an entity with @world.entity")
+            kinds = by_world.setdefault(id(cls.DECLARATION.world), [])
+            kinds.append(_entity_kind(cls, len(kinds), plugin, table))
+    for kinds in by_world.values():
+        _add_world(kinds, plugin, table)
+
+
+def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> None:
+    declared = kinds[0].declared.world
+    name, source = declared.name, declared.source
+    avatar = next((kind for kind in kinds if kind.is_avatar), None)
+    if avatar is None:
+        source.refuse(f"world {name} has no avatar; declare a subclass of Avatar with @world.avatar")
+    if name in table.worlds or name in table.rooms:
+        source.refuse(f"world {name}: a room or another world has this name; choose another")
+    if len(kinds) > MAX_KINDS:
+        source.refuse(f"world {name} has {len(kinds)} kinds of entities; at most {MAX_KINDS} are possible")
+    methods = _client_methods(avatar, plugin)
+    for method in methods.values():
+        other = table.methods.setdefault(method.name, method)
+        if other is not method and other.room not in table.worlds:
+            refuse_taken(method.name, method.source, table)
+    schema = [(kind.kind.name, kind.public) for kind in kinds]
+    table.worlds[name] = WorldKind(
+        declared=declared,
+        kinds=tuple(kinds),
+        avatar=avatar,
+        methods=methods,
+        spawn_points={map_name: _spawn_points(declared, map_name, kinds) for map_name in declared.maps},
+        row_format=crc32(repr((schema, declared.sight)).encode()),
+    )
+    table.entities.update({kind.cls: kind for kind in kinds})
+
+
+def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTable) -> EntityKind:
+    kind = table.kinds.of_class(cls)
+    base = Avatar if issubclass(cls, Avatar) else Entity
+    _check_class(cls, base, kind)
+    handlers = _add_internal_methods(cls, kind, plugin, table)
+    hooks = {name: handlers[name] for name in HOOKS if _overrides(cls, base, name)}
+    if any(_overrides(cls, base, name) for name in AREA_HOOKS):
+        hooks["areas"] = handlers["_cross_areas"]
+    public = visible_fields(cls, public=True)
+    return EntityKind(
+        declared=cls.DECLARATION,
+        kind=kind,
+        cls=cls,
+        number=number,
+        is_avatar=base is Avatar,
+        public=public,
+        private=visible_fields(cls, public=False),
+        hooks=hooks,
+        read_only_class=_read_only_class(cls, kind, public),
+    )
+
+
+def _overrides(cls: type[Entity], base: type[Entity], name: str) -> bool:
+    return hasattr(base, name) and getattr(cls, name) not in (getattr(base, name), None)
+
+
+def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
+    source, label = cls.DECLARATION.source, f"entity {kind.name}"
+    if base is Avatar:
+        require_defaults(kind, source, f"avatar {kind.name} is created when a user joins", SERVER_FIELDS)
+    for name in (*visible_fields(cls, public=True), *visible_fields(cls, public=False)):
+        if name not in kind.fields:
+            source.refuse(
+                f"{label}, field {name!r}: its type is missing; write, for example, {name}: int = …"
+            )
+    inherited = set(base.__mro__)
+    for owner in (owner for owner in cls.__mro__ if owner not in inherited):
+        for name in inspect.get_annotations(owner):
+            if name in kind.fields and name != "speed" and (name in SERVER_FIELDS or hasattr(base, name)):
+                line = source_of_attribute(owner, name) or source
+                line.refuse(f"{label}: every entity has an attribute {name!r}; give the field another name")
+        for name, value in vars(owner).items():
+            if not inspect.isfunction(value):
+                continue
+            if name.startswith("on_") and not hasattr(base, name) and declaration_of(cls, name) is None:
+                known = ", ".join(hook for hook in (*HOOKS, *AREA_HOOKS) if hasattr(base, hook))
+                source_of(value).refuse(f"{label}: the server never calls {name}; its handlers are {known}")
+            declared = declaration_of(cls, name)
+            if declared is not None and not (isinstance(declared, RoomMethod) and base is Avatar):
+                source_of(value).refuse(
+                    f"{label}: nothing calls {name}: @method is for avatars, and instead of @every "
+                    "write `think`"
+                )
+
+
+def _add_internal_methods(
+    cls: type[Entity], kind: Kind, plugin: Plugin, table: PluginTable
+) -> dict[str, Method]:
+    """Register each `(self, ctx, …)` method for timers, calls and messages, and return them by name."""
+    methods = {}
+    for attribute, function in inspect.getmembers(cls, inspect.isfunction):
+        is_hook = attribute in HOOKS and hasattr(Avatar if issubclass(cls, Avatar) else Entity, attribute)
+        if not is_hook and list(inspect.signature(function).parameters)[1:2] != ["ctx"]:
+            continue
+        label, source = f"{plugin.name}.{kind.name}.{attribute}", source_of(function)
+        try:
+            signature = read_room_signature(function, label, source, cls, member=False, internal=True)
+        except PluginLoadError:
+            if is_hook:
+                raise
+            continue  # a helper, with parameters that cannot be stored
+        if is_hook and (signature.parameters or signature.takes_result):
+            source.refuse(f"{label}: its parameters must be (self, ctx)")
+        owners = [owner for owner in cls.__mro__ if attribute in vars(owner)]
+        # It runs on every class that shares the method, and calls that class's override.
+        target = owners[-1] if issubclass(owners[-1], Object) else Entity
+        method = methods[attribute] = table.internals[label] = Method(
+            name=label,
+            plugin=plugin.name,
+            version=plugin.version,
+            function=_calling(attribute),
+            source=source,
+            signature=replace(signature, me=target),
+        )
+        for owner in owners:
+            if inspect.isfunction(vars(owner)[attribute]):
+                table.by_function.setdefault(vars(owner)[attribute], method)
+    return methods
+
+
+def _calling(attribute: str) -> Callable[..., Any]:
+    return lambda ctx, me, /, *positional, **keywords: getattr(me, attribute)(ctx, *positional, **keywords)
+
+
+def _client_methods(avatar: EntityKind, plugin: Plugin) -> dict[str, Method]:
+    methods: dict[str, Method] = {}
+    for attribute, function in inspect.getmembers(avatar.cls, inspect.isfunction):
+        declared, source = declaration_of(avatar.cls, attribute), source_of(function)
+        if not isinstance(declared, RoomMethod):
+            continue
+        if declared.name in methods:
+            source.refuse(f"avatar {avatar.kind.name}: two methods have the name {declared.name}")
+        if declared.step_hz:
+            source.refuse(f"method {declared.name}: `step_hz` is for rooms; avatars move along routes")
+        methods[declared.name] = Method(
+            name=declared.name,
+            plugin=plugin.name,
+            version=plugin.version,
+            function=_calling(attribute),
+            source=source,
+            signature=read_room_signature(function, declared.name, source, avatar.cls, member=False),
+            roles=declared.roles,
+            rate_hz=declared.rate_hz,
+            guard=declared.guard,
+            fast=declared.fast,
+            room=avatar.declared.world.name,
+        )
+    return methods
+
+
+def _read_only_class(cls: type[Entity], kind: Kind, public: tuple[str, ...]) -> type[Entity]:
+    """Return the class of the copies that other entities see."""
+
+    def refuse_change(self: Entity, name: str, value: object) -> None:
+        raise AttributeError(
+            f"this {kind.name} is another entity, so it is read-only here; change it in one of its own "
+            "methods, with self.send or ctx.call"
+        )
+
+    def hidden(name: str) -> property:
+        def refuse_read(self: Entity) -> None:
+            raise AttributeError(
+                f"other entities cannot see the field {name!r} of a {kind.name}; declare it with nearby(), "
+                "or ask the entity with ctx.call"
+            )
+
+        return property(refuse_read)
+
+    shown = {*public, "entity_id", "user", "place", "route"}
+    attributes: dict[str, object] = {name: hidden(name) for name in kind.fields if name not in shown}
+    return type(
+        cls.__name__, (cls,), {**attributes, "__setattr__": refuse_change, "__module__": cls.__module__}
+    )
+
+
+def _spawn_points(world: WorldDeclaration, map_name: str, kinds: list[EntityKind]) -> tuple[SpawnPoint, ...]:
+    by_name, tiles = {kind.kind.name: kind for kind in kinds if not kind.is_avatar}, world.maps[map_name]
+    points = []
+    for shape in tiles.objects:
+        kind = by_name.get(shape.type)
+        if kind is not None:
+            label = f"world {world.name}, map {map_name}, object {shape.id} ({shape.type})"
+            x, y = shape.center
+            if not (0 <= x < tiles.width and 0 <= y < tiles.height) or tiles.nearest_free(x, y) is None:
+                world.source.refuse(f"{label}: it is outside the map or deep inside a wall; move it")
+            points.append(SpawnPoint(shape.id, x, y, kind, _spawn_fields(shape, kind, label)))
+    return tuple(points)
+
+
+def _spawn_fields(shape: MapObject, kind: EntityKind, label: str) -> dict[str, Any]:
+    """Return the values that a map object gives to its entity."""
+    offered = {"name": shape.name, **shape.properties} if shape.name else shape.properties
+    fields, source = {}, kind.declared.world.source
+    for name in sorted(offered.keys() & kind.kind.fields.keys() - SERVER_FIELDS):
+        try:
+            fields[name] = kind.kind.fields[name].from_stored(offered[name])
+        except MISFIT_ERRORS as error:
+            source.refuse(f"{label}: its property {name!r} does not fit the field: {error}")
+    require_defaults(kind.kind, source, f"{label} lacks a property", {*fields, *SERVER_FIELDS})
+    return fields

@@ -1,0 +1,66 @@
+"""The entries of the `PluginTable` for worlds. `partition.callbacks.world_assembly` builds them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
+
+from connserver.world import Entity
+from connserver.world.declarations import EntityDeclaration, WorldDeclaration
+from partition.objects.kinds import Kind
+
+if TYPE_CHECKING:
+    from partition.callbacks.plugin_table import Method
+
+
+class EntityKind(Struct, frozen=True, kw_only=True, eq=False):
+    """A kind of entity.
+
+    * `number`: its index in the world's kinds, which rows carry.
+    * `public`, `private`: the fields that everyone nearby sees, and those that only an avatar's player sees.
+    * `hooks`: the handlers that the class overrides, by name. "areas" runs those for areas.
+    * `read_only_class`: the class of the copies that other entities see.
+    """
+
+    declared: EntityDeclaration
+    kind: Kind
+    cls: type[Entity]
+    number: int
+    is_avatar: bool
+    public: tuple[str, ...]
+    private: tuple[str, ...]
+    hooks: Mapping[str, Method]
+    read_only_class: type[Entity]
+
+
+class SpawnPoint(Struct, frozen=True, eq=False):
+    """A map object that spawns an entity with these `fields`. `id` is the object's."""
+
+    id: int
+    x: float
+    y: float
+    kind: EntityKind
+    fields: Mapping[str, Any]
+
+
+class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
+    """A world.
+
+    * `methods`: the avatar's methods that clients call, by name.
+    * `spawn_points`: by map.
+    * `row_format`: a checksum of the layout of rows. During a reload, it differs between groups.
+    """
+
+    declared: WorldDeclaration
+    kinds: tuple[EntityKind, ...]
+    avatar: EntityKind
+    methods: Mapping[str, Method]
+    spawn_points: Mapping[str, tuple[SpawnPoint, ...]]
+    row_format: int
+
+    @property
+    def name(self) -> str:
+        """The name by which clients join it."""
+        return self.declared.name

@@ -1,0 +1,19 @@
+"""Runs worlds (`connserver.world`): zones, the entities in them, and what players see.
+
+Start with `zone` and `homes`. Two rules carry the design:
+
+1. Handovers and calls pass through an entity's *home*, the partition in its ID. Messages between two groups
+   are ordered, so home has always seen a handover before a call that missed the entity returns to it.
+2. A player is served by one zone at a time, which also shows the *ghosts*: its copies of the entities near
+   the border in neighboring zones.
+
+An entity's *body* is the object with its fields. At home it has the entity's ID. Elsewhere it has an ID in
+its zone's partition, and home stores a `Locator`. Everything in a `Zone` is an index that is rebuilt from
+bodies.
+
+* `layout`, `records`: the names and bounds of zones, and the system objects.
+* `homes`, `entity_calls`, `players`: exactly-once handovers, calls, and the sessions that control avatars.
+* `zone`, `zones`: the interest grid of one zone, and the zones of a group.
+* `ghosts`, `messages`, `inputs`: the volatile paths.
+* `population`, `ticks`, `frames`: spawn points, brains, and the updates for clients.
+"""

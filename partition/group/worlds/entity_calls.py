@@ -1,0 +1,78 @@
+"""Delivers calls to entities that are not at home, exactly once.
+
+A call goes home, which forwards it to the zone in the `Locator`. If the entity has left, the zone returns the
+call. The handover was sent first on the same ordered stream, so home then forwards it again, or knows that
+the entity is gone. No forwarding address has to expire.
+"""
+
+from __future__ import annotations
+
+from connserver.errors import ClientError
+from connserver.protocol.ids import format_oid
+from connserver.protocol.records import replace
+from partition.callbacks.effects import Outcome
+from partition.group.core import Core
+from partition.group.messaging.operations import CallEntity, CallObject
+from partition.group.worlds.records import Locator, locator_id
+
+
+class EntityCalls:
+    """Routes calls, results and clients' requests to the body of an entity, and runs them there."""
+
+    def __init__(self, core: Core) -> None:
+        self._calls = core.calls
+        self._dispatcher = core.dispatcher
+        self._objects = core.objects
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._store = core.dispatcher.store
+        core.router.handle(CallEntity, self._on_call)
+        core.calls.forward = self._forward
+
+    def _forward(self, call: CallObject) -> bool:
+        """Take a call whose target is not stored here, if that is an entity away from home."""
+        if locator_id(call.target) not in self._store:
+            return False
+        self._on_call(CallEntity(call))
+        return True
+
+    def _on_call(self, routed: CallEntity) -> None:
+        entity = routed.call.target
+        if (routed.body or entity) in self._store:
+            self._run(routed, routed.body or entity)
+        elif routed.body:
+            self._router.send(entity, replace(routed, body=0))
+        else:
+            locator = self._objects.get(locator_id(entity), Locator)
+            if locator is not None and locator.epoch != routed.epoch:
+                self._router.send(locator.body, replace(routed, body=locator.body, epoch=locator.epoch))
+                return
+            if locator is not None:
+                self._dispatcher.report(
+                    f"entity {format_oid(entity)} is missing from zone {locator.zone}, to which it was "
+                    "handed over; this happens when `cs-cluster recover` has rolled back only some groups"
+                )
+                self._objects.delete(locator_id(entity), Locator.KIND)
+            self._run(routed, entity)  # it fails with `not_found`, which reaches the caller
+
+    def _run(self, routed: CallEntity, body: int) -> None:
+        call = routed.call
+        if routed.result is not None:
+            self._calls.resume(body, call, routed.result, routed.question)
+        elif routed.world:
+            self._outcomes.apply(self._run_request(routed, body), call.caller, routed.question)
+        else:
+            self._calls.run(call, body)
+
+    def _run_request(self, routed: CallEntity, body: int) -> Outcome:
+        call, world = routed.call, self._dispatcher.plugins.worlds.get(routed.world)
+        method = world.methods.get(call.method) if world is not None else None
+        if self._router.quarantined is not None:
+            return Outcome(error=self._router.quarantined)
+        if method is None:
+            return Outcome(error=ClientError("unknown_method", f"{routed.world} has no method {call.method}"))
+        outcome = self._dispatcher.in_room(
+            method, body, None, call.arguments, caller=call.caller, now=self._outcomes.now
+        )
+        outcome.has_stored_cause = True  # the request is marked as running, so it will not be repeated
+        return outcome

@@ -1,0 +1,120 @@
+"""What a zone knows about one entity, whether its own or a ghost, and about one of its players."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import msgpack
+from msgspec import Struct, field
+
+from connserver.protocol.packing import array_header
+from connserver.protocol.references import Ref
+from connserver.protocol.routes import Route
+from connserver.world import Entity
+from partition.callbacks.effects import Caller
+from partition.callbacks.world_table import EntityKind
+from partition.group.messaging.operations import Controller
+
+if TYPE_CHECKING:
+    from partition.group.worlds.ghosts import Link
+
+NOWHERE: Final = -1 << 40
+"""The cell of an entity that is not in the grid."""
+
+
+class Entry(Struct, eq=False, gc=False):
+    """An entity in a zone's index. `id` is its ID as clients see it.
+
+    Its *row* is all that others see of it: the packed list `[kind, route, *public fields]`.
+    """
+
+    id: str
+    kind: EntityKind
+    route: Route
+    values: bytes = b""
+    """The packed items of the row after the route."""
+    row: bytes = b""
+    item: bytes = b""
+    """The packed ID and row, as an item of a frame's map."""
+    user: str = ""
+    epoch: int = 0
+    body: int = 0
+    """0 for a ghost."""
+    source: str = ""
+    """The zone that owns a ghost."""
+    expires: float = inf
+    """When a ghost that was handed over disappears, unless its new zone reports it."""
+
+    cell: int = NOWHERE
+    published_cell: int = NOWHERE
+    """The cell in which the zone's players last saw it."""
+    bounds: tuple[float, float, float, float] = (inf, inf, -inf, -inf)
+    """The rectangle in which it stays in its cell and zone."""
+    check_at: float = 0.0
+    """The earliest time at which it can leave `bounds`."""
+    x: float = 0.0
+    y: float = 0.0
+    """Its position when it was last placed in the grid."""
+
+    links: tuple[Link, ...] = ()
+    """The neighboring zones that have it as a ghost."""
+    think_at: float = inf
+    is_asleep: bool = False
+    """Whether its brain is due, but waits until a player can see it."""
+    copy: Entity | None = None
+
+    def set_row(self, kind: EntityKind, route: Route, values: bytes) -> bool:
+        """Set what others see, and return whether it has changed."""
+        if route.data == self.route.data and values == self.values and kind is self.kind and self.row:
+            return False
+        self.kind, self.route, self.values, self.copy = kind, route, values, None
+        self.row = b"%b%c%b%b" % (array_header(2 + len(kind.public)), kind.number, route.data, values)
+        self.item = b"\xb0%b%b" % (self.id.encode(), self.row)
+        return True
+
+    def read_only_copy(self, place: str) -> Entity:
+        """Return the entity as other entities see it. It is built from the row, so a ghost looks the same."""
+        if self.copy is not None:
+            return self.copy
+        kind, reference = self.kind, Ref[Entity](self.id)
+        attributes = {"entity_id": reference, "place": place, "route": self.route.data}
+        if self.user:
+            attributes["user"] = Ref(self.user)
+        for name, value in zip(kind.public, msgpack.unpackb(self.row)[2:], strict=True):
+            convert = kind.kind.fields[name].type.convert
+            attributes[name] = value if convert is None else convert(value)
+        copy = object.__new__(kind.read_only_class)
+        for name, value in (
+            ("_oid", reference.oid),
+            ("_named", ""),
+            ("_draft", None),
+            ("__dict__", attributes),
+        ):
+            object.__setattr__(copy, name, value)
+        self.copy = copy
+        return copy
+
+
+class Player(Struct, eq=False):
+    """An avatar in its own zone, and the state of its client. Without a `controller`, the avatar lingers."""
+
+    entry: Entry
+    controller: Controller | None = None
+    caller: Caller | None = None
+    alone_since: float = 0.0
+    own: bytes = b""
+    """The packed list of its private fields."""
+    ack: int = 0
+    """The number of its last input that ran or was rejected."""
+
+    needs_whole: bool = True
+    cell: int = NOWHERE
+    """The center of what the client sees."""
+    sent_row: bytes = b""
+    sent_own: bytes = b""
+    sent_ack: int = 0
+    credit: float = 0.0
+    """How many bytes the client may be sent now."""
+    backlog: list[Entry] = field(default_factory=list)
+    """Entities in view that the client lacks, the nearest last."""

@@ -1,0 +1,219 @@
+"""Hands entities from zone to zone, exactly once.
+
+1. The zone deletes the body, and sends it home with its transient fields and timers.
+2. Home raises the epoch, stores a `Locator` and passes the body on, or parks it.
+3. The new zone stores the body as it is. No plugin runs, so nothing can refuse it.
+
+Each step commits with the outbox message of the next, so there are no acknowledgements, timeouts or retries.
+
+Invariant: every entity is in exactly one place: a zone, a stored `Handover`, or parked at home.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgpack
+
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import partition_of
+from connserver.protocol.packing import reusable_packer
+from connserver.protocol.records import replace
+from connserver.protocol.routes import pack_route, read_route
+from connserver.world import Avatar, Entity
+from connserver.world.places import start_objects
+from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
+from partition.group.core import Core
+from partition.group.messaging.operations import Controller, Handover, TimerInTransit
+from partition.group.worlds.layout import region_at, zone_address
+from partition.group.worlds.population import Spawner
+from partition.group.worlds.records import Locator, StoredPlayer, body_id, locator_id, player_id
+from partition.group.worlds.zones import ZoneRegistry
+from partition.objects.conversion import TransientValues
+
+HANDOVER = "world.handover"
+"""The cause of a handover's changes in the history."""
+
+_pack = reusable_packer()
+
+
+class Homes:
+    """Follows the changes of entities, and moves those that no longer belong where they are."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry, spawner: Spawner) -> None:
+        self.controller_of: Callable[[str, int], Controller | None] = lambda world, user: None
+        self.on_avatar_home: Callable[[str, int, bool], None] = lambda world, user, is_removed: None
+        """Called at home when an avatar has been parked or removed."""
+        self._zones = zones
+        self._spawner = spawner
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._objects = core.objects
+        self._router = core.router
+        self._timers = core.timers
+        self._transients = core.transients
+        self._turn = core.turn
+        core.router.handle(Handover, self._on_handover)
+        core.outcomes.on_entities_changed(self.settle)
+
+    def settle(self) -> None:
+        """Index the entities that have changed, and hand over those that have left their zones."""
+        changed = self._store.changed_entities
+        while changed:
+            body = next(iter(changed))
+            entity = changed.pop(body)
+            if body not in self._store:
+                self._on_removed(entity)
+            elif (current := self._zones.read(body)) is not None:
+                self._settle(current)
+
+    def _settle(self, entity: Entity) -> None:
+        zone = self._zones.get(entity.zone) if entity.zone else None
+        if zone is not None and self._zones.belongs(entity, zone):
+            self._zones.index(entity, zone)
+        elif entity.zone or not isinstance(entity, Avatar):
+            self.send_to_position(entity)
+
+    # --- leaving a zone ---
+
+    def send_to_position(self, entity: Entity) -> None:
+        """Hand an entity over to the zone that contains its position."""
+        world, now = entity.DECLARATION.world, self._turn.now
+        region = region_at(world, entity.place, *read_route(entity.route).position(now))
+        changes: dict[str, Any] = {}
+        if region is None and isinstance(entity, Avatar):
+            # A reload has removed its map. Other entities wait there, in case the map returns.
+            place, tiles = next(iter(world.maps.items()))
+            starts = start_objects(tiles)
+            x, y = starts[0].center if starts else (tiles.width / 2, tiles.height / 2)
+            region, changes = (
+                region_at(world, place, x, y),
+                {"place": place, "route": pack_route(now, 0, (x, y))},
+            )
+        if region is not None:
+            self._depart(entity, region.name, changes, is_walking=region.place == entity.place)
+
+    def park(self, avatar: Entity) -> None:
+        """Take an avatar out of the world."""
+        self._depart(avatar, "", {}, is_walking=False)
+
+    def _depart(self, entity: Entity, destination: str, changes: dict[str, Any], *, is_walking: bool) -> None:
+        body, now = entity._oid, self._turn.now
+        image, state = self._store.image(body), self._store.transients_of(body)
+        assert image is not None and state is not None
+        if not destination:
+            changes = {"route": pack_route(now, 0, read_route(entity.route).position(now))}
+        handover = replace(
+            self._describe(entity),
+            zone=destination,
+            kind=image.kind,
+            schema=image.schema,
+            data=image.data,
+            transients=_pack(state[1] | changes),
+            transient_schema=self._store.schema_of(entity),
+            timers=[TimerInTransit(t.name, t.method, t.due, t.arguments) for t in self._timers.take(body)],
+        )
+        if (known := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:
+            zone, entry = known
+            # After a teleport the entry still has the former route, so it must not stay as a ghost.
+            if is_walking and entity.place == zone.region.place and entry.route.data == entity.route:
+                zone.hand_over(entry, destination, now)
+            else:
+                zone.remove(entry)
+        self._store.changed_entities.pop(body, None)
+        self._objects.place(Image(body, image.kind, image.schema, None))
+        self._transients.forget(body)
+        self._send_home(body, handover)
+
+    def _on_removed(self, entity: Entity) -> None:
+        if (known := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:
+            known[0].remove(known[1])
+        self._timers.take(entity._oid)
+        self._send_home(entity._oid, self._describe(entity))
+
+    def _describe(self, entity: Entity) -> Handover:
+        """Return the handover that reports an entity's removal."""
+        return Handover(
+            entity=entity.oid,
+            world=entity.DECLARATION.world.name,
+            epoch=entity.epoch,
+            user=entity.user.oid if isinstance(entity, Avatar) else 0,
+            spawn_point=entity.spawn_point,
+        )
+
+    def _send_home(self, body: int, handover: Handover) -> None:
+        if handover.user and player_id(body) in self._store:
+            self._objects.delete(player_id(body), StoredPlayer.KIND)
+        # What the entity did here must not be rolled back once it is gone.
+        self._transients.save(partition_of(body))
+        self._record_cause()
+        if body == handover.entity:
+            self._at_home(handover)  # at once, or a queued call would find neither a body nor a locator
+        else:
+            self._router.send(handover.entity, handover)
+
+    # --- at home ---
+
+    def _on_handover(self, handover: Handover) -> None:
+        if handover.body:
+            self._arrive(handover)
+        else:
+            self._at_home(handover)
+        self.settle()
+
+    def _at_home(self, handover: Handover) -> None:
+        entity, locator = handover.entity, locator_id(handover.entity)
+        body = body_id(entity, zone_address(handover.zone)) if handover.zone else entity
+        controller = self.controller_of(handover.world, handover.user) if handover.user else None
+        onward = replace(handover, body=body, epoch=handover.epoch + 1, controller=controller)
+        if body != entity:
+            self._objects.put(locator, Locator(entity, onward.zone, body, onward.epoch, onward.spawn_point))
+            self._router.send(body, onward)
+            return
+        if locator in self._store:
+            self._objects.delete(locator, Locator.KIND)
+        if handover.data is not None:
+            self._arrive(onward)
+        elif handover.spawn_point:
+            self._spawner.vacate(handover.spawn_point)
+        if handover.user and not handover.zone:
+            self.on_avatar_home(handover.world, handover.user, handover.data is None)
+
+    # --- arriving ---
+
+    def _arrive(self, handover: Handover) -> None:
+        assert handover.data is not None
+        body = handover.body
+        fields = msgpack.unpackb(handover.data) | {"zone": handover.zone, "epoch": handover.epoch}
+        self._objects.place(Image(body, handover.kind, handover.schema, _pack(fields)))
+        self._transients.adopt(
+            body, TransientValues(msgpack.unpackb(handover.transients), handover.transient_schema)
+        )
+        for timer in handover.timers:
+            self._timers.apply(
+                SetTimer(
+                    oid=body, name=timer.name, method=timer.method, due=timer.due, arguments=timer.arguments
+                )
+            )
+        if handover.zone:
+            self._spawner.note_arrival(handover.zone)
+            if handover.user:
+                player = StoredPlayer(body, handover.user, handover.zone, handover.controller, self._turn.now)
+                self._objects.put(player_id(body), player)
+            self._index_arrival(body)
+        self._record_cause()
+
+    def _index_arrival(self, body: int) -> None:
+        entity = self._zones.read(body)
+        zone = self._zones.get(entity.zone) if entity is not None else None
+        if entity is not None and zone is not None:
+            # If it has walked on meanwhile, the next tick hands it over. Doing that now could loop forever
+            # while two groups run different maps.
+            self._zones.index(entity, zone)
+            if zone.leaving:
+                self._zones.wake(zone)
+
+    def _record_cause(self) -> None:
+        if self._store.previous_images and self._dispatcher.causes is not None:
+            self._dispatcher.causes.add(SYSTEM_CALLER, HANDOVER)

@@ -1,0 +1,75 @@
+"""Runs the inputs that clients send straight to the zone of their avatar.
+
+A zone ignores an input unless it owns the avatar, and the input's number is above the avatar's
+acknowledgement. Clients repeat unacknowledged inputs in the new zone after a crossing, so none is lost there
+or runs twice.
+"""
+
+from __future__ import annotations
+
+from connserver.cluster.messages.inputs import InputFrame
+from connserver.errors import ClientError
+from connserver.limits import Limits
+from partition.callbacks.input_arguments import InputArguments
+from partition.callbacks.plugin_table import Method
+from partition.group.core import Core
+from partition.group.inputs.budgets import EXPENSIVE_S
+from partition.group.inputs.runs import InputRuns
+from partition.group.messaging.operations import Binding
+from partition.group.worlds.zones import ZoneRegistry
+
+
+class AvatarInputs:
+    """Each input is a transaction of its own, which runs on arrival."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry, runs: InputRuns, limits: Limits) -> None:
+        self._zones = zones
+        self._runs = runs
+        self._limits = limits
+        self._dispatcher = core.dispatcher
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._turn = core.turn
+        self._arguments: dict[Method, InputArguments] = {}
+
+    def clear(self) -> None:
+        """Forget the methods of former plugins."""
+        self._arguments.clear()
+
+    def run(self, sender: Binding, frame: InputFrame, is_json: bool, refusal: ClientError | None) -> bool:
+        """Run an input, and return whether a handler has run. Raises ClientError if it is rejected."""
+        zone = self._zones.awake.get(frame.room)
+        player = zone.by_binding.get(sender) if zone is not None else None
+        if zone is None or player is None or player.caller is None or frame.number <= player.ack:
+            return False
+        self._zones.acknowledge(player, frame.number)
+        if refusal is not None:
+            raise refusal
+        dispatcher, caller, now = self._dispatcher, player.caller, self._turn.now
+        method = zone.world.methods.get(frame.method)
+        if method is None:
+            raise ClientError("unknown_method", f"{zone.world.name} has no method {frame.method}")
+        if not method.fast or method.guard:
+            reason = (
+                f"{method.name} does not accept inputs: call it, or declare it with fast=True and no guard"
+            )
+            raise ClientError("bad_argument", reason)
+        if (method.roles or method.rate_hz) and (error := dispatcher.refusal(method, caller, now)):
+            raise error
+        arguments = self._arguments.get(method)
+        if arguments is None:
+            arguments = self._arguments[method] = InputArguments(method.signature, self._limits)
+        positional, keywords = arguments.decode(frame.arguments, is_json)
+        budgets, began = self._runs.budgets, dispatcher.clock()
+        if budgets is not None and budgets.is_exhausted(caller.user, began):
+            self._runs.dropped += 1
+            return False
+        body = player.entry.body
+        outcome = dispatcher.on_entity(method, body, caller, now, positional, keywords, frame.render_time)
+        self._outcomes.apply(outcome, caller)
+        self._router.deliver_local()
+        ended = dispatcher.clock()
+        zone.busy_s += ended - began
+        if budgets is not None and ended - began > EXPENSIVE_S:
+            budgets.charge(caller.user, ended - began, ended)
+        return True

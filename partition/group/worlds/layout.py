@@ -1,0 +1,126 @@
+"""Divides a world's maps into zones, and places the zones in partitions.
+
+A zone is addressed like a room, by the hash of its name. The zones of a map are ordered by repeated
+bisection, and the k-th of Z zones gets a name whose hash falls into the k-th of Z equal ranges of partitions.
+`group split` halves a range of partitions, and therefore divides the map into compact halves.
+
+Zone names are stored with entities, so the order and the names must never change.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from itertools import count
+from math import inf
+
+from msgspec import Struct
+
+from connserver.protocol.ids import PARTITIONS, named_id, partition_of
+from connserver.world.declarations import HANDOVER_MARGIN, WorldDeclaration
+from connserver.world.places import split_place
+
+
+class Region(Struct, frozen=True):
+    """The part of a place that one zone owns. `address` is the ID to which operations for the zone are
+    sent.
+    """
+
+    name: str
+    place: str
+    address: int
+    left: float = -inf
+    top: float = -inf
+    right: float = inf
+    bottom: float = inf
+
+    def holds(self, x: float, y: float) -> bool:
+        """Whether an entity at this point stays in the zone."""
+        margin = HANDOVER_MARGIN
+        return self.left - margin <= x < self.right + margin and self.top - margin <= y < self.bottom + margin
+
+
+def zone_address(name: str) -> int:
+    """Return the ID to which operations for a zone are sent."""
+    return named_id("room", name)
+
+
+def world_of(zone: str) -> str:
+    """Return the name of a zone's world."""
+    return zone.partition(":")[0]
+
+
+def is_instance(zone: str) -> bool:
+    """Whether a zone is an instance of a map."""
+    return "/" in zone
+
+
+def region_at(world: WorldDeclaration, place: str, x: float, y: float) -> Region | None:
+    """Return the region that contains a point, or None if the world no longer has the map."""
+    map_name, instance = split_place(place)
+    if map_name not in world.maps:
+        return None
+    if instance:
+        name = f"{world.name}:{place}"
+        return Region(name, place, zone_address(name))
+    (columns, rows), size = world.zone_grid(map_name), world.zone_size
+    column, row = min(max(int(x // size), 0), columns - 1), min(max(int(y // size), 0), rows - 1)
+    return _region(world.name, map_name, size, columns, rows, column, row)
+
+
+def region_named(world: WorldDeclaration, name: str) -> Region | None:
+    """Return the region of a zone, or None if the world has no zone with this name."""
+    place, x, y = name.partition(":")[2], 0.0, 0.0
+    if not is_instance(name):
+        place, _, position = place.partition(":")
+        column, _, row = position.partition(".")[0].partition(",")
+        if not (column.isdecimal() and row.isdecimal()):
+            return None
+        x, y = int(column) * world.zone_size, int(row) * world.zone_size
+    region = region_at(world, place, x, y)
+    return region if region is not None and region.name == name else None
+
+
+def neighbors_of(world: WorldDeclaration, region: Region) -> list[Region]:
+    """Return the up to eight adjacent regions."""
+    if is_instance(region.name):
+        return []
+    column, _, row = region.name.rpartition(":")[2].partition(".")[0].partition(",")
+    size, steps = world.zone_size, (-1, 0, 1)
+    around = (
+        region_at(world, region.place, (int(column) + dx) * size, (int(row) + dy) * size)
+        for dy in steps
+        for dx in steps
+    )
+    return [other for other in dict.fromkeys(around) if other is not None and other != region]
+
+
+@lru_cache(maxsize=16_384)
+def _region(world: str, map_name: str, size: int, columns: int, rows: int, column: int, row: int) -> Region:
+    zones, rank = columns * rows, _rank(columns, rows, column, row)
+    partitions = range(-(-rank * PARTITIONS // zones), -(-(rank + 1) * PARTITIONS // zones))
+    names = (f"{world}:{map_name}:{column},{row}.{suffix}" for suffix in count())
+    name = next(name for name in names if partition_of(zone_address(name)) in partitions)
+    # The outer zones have no outer border, so every point belongs to a zone.
+    return Region(
+        name,
+        map_name,
+        zone_address(name),
+        left=column * size if column else -inf,
+        top=row * size if row else -inf,
+        right=(column + 1) * size if column < columns - 1 else inf,
+        bottom=(row + 1) * size if row < rows - 1 else inf,
+    )
+
+
+def _rank(columns: int, rows: int, column: int, row: int) -> int:
+    """Return a zone's position in the order that results from halving the map along its longer side."""
+    zones, first = [(x, y) for x in range(columns) for y in range(rows)], 0
+    while len(zones) > 1:
+        width, height = (max(axis) - min(axis) for axis in zip(*zones, strict=True))
+        zones.sort(key=None if width >= height else lambda zone: zone[::-1])
+        half = len(zones) // 2
+        if (column, row) in zones[:half]:
+            zones = zones[:half]
+        else:
+            zones, first = zones[half:], first + half
+    return first

@@ -1,0 +1,84 @@
+"""The volatile effects of entities: messages to other entities, events for players, and wake-ups."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from connserver.protocol.packing import reusable_packer
+from connserver.protocol.records import replace
+from connserver.protocol.routes import to_units
+from partition.callbacks.effects import Caller, EmitEvent, SendToEntity, WakeEntity
+from partition.group.core import Core
+from partition.group.messaging.operations import EntityMessage, ZoneEvent
+from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.worlds.ghosts import GhostExchange
+from partition.group.worlds.layout import zone_address
+from partition.group.worlds.zones import ZoneRegistry
+
+MAX_QUEUED_MESSAGES: Final = 16_384
+"""Further messages are dropped, so that entities that keep answering each other cannot exhaust the memory."""
+
+MAX_HOPS: Final = 2
+"""A message goes to the zone of its target's ghost, and on once more if the target has just left that
+zone.
+"""
+
+MAX_EVENTS_PER_TICK: Final = 1_024
+
+_pack = reusable_packer()
+
+
+class Messages:
+    """Queues the messages between entities, which the ticks deliver."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry, ghosts: GhostExchange) -> None:
+        self.queue: deque[EntityMessage] = deque()
+        self._zones = zones
+        self._ghosts = ghosts
+        self._dispatcher = core.dispatcher
+        self._outcomes = core.outcomes
+        self._router = core.router
+        core.router.handle(EntityMessage, self._enqueue)
+        core.outcomes.handle(SendToEntity, self._send)
+        core.outcomes.handle(EmitEvent, self._emit)
+        core.outcomes.handle(WakeEntity, self._wake)
+
+    def _send(self, effect: SendToEntity, caller: Caller, request: PendingRequest | None) -> None:
+        self._enqueue(EntityMessage(effect.zone, effect.target, effect.method, effect.arguments, caller))
+
+    def _enqueue(self, message: EntityMessage) -> None:
+        if len(self.queue) < MAX_QUEUED_MESSAGES:
+            self.queue.append(message)
+
+    def deliver(self, message: EntityMessage, may_run: bool) -> None:
+        """Run a message if its zone owns the target, or else pass it on to the zone of the target's ghost."""
+        zone = self._zones.loaded.get(message.zone)
+        entry = zone.entries.get(message.target) if zone is not None else None
+        if entry is None:
+            return
+        if entry.source and message.hops < MAX_HOPS:
+            onward = replace(message, zone=entry.source, hops=message.hops + 1)
+            self._router.send_volatile(zone_address(entry.source), onward)
+        elif entry.body and may_run:
+            caller = message.caller
+            outcome = self._dispatcher.internal(
+                message.method, message.arguments, me=entry.body, caller=caller, now=self._outcomes.now
+            )
+            outcome.has_stored_cause = False
+            self._outcomes.apply(outcome, caller)
+            if outcome.error is not None:
+                self._dispatcher.report_unheard(message.method, entry.body, caller, outcome.error)
+
+    def _emit(self, effect: EmitEvent, caller: Caller, request: PendingRequest | None) -> None:
+        zone = self._zones.awake.get(effect.zone)
+        if zone is not None and effect.place == zone.region.place and len(zone.events) < MAX_EVENTS_PER_TICK:
+            head = _pack([effect.name, effect.entity, to_units(effect.x), to_units(effect.y), None])
+            event = ZoneEvent(effect.x, effect.y, effect.radius, head[:-1] + effect.fields)
+            zone.events.append(event)
+            self._ghosts.share_event(zone, event)
+
+    def _wake(self, effect: WakeEntity, caller: Caller, request: PendingRequest | None) -> None:
+        known = self._zones.own_entry(effect.zone, effect.entity)
+        if known is not None and "think" in known[1].kind.hooks and known[1].think_at > self._outcomes.now:
+            known[0].schedule_brain(known[1], self._outcomes.now)

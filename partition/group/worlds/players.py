@@ -1,0 +1,176 @@
+"""Connects sessions with their users' avatars.
+
+To a session, a world is a room: it joins, leaves, resumes and calls methods in the same way. Its membership
+is recorded only with the session, which is in the partition of the avatar's home. After every change, home
+applies one rule: *if a member session is connected, the avatar is in the world and that session controls it.*
+This settles every race between logins and border crossings.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClientError, Refused
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.model import Message
+from connserver.protocol.references import Ref
+from connserver.world.entity import create_entity
+from connserver.world.world import avatar_id
+from partition.callbacks.context import RunContext
+from partition.callbacks.effects import Caller
+from partition.callbacks.plugin_table import Method
+from partition.callbacks.world_table import WorldKind
+from partition.group.core import Core
+from partition.group.messaging.operations import CallEntity, CallObject, Controller, SetController, SyncAvatar
+from partition.group.rooms.members import REMOVED
+from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.sessions.session import Session, caller_of_session
+from partition.group.worlds.homes import Homes
+from partition.group.worlds.layout import world_of
+from partition.group.worlds.records import Locator, StoredPlayer, locator_id, player_id
+from partition.group.worlds.zones import ZoneRegistry
+
+REPLACED = "replaced"
+"""The `reason` in `room.left` when another session of the user has joined the world."""
+
+
+class Players:
+    """Both sides of the link between a session and an avatar: at home, and in the avatar's zone."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes) -> None:
+        self._zones = zones
+        self._homes = homes
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._objects = core.objects
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._sessions = core.sessions
+        self._turn = core.turn
+        homes.controller_of, homes.on_avatar_home = self._controller_of, self._on_avatar_home
+        core.router.handle(SyncAvatar, self._on_sync)
+        core.router.handle(SetController, self._on_set_controller)
+
+    def load(self) -> None:
+        """Load the zones with avatars, and ask their homes whether the sessions are still the same."""
+        for _, player in list(self._objects.all(StoredPlayer)):
+            if (avatar := self._zones.read(player.body)) is not None:
+                self._store.changed_entities[player.body] = avatar
+                self._router.send(player.user, SyncAvatar(player.user, world_of(player.zone)))
+        self._homes.settle()
+
+    # --- clients' requests ---
+
+    def join(self, session: Session, world: WorldKind, request: PendingRequest) -> None:
+        """Give a session control of its user's avatar. Raises ClientError if the game refuses."""
+        if self._dispatcher.level < FeatureLevel.INPUTS:
+            raise Refused("upgrading", "worlds open when the server's upgrade is finished")
+        if (error := self._prepare(world, caller_of_session(session))) is not None:
+            raise error
+        for other in self._sessions.of_user(session.user):
+            if other is not session and world.name in other.rooms:
+                self._end_membership(other, world.name, REPLACED)
+        self._sessions.begin_join(session, world.name)
+        reply: Message = {
+            "room": world.name,
+            "seq": 0,
+            "key": format_oid(avatar_id(world.name, session.user)),
+        }
+        self._outcomes.replies.reply(request, reply, durable=True)
+        self._connect(world, session.user)
+
+    def call(self, session: Session, method: Method, request: PendingRequest, message: Message) -> None:
+        """Run a method of a session's avatar, wherever it is. Raises ClientError if it is refused here."""
+        caller = caller_of_session(session)
+        if (refusal := self._dispatcher.refusal(method, caller, self._turn.now)) is not None:
+            raise refusal
+        arguments = {name: value for name, value in message.items() if name not in ("msg", "id", "room")}
+        method.signature.bind(arguments)
+        self._outcomes.replies.mark_pending(request)
+        call = CallObject(avatar_id(method.room, session.user), method.name, arguments, caller, 0)
+        self._router.send(call.target, CallEntity(call, world=method.room, question=request))
+
+    # --- at home ---
+
+    def _member(self, world: str, user: int) -> Session | None:
+        return next((session for session in self._sessions.of_user(user) if world in session.rooms), None)
+
+    def _controller_of(self, world: str, user: int) -> Controller | None:
+        session = self._member(world, user)
+        if session is None or session.binding is None:
+            return None
+        roles = caller_of_session(session).roles
+        return Controller(session.oid, session.rooms[world], session.binding, session.name, roles)
+
+    def _on_avatar_home(self, world: str, user: int, is_removed: bool) -> None:
+        if not is_removed:
+            self._router.send(user, SyncAvatar(user, world))  # its player may have returned meanwhile
+        elif (session := self._member(world, user)) is not None:
+            self._end_membership(session, world, REMOVED)
+
+    def _on_sync(self, sync: SyncAvatar) -> None:
+        world, session = self._dispatcher.plugins.worlds.get(sync.world), self._member(sync.world, sync.user)
+        if world is None:
+            return
+        if session is not None and session.binding is not None:
+            error = self._router.quarantined or self._prepare(world, caller_of_session(session))
+            if error is not None and sync.world in session.rooms:
+                self._end_membership(session, sync.world, REMOVED)
+        self._connect(world, sync.user)
+
+    def _end_membership(self, session: Session, world: str, reason: str) -> None:
+        self._sessions.leave_room(session, world)
+        self._sessions.send(session, {"msg": "room.left", "room": world, "reason": reason})
+
+    def _prepare(self, world: WorldKind, caller: Caller) -> ClientError | None:
+        """Create the avatar if there is none, and run `on_join` if it is parked. Returns any refusal."""
+        oid, hooks = avatar_id(world.name, caller.user), world.avatar.hooks
+        now = self._turn.now
+        if not self._zones.avatar_of(world.name, caller.user):
+            create = partial(_create_avatar, world, oid, caller.user)
+            outcome = self._dispatcher.run_for_world(world, "join", create, partition_of(oid), caller, now)
+            self._outcomes.apply(outcome, caller)
+            if outcome.error is not None:
+                return outcome.error
+        avatar = self._zones.read(oid)
+        if avatar is None or avatar.zone or "on_join" not in hooks:
+            return None
+        outcome = self._dispatcher.hook(hooks["on_join"], oid, caller, now)
+        self._outcomes.apply(outcome, caller)
+        return outcome.error
+
+    def _connect(self, world: WorldKind, user: int) -> None:
+        """Tell the avatar's zone who controls it, or send a parked avatar into the world."""
+        oid, controller = avatar_id(world.name, user), self._controller_of(world.name, user)
+        locator, avatar = self._objects.get(locator_id(oid), Locator), self._zones.read(oid)
+        if locator is not None:
+            # If the avatar has left that zone, this is dropped, and home adds the controller to its handover.
+            self._router.send(locator.body, SetController(locator.body, controller))
+        elif avatar is not None and avatar.zone:
+            self._on_set_controller(SetController(oid, controller))
+        elif avatar is not None and controller is not None:
+            self._homes.send_to_position(avatar)
+
+    # --- in the zone ---
+
+    def _on_set_controller(self, change: SetController) -> None:
+        stored = self._objects.get(player_id(change.body), StoredPlayer)
+        if stored is None or stored.controller == change.controller:
+            return
+        changed = replace(stored, controller=change.controller, alone_since=self._turn.now)
+        self._objects.put(player_id(change.body), changed)
+        avatar = self._zones.read(change.body)
+        known = self._zones.own_entry(stored.zone, avatar.entity_id) if avatar is not None else None
+        if known is not None:
+            self._zones.attach(known[0], known[0].players[known[1].id])
+
+
+def _create_avatar(world: WorldKind, oid: int, user: int, ctx: RunContext) -> None:
+    """Create an avatar. Its `on_spawn` shares the transaction, so a failure leaves no half-made character."""
+    place = next(iter(world.declared.maps))
+    avatar = create_entity(world.avatar.cls, place, None, {}, entity_id=Ref(oid), user=Ref(user))
+    ctx.me = oid
+    avatar.on_spawn(ctx)

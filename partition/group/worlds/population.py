@@ -1,0 +1,180 @@
+"""Spawns the entities of a map's spawn points, and cleans up instances.
+
+A spawn point is in its zone's partition, which is therefore the home of its entity. It is *occupied* while
+that entity has a body or a locator there, and *vacant* while it has a `Vacancy`. Any other point has never
+spawned, so a map can gain points in a reload.
+
+Invariant: a spawn point has at most one entity, because a vacancy ends in the entry that spawns the next.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from heapq import heapify, heappop, heappush
+from math import inf
+from typing import Final
+
+from connserver.protocol.ids import partition_of
+from connserver.world.entity import create_entity
+from connserver.world.places import split_place
+from partition.callbacks.context import RunContext
+from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.world_table import SpawnPoint
+from partition.group.core import Core
+from partition.group.worlds.layout import is_instance, region_named, world_of, zone_address
+from partition.group.worlds.records import Locator, StoredInstance, Vacancy, record_id
+from partition.group.worlds.zone import Zone
+from partition.group.worlds.zones import ZoneRegistry
+
+SPAWNS_PER_TICK: Final = 64
+"""Per zone, so that a player who enters a new zone does not stall the others."""
+
+RETRY_S: Final = 5.0
+"""The pause after a failed spawn, for example because the worker is out of memory."""
+
+
+class Population:
+    """A zone's spawn points by name, and a heap of (due time, name) of those without an entity."""
+
+    def __init__(self, points: dict[str, SpawnPoint]) -> None:
+        self.points = points
+        self.due: list[tuple[float, str]] = []
+
+    def schedule(self, vacancy: Vacancy) -> None:
+        """Schedule the respawn of a vacant point, if its kind respawns."""
+        point = self.points.get(vacancy.spawn_point)
+        if point is not None and point.kind.declared.respawn_s is not None:
+            heappush(self.due, (vacancy.since + point.kind.declared.respawn_s, vacancy.spawn_point))
+
+
+class Spawner:
+    """Fills the spawn points of awake zones, and deletes the entities of abandoned instances."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry) -> None:
+        self._zones = zones
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._objects = core.objects
+        self._outcomes = core.outcomes
+        self._turn = core.turn
+        self.instances: dict[str, float] = {}
+        """When each instance that can expire last had a player. A failover starts the wait again."""
+
+    def load(self) -> None:
+        """Find the instances."""
+        names = (stored.zone for _, stored in self._objects.all(StoredInstance))
+        self.instances = {name: self._turn.now for name in names if self._kept_s(name) < inf}
+
+    # --- spawn points ---
+
+    def spawn_due(self, zone: Zone) -> None:
+        """Spawn the entities of an awake zone that are due."""
+        population = zone.population = zone.population or self._take_census(zone)
+        due, now, names = population.due, self._turn.now, list[str]()
+        while due and due[0][0] <= now and len(names) < SPAWNS_PER_TICK:
+            names.append(heappop(due)[1])
+        if not names:
+            return
+        spawn = partial(_spawn, zone, [(name, population.points[name]) for name in names])
+        partition = partition_of(zone.region.address)
+        outcome = self._dispatcher.run_for_world(zone.world, "spawn", spawn, partition, SYSTEM_CALLER, now)
+        for name in names:
+            if outcome.error is not None:
+                heappush(due, (now + RETRY_S, name))
+            elif (vacancy := _vacancy_id(name)) in self._store:
+                self._objects.delete(vacancy, Vacancy.KIND)
+        self._outcomes.apply(outcome, SYSTEM_CALLER)
+
+    def _take_census(self, zone: Zone) -> Population:
+        region, partition = zone.region, partition_of(zone.region.address)
+        population = Population(
+            {
+                f"{zone.name}#{point.id}": point
+                for point in zone.world.spawn_points[split_place(region.place)[0]]
+                if region.left <= point.x < region.right and region.top <= point.y < region.bottom
+            }
+        )
+        known = {locator.spawn_point for _, locator in self._objects.in_partition(Locator, partition)}
+        for kind in zone.world.kinds:
+            # Read from the images, so that an entity that cannot be loaded still occupies its point.
+            for body in self._store.of_kind(kind.kind, partition):
+                known.add((self._objects.read(body, kind.kind.name) or {}).get("spawn_point", ""))
+        for _, vacancy in self._objects.in_partition(Vacancy, partition):
+            known.add(vacancy.spawn_point)
+            population.schedule(vacancy)
+        population.due += [(0.0, name) for name in population.points if name not in known]
+        heapify(population.due)
+        return population
+
+    def vacate(self, spawn_point: str) -> None:
+        """Note that the entity of a spawn point has been removed."""
+        name = spawn_point.rpartition("#")[0]
+        if is_instance(name) and _instance_id(name) not in self._store:
+            return
+        vacancy = Vacancy(spawn_point, self._turn.now)
+        self._objects.put(_vacancy_id(spawn_point), vacancy)
+        zone = self._zones.loaded.get(name)
+        if zone is not None and zone.population is not None:
+            zone.population.schedule(vacancy)
+
+    # --- instances ---
+
+    def note_arrival(self, name: str) -> None:
+        """Record that a zone has an entity, if it is an instance."""
+        if is_instance(name):
+            if _instance_id(name) not in self._store:
+                self._objects.put(_instance_id(name), StoredInstance(name))
+            if self._kept_s(name) < inf:
+                self.instances[name] = self._turn.now
+
+    def _kept_s(self, name: str) -> float:
+        world = self._dispatcher.plugins.worlds.get(world_of(name))
+        region = region_named(world.declared, name) if world is not None else None
+        return (
+            inf
+            if world is None or region is None
+            else world.declared.instance_kept_s[split_place(region.place)[0]]
+        )
+
+    def expire_instance(self) -> bool:
+        """Delete one instance that has had no player for long enough. Returns whether there was one."""
+        now = self._turn.now
+        for name, occupied_at in self.instances.items():
+            zone = self._zones.loaded.get(name)
+            if zone is not None and zone.players:
+                self.instances[name] = now
+            elif now - occupied_at >= self._kept_s(name):
+                self._delete_instance(name)
+                return True
+        return False
+
+    def _delete_instance(self, name: str) -> None:
+        del self.instances[name]
+        zone, partition = self._zones.get(name), partition_of(zone_address(name))
+        assert zone is not None
+        self._objects.delete(
+            _instance_id(name), StoredInstance.KIND
+        )  # first, so that removals leave no vacancies
+        for body in [entry.body for entry in zone.entries.values() if entry.body]:
+            self._outcomes.apply(
+                self._dispatcher.admin_delete(body, SYSTEM_CALLER, "instance end"), SYSTEM_CALLER
+            )
+        for oid, vacancy in self._objects.in_partition(Vacancy, partition):
+            if vacancy.spawn_point.rpartition("#")[0] == name:
+                self._objects.delete(oid, Vacancy.KIND)
+        del self._zones.loaded[name]
+        self._zones.awake.pop(name, None)
+
+
+def _spawn(zone: Zone, points: list[tuple[str, SpawnPoint]], ctx: RunContext) -> None:
+    for name, point in points:
+        place, position = zone.region.place, (point.x, point.y)
+        create_entity(point.kind.cls, place, position, dict(point.fields), zone=zone.name, spawn_point=name)
+
+
+def _vacancy_id(spawn_point: str) -> int:
+    return record_id(Vacancy.KIND, spawn_point, zone_address(spawn_point.rpartition("#")[0]))
+
+
+def _instance_id(zone: str) -> int:
+    return record_id(StoredInstance.KIND, zone, zone_address(zone))

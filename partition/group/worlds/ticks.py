@@ -1,0 +1,294 @@
+"""Ticks the awake zones: movement, spawn points, brains, ghosts and frames.
+
+All zones of a world are simulated before any sends its frames, so a change crosses a border within the group
+in the same tick. The work is a generator that is resumed in time slices, so requests run in between, and
+under overload all zones slow down together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from heapq import heappop
+from math import floor, inf, isfinite
+from typing import Final
+
+from connserver.world.places import area_ids, split_place
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
+from partition.callbacks.plugin_table import Method
+from partition.group.core import Core
+from partition.group.faults.crash_guard import CrashGuard, NoCrashGuard
+from partition.group.faults.suspects import key_of
+from partition.group.worlds.entries import Entry
+from partition.group.worlds.frames import Publication
+from partition.group.worlds.ghosts import GhostExchange
+from partition.group.worlds.homes import Homes
+from partition.group.worlds.messages import Messages
+from partition.group.worlds.population import Spawner
+from partition.group.worlds.zone import Zone
+from partition.group.worlds.zones import ZoneRegistry
+
+SWEEP_INTERVAL_S: Final = 1.0
+"""How often lingering avatars, sleeping zones and instances are checked."""
+
+UNLOAD_S: Final = 60.0
+"""A zone that is asleep and unused for this long is dropped from memory."""
+
+FAILED_BRAIN_S: Final = 5.0
+"""The pause after `think` has failed."""
+
+MESSAGE_ROUNDS: Final = 4
+"""Enough for a message and its answer to cross a border within the group."""
+
+SLOW: Final = 0.8
+"""A world is reported as slow below this fraction of its tick rate."""
+
+
+class WorldTicks:
+    """The timed work of a group's worlds."""
+
+    def __init__(
+        self,
+        core: Core,
+        zones: ZoneRegistry,
+        homes: Homes,
+        spawner: Spawner,
+        ghosts: GhostExchange,
+        messages: Messages,
+    ) -> None:
+        self._zones = zones
+        self._homes = homes
+        self._spawner = spawner
+        self._ghosts = ghosts
+        self._messages = messages
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._turn = core.turn
+        self._guard: CrashGuard = NoCrashGuard()
+        self._work: Iterator[Zone | None] | None = None
+        self._due: dict[str, float] = {}
+        """The next tick of each world."""
+        self._rates: dict[str, float] = {}
+        """The recent rate of each world, as a fraction of its `hz`."""
+        self._sweep_at = 0.0
+        self._keys: dict[tuple[str, str], int] = {}
+
+    def clear(self) -> None:
+        """Abandon the current tick, because the plugins have changed."""
+        self._work = None
+        self._keys.clear()
+
+    def next_due(self) -> float:
+        """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
+        zones = self._zones
+        if not (zones.loaded or self._spawner.instances):
+            return inf
+        if self._work is not None or self._store.changed_entities:
+            return 0.0
+        if not zones.awake:
+            return 0.0 if self._messages.queue else self._sweep_at
+        return min(self._sweep_at, *(self._due.get(name, 0.0) for name in self._dispatcher.plugins.worlds))
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Start or continue the work that is due."""
+        if self.next_due() > self._turn.now and not self._has_clock_gone_back():
+            return
+        self._guard, clock = guard, self._dispatcher.clock
+        work = self._work = self._work or self._run_due()
+        began = clock()
+        for zone in work:
+            if zone is not None:
+                before, began = began, clock()
+                zone.busy_s += began - before
+            self._turn.end_if_large()
+            if not has_time_left():
+                return
+        self._work = None
+
+    def _has_clock_gone_back(self) -> bool:
+        return self._sweep_at > self._turn.now + SWEEP_INTERVAL_S
+
+    def slow(self) -> list[dict[str, str]]:
+        """The worlds that tick much less often than declared."""
+        worlds = {zone.world.name: zone.world for zone in self._zones.awake.values()}
+        return [
+            {"method": f"{name}.tick", "plugin": world.avatar.kind.plugin}
+            for name, world in sorted(worlds.items())
+            if self._rates.get(name, 1.0) < SLOW
+        ]
+
+    # --- one tick; each `yield` names the zone that has worked, and lets requests run ---
+
+    def _run_due(self) -> Iterator[Zone | None]:
+        if self._has_clock_gone_back():
+            self._due.clear()
+            self._sweep_at = 0.0
+        due_worlds = self._take_due_worlds()
+        zones = [zone for zone in self._zones.awake.values() if zone.world.name in due_worlds]
+        self._settle()
+        for zone in zones:
+            yield from self._simulate(zone)
+        yield from self._deliver_messages()
+        for zone in zones:
+            self._ghosts.send(zone)
+            yield zone
+        for zone in zones:
+            Publication(zone, self._turn).send()
+            yield zone
+        if self._turn.now >= self._sweep_at:
+            self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
+            yield from self._sweep()
+
+    def _take_due_worlds(self) -> set[str]:
+        now, names = self._turn.now, set()
+        active = {zone.world.name for zone in self._zones.awake.values()}
+        for name, world in self._dispatcher.plugins.worlds.items():
+            due, period = self._due.get(name, 0.0), 1 / world.declared.hz
+            if now >= due:
+                # At multiples of the period, when gateways forward the inputs and other groups tick too.
+                self._due[name] = (floor(now / period + 1e-3) + 1) * period - 1e-6
+                names.add(name)
+                if name not in active:
+                    self._rates.pop(name, None)
+                else:
+                    rate = period / max(self._due[name] - due, period)
+                    self._rates[name] = 0.9 * self._rates[name] + 0.1 * rate if name in self._rates else 1.0
+        return names
+
+    def _simulate(self, zone: Zone) -> Iterator[Zone]:
+        if zone.players:
+            self._zones.wake(zone)
+        walking = [entry for entry in zone.moving.values() if entry.body and "areas" in entry.kind.hooks]
+        zone.advance(self._turn.now)
+        for entry in walking:
+            self._check_areas(zone, entry)
+        self._hand_over_leaving(zone)
+        self._spawner.spawn_due(zone)
+        self._router.deliver_local()
+        yield zone
+        # Brains that become due during this tick wait for the next, or one that returns 0 would never let it
+        # end.
+        brains, now, due = zone.brains, self._turn.now, []
+        while brains and brains[0][0] <= now:
+            think_at, key = heappop(brains)
+            thinker = zone.entries.get(key)
+            if thinker is not None and thinker.think_at == think_at and not thinker.is_asleep:
+                thinker.think_at = -inf
+                due.append(thinker)
+        for entry in due:
+            if entry.think_at == -inf:  # a request may have removed it since
+                self._think(zone, entry)
+                yield zone
+
+    def _hand_over_leaving(self, zone: Zone) -> None:
+        for entry in zone.leaving.values():
+            if (entity := self._zones.read(entry.body)) is not None:
+                self._store.changed_entities[entry.body] = entity
+        zone.leaving.clear()
+        self._settle()
+
+    def _settle(self) -> None:
+        self._homes.settle()
+        self._router.deliver_local()
+
+    def _check_areas(self, zone: Zone, entry: Entry) -> None:
+        entity = self._zones.read(entry.body) if entry.body else None
+        tiles = zone.world.declared.maps[split_place(zone.region.place)[0]]
+        if entity is not None and area_ids(tiles, *entry.route.position(self._turn.now)) != entity.area_ids:
+            self._run_hook(zone, entry, entry.kind.hooks["areas"], self._caller_of(zone, entry))
+
+    def _think(self, zone: Zone, entry: Entry) -> None:
+        if entry.cell not in zone.watchers:
+            entry.think_at, entry.is_asleep = 0.0, True
+            return
+        method, entry.think_at = entry.kind.hooks["think"], inf
+        outcome = self._run_hook(zone, entry, method, SYSTEM_CALLER)
+        if not entry.body or entry.think_at != inf:
+            return  # it has left, or has woken itself
+        if outcome is None or outcome.error is not None:
+            zone.schedule_brain(entry, self._turn.now + FAILED_BRAIN_S)
+        elif isinstance(outcome.result, dict):
+            delay = outcome.result.get("result")
+            if isinstance(delay, int | float) and isfinite(delay):
+                # Half a tick early, so that a delay of n ticks does not take n + 1.
+                zone.schedule_brain(entry, self._turn.now + delay - 0.5 / zone.world.declared.hz)
+            else:
+                self._dispatcher.report(f"{method.name} must return a number of seconds or None")
+
+    def _run_hook(self, zone: Zone, entry: Entry, method: Method, caller: Caller) -> Outcome | None:
+        """Run a handler under the crash guard, or return None if it has crashed workers in this zone."""
+        if not self._enter(method.name, zone.name):
+            return None
+        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now)
+        self._outcomes.apply(outcome, caller)
+        self._router.deliver_local()  # while the crash guard still has its key
+        self._guard.enter(0)
+        return outcome
+
+    def _enter(self, name: str, zone: str) -> bool:
+        method = self._dispatcher.plugins.internals.get(name)
+        if method is None:
+            return False
+        key = self._keys.get((name, zone))
+        if key is None:
+            key = self._keys[name, zone] = key_of("entity", name, zone, method.plugin, method.version)
+        if not self._guard.allows(key, name, method.plugin, method.version):
+            return False
+        self._guard.enter(key)
+        return True
+
+    def _caller_of(self, zone: Zone, entry: Entry) -> Caller:
+        player = zone.players.get(entry.id)
+        return player.caller if player is not None and player.caller is not None else SYSTEM_CALLER
+
+    def _deliver_messages(self) -> Iterator[Zone | None]:
+        """Deliver the queued messages. Longer chains of messages continue in the next tick."""
+        queue = self._messages.queue
+        for _ in range(MESSAGE_ROUNDS):
+            for _ in range(len(queue)):
+                message = queue.popleft()
+                self._messages.deliver(message, self._enter(message.method, message.zone))
+                self._router.deliver_local()
+                self._guard.enter(0)
+                yield self._zones.loaded.get(message.zone)
+
+    # --- once a second ---
+
+    def _sweep(self) -> Iterator[Zone | None]:
+        for zone in list(self._zones.loaded.values()):
+            now = self._turn.now
+            if zone.players:
+                self._park_lingering(zone)
+            elif now >= zone.awake_until:
+                self._zones.awake.pop(zone.name, None)
+                self._ghosts.stop(zone)
+                zone.advance(now)
+                self._hand_over_leaving(zone)
+                zone.end_publication()
+                if now - max(zone.used_at, zone.awake_until) > UNLOAD_S and not zone.moving:
+                    self._zones.loaded.pop(zone.name, None)
+                    self._keys.clear()
+            yield zone
+        while self._spawner.expire_instance():
+            self._router.deliver_local()
+            yield None
+
+    def _park_lingering(self, zone: Zone) -> None:
+        avatar = zone.world.avatar
+        until = self._turn.now - avatar.declared.linger_s
+        for player in [p for p in zone.players.values() if p.controller is None and p.alone_since <= until]:
+            body, on_leave = player.entry.body, avatar.hooks.get("on_leave")
+            if not body:
+                continue
+            caller, outcome = player.caller or SYSTEM_CALLER, Outcome()
+            if on_leave is not None and self._enter(on_leave.name, zone.name):
+                outcome = self._dispatcher.hook(on_leave, body, caller, self._turn.now)
+            # It is parked wherever `on_leave` has teleported it, and must not be handed over first.
+            if body in self._store:
+                self._store.changed_entities.pop(body, None)
+            self._outcomes.apply(outcome, caller)
+            if (entity := self._zones.read(body)) is not None:
+                self._homes.park(entity)
+            self._router.deliver_local()
+            self._guard.enter(0)

@@ -1,0 +1,307 @@
+"""One zone in memory: a grid with its entities and the ghosts of its neighbors'.
+
+The zone has one entry per ID, so an entity that crosses a border neither doubles nor flickers: its own entity
+beats a ghost, and one that leaves stays as a ghost.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from heapq import heappush
+from math import floor, hypot, inf
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final
+
+from connserver.protocol.packing import reusable_item_packer, reusable_packer
+from connserver.protocol.routes import Route, read_route
+from connserver.world import Avatar, Entity
+from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
+from connserver.world.entity import MAX_SPEED
+from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.group.messaging.operations import Binding, ZoneEvent
+from partition.group.worlds.entries import NOWHERE, Entry, Player
+from partition.group.worlds.layout import Region
+
+if TYPE_CHECKING:
+    from partition.group.worlds.frames import Audience
+    from partition.group.worlds.ghosts import Borders
+    from partition.group.worlds.population import Population
+
+COLUMN: Final = 1 << 16
+"""A cell's number is `column * COLUMN + row`, so that the cells around it are at fixed offsets."""
+
+_STEPS = range(-VIEW_CELLS, VIEW_CELLS + 1)
+AROUND: Final = tuple(dx * COLUMN + dy for dx in _STEPS for dy in _STEPS)
+IN_VIEW: Final = frozenset(AROUND)
+"""The offsets of the cells that a player sees."""
+
+HANDOVER_GRACE_S: Final = 1.5
+"""How long an entity that was handed over stays as a ghost until its new zone reports it."""
+
+_pack, _pack_each = reusable_packer(), reusable_item_packer()
+_first = itemgetter(0)
+
+
+class Zone:
+    """The index of one zone. It is *awake*, and ticks, while an avatar is in it or sees into it."""
+
+    def __init__(self, world: WorldKind, region: Region, now: float) -> None:
+        self.world = world
+        self.region = region
+        self.name = region.name
+        self.cell_size = world.declared.cell_size
+        self.used_at = now
+        self.awake_until = 0.0
+        self.busy_s = 0.0
+        """The total time that its ticks and inputs have taken."""
+
+        self.entries: dict[str, Entry] = {}
+        self.cells: dict[int, dict[str, Entry]] = {}
+        self.avatar_cells: dict[int, dict[str, Entry]] = {}
+        self.watchers: dict[int, int] = {}
+        """How many avatars, including ghosts, see each cell."""
+        self.moving: dict[str, Entry] = {}
+        """The entries that may leave their bounds or enter an area."""
+        self.expiring: dict[str, Entry] = {}
+        self.leaving: dict[str, Entry] = {}
+        """Own entities that have walked beyond the margin."""
+        self.brains: list[tuple[float, str]] = []
+        """A heap of (`think_at`, ID), which also has outdated items."""
+
+        self.players: dict[str, Player] = {}
+        self.by_binding: dict[Binding, Player] = {}
+        self.audiences: dict[int, Audience] = {}
+        self.unpublished: dict[str, Entry] = {}
+        """The entries that have changed since the last frames."""
+        self.unshared: dict[str, Entry] = {}
+        """The own entries that have changed since the neighbors were last told."""
+        self.events: list[ZoneEvent] = []
+        self.published_at = now
+        self.borders: Borders | None = None
+        self.population: Population | None = None
+        self._slack = CELL_HYSTERESIS + min(MAX_SPEED / world.declared.hz, 2.0)
+        """How far outside its cell an entity can be between two ticks."""
+
+    def cell_at(self, x: float, y: float) -> int:
+        """Return the cell that contains a point."""
+        return floor(x / self.cell_size) * COLUMN + floor(y / self.cell_size)
+
+    # --- entries ---
+
+    def update(self, entity: Entity, kind: EntityKind, now: float) -> Entry:
+        """Add one of the zone's own entities, or note its changes."""
+        attributes = entity.__dict__
+        key, route = attributes["entity_id"], read_route(attributes["route"])
+        entry = self.entries.get(key) or self._add(str(key), kind, route)
+        is_new = not entry.body
+        if is_new:
+            entry.body, entry.source, entry.epoch = entity._oid, "", entity.epoch
+            entry.user = str(attributes.get("user", ""))
+            entry.bounds = inf, inf, -inf, -inf  # those of a ghost ignore the zone's borders
+            self.expiring.pop(key, None)
+        values = b"".join(_pack_each(map(attributes.__getitem__, kind.public)))
+        if entry.set_row(kind, route, values) or is_new:
+            self.unpublished[entry.id] = self.unshared[entry.id] = entry
+            self.place(entry, now)
+        if kind.is_avatar:
+            player = self.players.get(key) or self.players.setdefault(
+                entry.id, Player(entry, alone_since=now)
+            )
+            player.own = _pack([attributes[name] for name in kind.private])
+            player.ack = attributes["input_ack"]
+        return entry
+
+    def update_ghost(
+        self,
+        key: str,
+        epoch: int,
+        source: str,
+        user: str,
+        kind: EntityKind,
+        route: Route,
+        values: bytes,
+        now: float,
+    ) -> None:
+        """Add a neighbor's entity or note its changes, unless the zone has newer knowledge of it."""
+        entry = self.entries.get(key) or self._add(key, kind, route)
+        if entry.body or (epoch < entry.epoch and entry.cell != NOWHERE):
+            return
+        entry.epoch, entry.source, entry.user = epoch, source, user
+        self.expiring.pop(key, None)
+        if entry.set_row(kind, route, values) or entry.cell == NOWHERE:
+            self.unpublished[key] = entry
+            self.place(entry, now)
+
+    def _add(self, key: str, kind: EntityKind, route: Route) -> Entry:
+        entry = self.entries[key] = Entry(key, kind, route)
+        return entry
+
+    def remove(self, entry: Entry) -> None:
+        """Take an entry out of the grid. It is forgotten once players have been told."""
+        self._disown(entry)
+        entry.source, entry.bounds = "", (inf, inf, -inf, -inf)
+        self.moving.pop(entry.id, None)
+        self.expiring.pop(entry.id, None)
+        self._move(entry, NOWHERE)
+
+    def hand_over(self, entry: Entry, destination: str, now: float) -> None:
+        """Keep an entity that has gone to another zone as a ghost, until that zone reports it."""
+        self._disown(entry)
+        entry.source, entry.epoch, entry.expires = destination, entry.epoch + 1, now + HANDOVER_GRACE_S
+        self.expiring[entry.id] = entry
+
+    def _disown(self, entry: Entry) -> None:
+        if entry.body:
+            entry.body, entry.think_at, entry.is_asleep = 0, inf, False
+            self.unshared[entry.id] = entry
+            self.leaving.pop(entry.id, None)
+            player = self.players.pop(entry.id, None)
+            if player is not None:
+                self.unbind(player)
+
+    def unbind(self, player: Player) -> None:
+        """Stop taking inputs from a player's connection."""
+        if player.controller is not None and self.by_binding.get(player.controller.binding) is player:
+            del self.by_binding[player.controller.binding]
+
+    def end_publication(self) -> None:
+        """Forget the changes and events that players have been sent."""
+        for key, entry in self.unpublished.items():
+            entry.published_cell = entry.cell
+            if entry.cell == NOWHERE:
+                del self.entries[key]
+        self.unpublished.clear()
+        self.events.clear()
+
+    # --- the grid ---
+
+    def advance(self, now: float) -> None:
+        """Move the walking entities to their cells, and drop the ghosts that no zone has claimed."""
+        for entry in [entry for entry in self.moving.values() if entry.check_at <= now]:
+            self.place(entry, now)
+        if self.expiring:
+            for entry in [entry for entry in self.expiring.values() if entry.expires <= now]:
+                self.remove(entry)
+
+    def place(self, entry: Entry, now: float) -> None:
+        """Put an entry into the cell of its position, and schedule the next check."""
+        route = entry.route
+        x, y = entry.x, entry.y = route.position(now)
+        left, top, right, bottom = entry.bounds
+        if not (left <= x < right and top <= y < bottom):
+            left, top, right, bottom = entry.bounds = self._bounds_at(x, y, is_own=bool(entry.body))
+            if (cell := self.cell_at(x, y)) != entry.cell:
+                self._move(entry, cell)
+            if entry.body and not self.region.holds(x, y):
+                self.leaving[entry.id] = entry
+        xs, ys = route.xs, route.ys
+        if now >= route.end:
+            self.moving.pop(entry.id, None)
+        elif left <= min(xs) and max(xs) < right and top <= min(ys) and max(ys) < bottom:
+            if entry.body and "areas" in entry.kind.hooks:
+                self.moving[entry.id], entry.check_at = entry, route.end
+            else:
+                self.moving.pop(entry.id, None)
+        else:
+            entry.check_at = min(now + min(x - left, right - x, y - top, bottom - y) / route.speed, route.end)
+            self.moving[entry.id] = entry
+
+    def _bounds_at(self, x: float, y: float, *, is_own: bool) -> tuple[float, float, float, float]:
+        size, region = self.cell_size, self.region
+        left, top = floor(x / size) * size - CELL_HYSTERESIS, floor(y / size) * size - CELL_HYSTERESIS
+        right, bottom = left + size + 2 * CELL_HYSTERESIS, top + size + 2 * CELL_HYSTERESIS
+        if not is_own:
+            return left, top, right, bottom
+        margin = HANDOVER_MARGIN
+        return (
+            max(left, region.left - margin),
+            max(top, region.top - margin),
+            min(right, region.right + margin),
+            min(bottom, region.bottom + margin),
+        )
+
+    def _move(self, entry: Entry, cell: int) -> None:
+        before, entry.cell = entry.cell, cell
+        self.unpublished[entry.id] = entry
+        if entry.body:
+            self.unshared[entry.id] = entry
+        _move_between(self.cells, entry, before)
+        if entry.kind.is_avatar:
+            _move_between(self.avatar_cells, entry, before)
+            self._move_view(before, cell)
+        if entry.is_asleep and cell in self.watchers:
+            self.schedule_brain(entry, 0.0)
+
+    def _move_view(self, before: int, cell: int) -> None:
+        """Count an avatar's view, and wake the brains that have come into it."""
+        watchers = self.watchers
+        for offset in AROUND if cell != NOWHERE else ():
+            seen = cell + offset
+            watchers[seen] = count = watchers.get(seen, 0) + 1
+            if count == 1 and seen in self.cells:
+                for entry in self.cells[seen].values():
+                    if entry.is_asleep:
+                        self.schedule_brain(entry, 0.0)
+        for offset in AROUND if before != NOWHERE else ():
+            seen = before + offset
+            if watchers[seen] == 1:
+                del watchers[seen]
+            else:
+                watchers[seen] -= 1
+
+    def schedule_brain(self, entry: Entry, due: float) -> None:
+        """Let an entity think at the first tick from `due` on."""
+        entry.think_at, entry.is_asleep = due, False
+        heappush(self.brains, (due, entry.id))
+
+    # --- queries ---
+
+    def neighbors(
+        self, key: str, x: float, y: float, cls: type[Entity], radius: float, now: float
+    ) -> list[Entity]:
+        """Return the entities of a class within `radius` of a point, nearest first, without the entity
+        `key`.
+        """
+        grid = self.avatar_cells if issubclass(cls, Avatar) else self.cells
+        size, reach = self.cell_size, radius + self._slack
+        rows = range(floor((y - reach) / size), floor((y + reach) / size) + 1)
+        found = []
+        for column in range(floor((x - reach) / size), floor((x + reach) / size) + 1):
+            for row in rows:
+                entries = grid.get(column * COLUMN + row)
+                for entry in entries.values() if entries else ():
+                    if issubclass(entry.kind.cls, cls) and entry.id != key:
+                        other_x, other_y = entry.route.position(now)
+                        if (distance := hypot(other_x - x, other_y - y)) <= radius:
+                            found.append((distance, entry))
+        if not found:
+            return []
+        found.sort(key=_first)
+        return [entry.read_only_copy(self.region.place) for _, entry in found]
+
+    def entries_in(self, cells: Iterable[int]) -> list[Entry]:
+        """Return the entries in some cells."""
+        return [entry for entries in filter(None, map(self.cells.get, cells)) for entry in entries.values()]
+
+    def check_invariants(self) -> None:
+        """Assert that the grids and the counts of watchers agree with the entries."""
+        placed = {key: entry.cell for key, entry in self.entries.items() if entry.cell != NOWHERE}
+        assert placed == {key: cell for cell, entries in self.cells.items() for key in entries}
+        watchers: defaultdict[int, int] = defaultdict(int)
+        for cell, entries in self.avatar_cells.items():
+            for offset in AROUND:
+                watchers[cell + offset] += len(entries)
+        assert watchers == self.watchers
+        avatars = {key for key, entry in self.entries.items() if entry.body and entry.kind.is_avatar}
+        assert avatars == self.players.keys()
+        assert all(self.players.get(player.entry.id) is player for player in self.by_binding.values())
+
+
+def _move_between(grid: dict[int, dict[str, Entry]], entry: Entry, before: int) -> None:
+    if before != NOWHERE:
+        del grid[before][entry.id]
+        if not grid[before]:
+            del grid[before]
+    if entry.cell != NOWHERE:
+        grid.setdefault(entry.cell, {})[entry.id] = entry

@@ -1,0 +1,177 @@
+"""The zones of a group that are in memory. A zone is loaded from its entities' bodies when it is first
+needed.
+
+A new primary therefore loads only the zones with players, however large the world is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from connserver.errors import PluginLoadError
+from connserver.protocol.ids import partition_of
+from connserver.protocol.routes import read_route
+from connserver.world import Entity
+from connserver.world.world import avatar_id
+from partition.callbacks.effects import Caller
+from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.group.core import Core
+from partition.group.worlds.entries import NOWHERE, Entry, Player
+from partition.group.worlds.layout import region_named, world_of
+from partition.group.worlds.records import StoredPlayer, locator_id, player_id
+from partition.group.worlds.zone import Zone
+from partition.objects.stored_form import DamagedObject
+
+FIRST_THOUGHT_S: Final = 1.0
+"""The brains of a zone that is loaded are spread over this time."""
+
+AWAKE_S: Final = 3.0
+"""How long a zone keeps ticking after the last avatar has gone."""
+
+
+class ZoneRegistry:
+    """Loads zones, and keeps their indexes in step with the entities. Implements `Zones` for callbacks."""
+
+    def __init__(self, core: Core) -> None:
+        self.loaded: dict[str, Zone] = {}
+        self.awake: dict[str, Zone] = {}
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._objects = core.objects
+        self._turn = core.turn
+
+    def clear(self) -> None:
+        """Forget all zones, because their entries belong to other plugins."""
+        self.loaded.clear()
+        self.awake.clear()
+
+    def get(self, name: str) -> Zone | None:
+        """Return a zone of this group, loading it if needed. None if no attached world has such a zone."""
+        zone = self.loaded.get(name)
+        if zone is None:
+            world = self._dispatcher.plugins.worlds.get(world_of(name))
+            region = region_named(world.declared, name) if world is not None else None
+            if world is None or region is None:
+                return None
+            zone = self.loaded[name] = Zone(world, region, self._turn.now)
+            self._load(zone)
+        zone.used_at = self._turn.now
+        return zone
+
+    def _load(self, zone: Zone) -> None:
+        random = self._dispatcher.random
+        for entity in self.bodies(zone.world, partition_of(zone.region.address)):
+            if entity.zone != zone.name:
+                continue
+            if self.belongs(entity, zone):
+                self.index(entity, zone, FIRST_THOUGHT_S * random.random())
+            else:
+                self._store.changed_entities[entity._oid] = entity
+
+    def bodies(self, world: WorldKind, partition: int) -> Iterator[Entity]:
+        """Yield the readable entities of a world that are stored in a partition."""
+        for kind in world.kinds:
+            for body in sorted(self._store.of_kind(kind.kind, partition)):
+                if (entity := self.read(body)) is not None:
+                    yield entity
+
+    def read(self, body: int) -> Entity | None:
+        """Return an entity, or None if there is none that the attached plugins can read.
+
+        During a reload, one can arrive from a group that already has a newer schema. It is indexed when this
+        group switches plugins too.
+        """
+        try:
+            entity = self._store.live(body)
+        except (PluginLoadError, DamagedObject):
+            return None
+        return entity if isinstance(entity, Entity) and entity.route else None
+
+    def belongs(self, entity: Entity, zone: Zone) -> bool:
+        """Whether an entity's position is still in this zone."""
+        region = zone.region
+        return entity.place == region.place and region.holds(
+            *read_route(entity.route).position(self._turn.now)
+        )
+
+    def index(self, entity: Entity, zone: Zone, think_in_s: float = 0.0) -> None:
+        """Add an entity to its zone's index, or note its changes."""
+        known = zone.entries.get(entity.entity_id)
+        is_new = known is None or not known.body
+        kind: EntityKind = self._dispatcher.plugins.entities[type(entity)]
+        entry = zone.update(entity, kind, self._turn.now)
+        if is_new and "think" in kind.hooks:
+            zone.schedule_brain(entry, self._turn.now + think_in_s)
+        if is_new and kind.is_avatar:
+            self.attach(zone, zone.players[entry.id])
+
+    def attach(self, zone: Zone, player: Player) -> None:
+        """Apply an avatar's `StoredPlayer`."""
+        body = player.entry.body
+        stored = self._objects.get(player_id(body), StoredPlayer)
+        zone.unbind(player)
+        self.wake(zone)
+        if stored is None:
+            return
+        controller = player.controller = stored.controller
+        player.alone_since, player.needs_whole = stored.alone_since, True
+        if controller is not None:
+            zone.by_binding[controller.binding] = player
+            player.caller = Caller(
+                user=stored.user, session=controller.session, name=controller.name, roles=controller.roles
+            )
+            source = f"{controller.session:x}.{controller.join}"
+            entity = self._store.live(body)
+            if entity is not None and entity.__dict__["input_source"] != source:
+                entity.__dict__["input_source"] = source  # a new join numbers its inputs from 1 again
+                self.acknowledge(player, 0)
+
+    def acknowledge(self, player: Player, number: int) -> None:
+        """Record the number of a player's last input. It is saved and handed over with the input's
+        effects.
+        """
+        body = player.entry.body
+        entity = self._store.live(body)
+        assert entity is not None
+        player.ack = entity.__dict__["input_ack"] = number
+        self._store.transients_changed(body, {"input_ack": None, "input_source": None})
+
+    def wake(self, zone: Zone) -> None:
+        """Keep a zone ticking for the next AWAKE_S."""
+        zone.awake_until = self._turn.now + AWAKE_S
+        self.awake[zone.name] = zone
+
+    def own_entry(self, zone_name: str, key: str) -> tuple[Zone, Entry] | None:
+        """Return a loaded zone with its entry for an entity that it owns."""
+        zone = self.loaded.get(zone_name)
+        entry = zone.entries.get(key) if zone is not None else None
+        return (zone, entry) if zone is not None and entry is not None and entry.body else None
+
+    # --- for callbacks ---
+
+    def prepare(self, body: int) -> None:
+        """Bring the zone of a callback's target up to date. Queries only read, so they can be interrupted."""
+        entity = self.read(body)
+        if entity is not None and entity.zone and entity.zone not in self.awake:
+            zone = self.get(entity.zone)
+            if zone is not None:
+                zone.advance(self._turn.now)
+
+    def neighbors(self, entity: Entity, cls: type[Entity], radius: float, now: float) -> list[Entity]:
+        """See `Entity.neighbors`. A parked entity, or one that has just left its map, has none."""
+        zone = self.loaded.get(entity.zone)
+        if zone is None or entity.place != zone.region.place:
+            return []
+        return zone.neighbors(entity.entity_id, *read_route(entity.route).position(now), cls, radius, now)
+
+    def find(self, entity: Entity, key: str) -> Entity | None:
+        """Return a read-only copy of an entity that this one's zone knows."""
+        zone = self.loaded.get(entity.zone)
+        entry = zone.entries.get(key) if zone is not None and entity.place == zone.region.place else None
+        return None if entry is None or entry.cell == NOWHERE else entry.read_only_copy(entity.place)
+
+    def avatar_of(self, world: str, user: int) -> int:
+        """Return the ID of the avatar of a user of this group, or 0 if it has none."""
+        avatar = avatar_id(world, user)
+        return avatar if avatar in self._store or locator_id(avatar) in self._store else 0

@@ -1,0 +1,114 @@
+"""What a client of a `TestWorld` sees of a world, and its inputs."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from typing import TYPE_CHECKING, Any
+
+from connserver.errors import ClientError
+from connserver.protocol.model import Message, Value
+from connserver.protocol.world_state import SeenEntity, WorldEvent, WorldState
+
+if TYPE_CHECKING:
+    from partition.testing.client import Client
+
+
+class WorldView:
+    """A test client's view of a world, returned by `Client.world`. It changes as `TestWorld.advance` runs.
+
+    Entities are dicts of their visible fields, with `id`, `kind`, `x` and `y`.
+
+    Example:
+
+        from connserver.world import Avatar, TileMap, World
+
+        plugin = Plugin("park", "1.0")
+        park = World(plugin, "park", TileMap.empty(64, 64))
+
+        @park.avatar("walker")
+        class Walker(Avatar):
+            pass
+
+        world = TestWorld([plugin])
+        ann = world.login("ann").world("park")
+        ann.walk_to(40, 30)
+        world.advance(5)
+        assert (ann.me["x"], ann.me["y"]) == (40, 30)
+    """
+
+    def __init__(self, client: Client, name: str) -> None:
+        self._client = client
+        self._name = name
+        self._state = WorldState()
+        self._events: list[WorldEvent] = []
+        self._unacknowledged: list[tuple[int, str, Message]] = []
+        self._last_input = 0
+
+    @property
+    def me(self) -> dict[str, Any]:
+        """The player's avatar, including its private fields."""
+        return self._describe(self._state.entities[self._state.avatar])
+
+    @property
+    def map(self) -> str:
+        """The name of the avatar's map."""
+        return str(self._state.description["map"]["name"])
+
+    def entities(self, kind: str = "") -> list[dict[str, Any]]:
+        """Return the other entities in view, or those of one kind, nearest first."""
+        me, state = self.me, self._state
+        others = [e for e in state.entities.values() if e.id != state.avatar and kind in ("", e.kind)]
+        return sorted(
+            map(self._describe, others), key=lambda e: (e["x"] - me["x"]) ** 2 + (e["y"] - me["y"]) ** 2
+        )
+
+    def events(self) -> list[WorldEvent]:
+        """Return the events since the previous call, each with `name`, `entity`, `x`, `y` and `fields`."""
+        events, self._events = self._events, []
+        return events
+
+    def call(self, method: str, /, **fields: Any) -> Message:
+        """Call a method of the avatar, and return the reply."""
+        return self._client.call(method, room=self._name, **fields)
+
+    def input(self, method: str, /, **fields: Any) -> None:
+        """Send an input to a fast method of the avatar. If it is rejected, `Client.events` has the reason."""
+        self._last_input += 1
+        self._unacknowledged.append((self._last_input, method, self._client._as_sent(fields)))
+        self._send(self._unacknowledged[-1:])
+        self._client._cluster.settle()
+
+    def walk_to(self, x: float, y: float) -> None:
+        """Send the input `avatar.walk`, as a click on this point does."""
+        self.input("avatar.walk", x=x, y=y)
+
+    def leave(self) -> None:
+        """Leave the world. Raises `ClientError` if the client is not in it."""
+        reply = self._client.call("room.leave", room=self._name)
+        if reply["status"] != 0:
+            raise ClientError(str(reply["error"]), str(reply["reason"]))
+
+    def _describe(self, entity: SeenEntity) -> dict[str, Any]:
+        x, y = entity.route.position(self._client._cluster.now)
+        return {**deepcopy(entity.fields), "id": entity.id, "kind": entity.kind, "x": x, "y": y}
+
+    def _send(self, inputs: list[tuple[int, str, Message]]) -> None:
+        for number, method, fields in inputs if self._state.zone else ():
+            frame: list[Value] = [self._state.zone, number, method, fields, 0.0]
+            self._client._cluster.queue_input(self._client, frame)
+
+    def _receive(self, frame: Message) -> None:
+        changes = self._state.apply(frame)
+        if changes is not None:
+            self._events += changes.events
+            self._unacknowledged = [
+                pending for pending in self._unacknowledged if pending[0] > self._state.ack
+            ]
+            if changes.is_whole:
+                self._send(self._unacknowledged)
+
+    def _checkpoint(self) -> tuple[Any, ...]:
+        return deepcopy((self._state, self._events, self._unacknowledged, self._last_input))
+
+    def _restore(self, checkpoint: tuple[Any, ...]) -> None:
+        self._state, self._events, self._unacknowledged, self._last_input = deepcopy(checkpoint)

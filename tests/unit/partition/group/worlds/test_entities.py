@@ -1,0 +1,251 @@
+"""Spawn points, brains, areas, instances and reloads, and what a handler may do with other entities."""
+
+import math
+
+import pytest
+
+from connserver import ClientError, Context, Plugin
+from connserver.errors import PluginLoadError
+from connserver.world import Avatar, Entity, TileMap, World, nearby
+from partition.testing import TestWorld
+from tests.support.realm import PURSE, Options, enter, field, realm
+
+ARENA = {"start": [(10, 10)], "monster": [(12, 10), (60, 60)]}
+
+
+def kill(world, view):
+    view.input("realm.hit", target=view.entities("monster")[0]["id"])
+    world.advance(0.3)
+
+
+def test_spawn_points_fill_only_near_players_and_respawn_through_a_restart():
+    world = TestWorld([realm(field(**ARENA)).plugin])
+    assert world.all("monster") == {}
+    ann = enter(world, "ann")
+    (first,) = world.all("monster")
+    kill(world, ann)
+    world.restart(seconds=1)
+    world.advance(2)
+    assert world.all("monster") == {}
+    world.advance(3)
+    assert len(ann.entities("monster")) == 1 and list(world.all("monster")) != [first]
+    world.check()
+
+
+def test_without_respawn_a_spawn_point_stays_empty_and_a_reload_can_add_points():
+    options = Options(respawn_s=None)
+    world = TestWorld([realm(field(**ARENA), options=options).plugin])
+    ann = enter(world, "ann")
+    kill(world, ann)
+    world.use([realm(field(start=[(10, 10)], monster=[(12, 10), (12, 12)]), options=options).plugin])
+    world.advance(30)
+    assert [monster["y"] for monster in ann.entities("monster")] == [12.5]
+
+
+def test_brains_sleep_while_unseen():
+    game = realm(field(start=[(2, 2)], monster=[(28, 2)]))
+    world = TestWorld([game.plugin])
+    ann = enter(world, "ann")
+    world.advance(5)
+    assert len(world.all("monster")) == 1 and game.thoughts == []
+    ann.input("realm.jump", x=25, y=2)
+    world.advance(5)
+    assert len(game.thoughts) == 5
+
+
+def test_a_failing_brain_is_rolled_back_and_paused():
+    game = realm(field(**ARENA))
+
+    def think(self, ctx):
+        self.hp = 1
+        self.walk_to(20, 20)
+        game.thoughts.append(1 / 0)
+
+    game.Monster.think = think
+    world = TestWorld([game.plugin])
+    ann = enter(world, "ann")
+    world.advance(3)
+    assert [(monster["hp"], monster["x"]) for monster in ann.entities()] == [(10, 12.5)]
+    assert len(world.incidents) == 1
+
+
+def test_a_brain_that_returns_none_waits_to_be_woken():
+    game = realm(field(**ARENA))
+    game.Monster.think = lambda self, ctx: game.thoughts.append(ctx.now)
+    game.Monster.hurt = lambda self, ctx, by, damage: self.wake()
+    world = TestWorld([game.plugin])
+    ann = enter(world, "ann")
+    world.advance(5)
+    kill(world, ann)
+    assert len(game.thoughts) == 2
+
+
+def test_a_world_without_players_goes_to_sleep_and_is_unloaded():
+    world = TestWorld([realm(field(**ARENA)).plugin], 1)
+    enter(world, "ann").leave()
+    world.advance(80)
+    (group,) = world._cluster.groups
+    assert group.worlds.zones.loaded == {} and group.worlds.ticks.next_due() == math.inf
+
+
+def test_an_area_is_entered_once_even_if_a_handover_happens_inside_it():
+    world = TestWorld([realm(field(start=[(30, 10)], shrine=[(36, 10)])).plugin], 4)
+    ann = enter(world, "ann")
+    ann.walk_to(40.5, 10.5)
+    world.advance(4)
+    assert ann.me["visits"] == ["in", "out"]
+
+
+def test_each_instance_has_its_own_entities_until_it_is_abandoned():
+    world = TestWorld([realm(field(start=[(10, 10)], portal=[(12, 10)]), instance_kept_s=5).plugin], 4)
+    ann, bob = enter(world, "ann"), enter(world, "bob")
+    for view in (ann, bob):
+        view.walk_to(14.5, 10.5)
+    world.advance(2)
+    kill(world, ann)
+    assert (ann.map, [e["kind"] for e in ann.entities()], [e["kind"] for e in bob.entities()]) == (
+        "cave",
+        ["loot"],
+        ["monster"],
+    )
+    ann.input("realm.jump", x=10, y=10, map="land")
+    world.advance(8)
+    assert world.all("loot") == {} and len(world.all("monster")) == 1
+    ann.walk_to(14.5, 10.5)
+    world.advance(1)
+    assert [entity["kind"] for entity in ann.entities()] == ["monster"]
+    world.check()
+
+
+def test_any_handler_can_spawn_and_an_entity_can_expire():
+    game = realm()
+    game.scripts["gift"] = lambda me, ctx: game.world.spawn(game.Loot, at=(11, 11), gold=3).ref
+    world = TestWorld([game.plugin], 4)
+    ann = enter(world, "ann")
+    loot = world.login("god").call("game.run", script="gift")["result"]
+    world.advance(0.2)
+    assert [(each["id"], each["gold"]) for each in ann.entities()] == [(loot, 3)]
+    ann.leave()
+    world.advance(600)
+    assert world.all("loot") == {}
+    world.check()
+
+
+def test_a_failed_handler_spawns_nothing():
+    game = realm()
+    game.scripts["fail"] = lambda me, ctx: (me.spawn(game.Loot), me.teleport((50, 50)), me.remove(), 1 / 0)
+    world = TestWorld([game.plugin])
+    ann = enter(world, "ann")
+    assert ann.call("realm.run", script="fail")["error"] == "plugin_error"
+    world.advance(1)
+    assert world.all("loot") == {} and ann.me["x"] == 10.5
+
+
+@pytest.mark.parametrize(
+    ("script", "message"),
+    [
+        (lambda me, ctx: setattr(me.nearest(Entity, 5), "hp", 0), "is read-only here"),
+        (lambda me, ctx: me.nearest(Entity, 5).secret, "cannot see the field 'secret'"),
+        (lambda me, ctx: me.nearest(Entity, 5).remove(), "another entity cannot be removed"),
+        (lambda me, ctx: ctx.objects.get(me.nearest(Entity, 5)), "cannot reach entities"),
+        (lambda me, ctx: ctx.objects.where(type(me)), "cannot reach entities"),
+        (lambda me, ctx: me.neighbors(Entity, 9), "from 0 to the world's `sight`"),
+        (lambda me, ctx: me.spawn(type(me)), "is an avatar"),
+        (lambda me, ctx: me.teleport((99, 0)), "outside the map"),
+        (lambda me, ctx: me.teleport(map="moon"), "has no map 'moon'"),
+        (lambda me, ctx: me.teleport("well"), "no object with the name 'well'"),
+        (lambda me, ctx: me.walk_to(11, 11, speed=math.nan), "the speed must be"),
+        (lambda me, ctx: me.emit("big", text="x" * 2000), "at most 1024"),
+    ],
+)
+def test_a_mistake_in_a_handler_is_explained(script, message):
+    game = realm(field(**ARENA))
+    game.scripts["mistake"] = script
+    world = TestWorld([game.plugin])
+    enter(world, "ann").call("realm.run", script="mistake")
+    assert message in "".join(world.incidents.values())
+
+
+def test_operators_can_edit_an_entity_but_not_move_or_create_one():
+    world = TestWorld([realm().plugin])
+    ann = enter(world, "ann")
+    with pytest.raises(ClientError, match="the server manages the field 'zone'"):
+        world.put(ann.me["id"], zone="elsewhere")
+    with pytest.raises(ClientError, match="must be spawned"):
+        world.create("loot", entity_id=ann.me["id"])
+
+
+def test_a_reload_cannot_change_the_zones_of_a_map():
+    world = TestWorld([realm().plugin])
+    enter(world, "ann")
+    with pytest.raises(PluginLoadError, match="a width of 33 to 64"):
+        world.use([realm(field(100, 64)).plugin])
+    world.use([realm(field(50, 64)).plugin])
+
+
+def small_game(schema, maps=("land", "cave")):
+    plugin = Plugin("game", str(schema))
+    world = World(plugin, "realm", {name: TileMap.empty(40, 40) for name in maps})
+    fields = (
+        {"gold": PURSE, "hp": nearby(7, fast=True)}
+        if schema == 1
+        else {"coins": nearby(0), "life": nearby(0, fast=True)}
+    )
+    on_join = {"on_join": lambda self, ctx: self.teleport((3, 3), map="cave")} if "cave" in maps else {}
+    hero = type("Hero", (Avatar,), {"__annotations__": dict.fromkeys(fields, int), **fields, **on_join})
+    world.avatar("hero", schema=schema)(hero)
+    if schema == 2:
+        plugin.migrate("hero", to=2, renamed={"gold": "coins", "hp": "life"})
+    return plugin
+
+
+def test_entities_migrate_and_avatars_leave_a_removed_map():
+    world = TestWorld([small_game(1)], 4)
+    ann = enter(world, "ann")
+    assert ann.map == "cave"
+    world.use([small_game(2, ["land"])])
+    world.advance(0.3)
+    assert (ann.map, ann.me["x"], ann.me["coins"], ann.me["life"]) == ("land", 20, PURSE, 7)
+    world.check()
+
+
+def with_misspelt_hook(world):
+    @world.entity("bat")
+    class Bat(Entity):
+        def on_spawned(self, ctx: Context) -> None: ...
+
+
+def with_reserved_field(world):
+    @world.entity("bat")
+    class Bat(Entity):
+        x: int = 0
+
+
+def with_untyped_field(world):
+    @world.entity("bat")
+    class Bat(Entity):
+        hp = nearby(1)
+
+
+def with_required_field(world):
+    @world.entity("monster")
+    class Monster(Entity):
+        hp: int
+
+
+@pytest.mark.parametrize(
+    ("declare", "message"),
+    [
+        (with_misspelt_hook, "never calls on_spawned"),
+        (with_reserved_field, "every entity has an attribute 'x'"),
+        (with_untyped_field, "its type is missing"),
+        (with_required_field, "lacks a property"),
+    ],
+)
+def test_a_mistake_in_a_declaration_names_its_line(declare, message):
+    plugin = Plugin("game", "1")
+    world = World(plugin, "realm", field(**ARENA))
+    world.avatar("hero")(type("Hero", (Avatar,), {}))
+    declare(world)
+    with pytest.raises(PluginLoadError, match=rf"test_entities.py:\d+: .*{message}"):
+        TestWorld([plugin])
