@@ -30,7 +30,7 @@ def report(
     primary = active.primary if active else None
 
     if state.problem and not (archive and archive.error):
-        storage, storage_error = state.trouble, state.problem
+        storage, storage_error = state.archive_state, state.problem
     else:
         storage, storage_error = (archive.state, archive.error) if archive else ("standby", "")
     applied = backup.applied if backup else 0

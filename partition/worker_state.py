@@ -90,7 +90,7 @@ class WorkerState:
         )
 
     @property
-    def trouble(self) -> str:
+    def archive_state(self) -> str:
         """The state of the archive, if there is a problem."""
         return "foreign" if self._loader.is_foreign else "down"
 

@@ -57,11 +57,11 @@ SHARE_TICK_INTERVALS = 1.2
 intervals (60 ms by default).
 """
 
-GATHER_INTERVALS = 0.4
-"""Work that cannot wait for the next tick gets its own, after at least this many send intervals."""
+MIN_TICK_DELAY_INTERVALS = 0.4
+"""A request can bring the next tick forward, but not closer than this, so that a burst shares one tick."""
 
 MAX_TICK_CHECKS = 8
-"""After this many requests within GATHER_INTERVALS, a tick is cheaper than checking whether each needs
+"""After this many requests within that delay, a tick is cheaper than checking whether each needs
 one.
 """
 
@@ -415,7 +415,7 @@ class Primary:
         ):
             # something was executed, which may have set a timer or changed values
             self._tick_checked_at = self.group.now
-            wait = GATHER_INTERVALS * interval_s
+            wait = MIN_TICK_DELAY_INTERVALS * interval_s
             if now - self._tick_checks[0] >= wait:
                 wait = max(self.group.scheduler.ticks.next_after_request() - self.group.now, wait)
             self._tick_checks.append(now)
