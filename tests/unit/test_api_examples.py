@@ -80,7 +80,7 @@ def test_the_examples_of_a_name_work(
     value = getattr(import_module(module), name)
     docstrings = [f"{definition.docstring}\n" for definition in ENTRIES[module, name]]
     examples = [example for docstring in docstrings for example in GENERATOR["EXAMPLE"].findall(docstring)]
-    assert examples
+    assert examples, f"the docstring of {name} needs an `Example:`"
     for example in map(dedent, examples):
         if module == "partition.testing":
             monkeypatch.chdir(ROOT)
