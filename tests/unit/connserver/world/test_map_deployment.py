@@ -1,0 +1,88 @@
+"""Maps as users get them: the extra, files in a plugin's package, and the manual's examples."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from connserver.errors import PluginLoadError
+from connserver.plugin.package import pack
+from connserver.world.maps import TileMap
+from connserver.world.maps.extra import install_command
+from partition.callbacks.loader import load_manifest
+from partition.versions.staging import StagingFolder
+from tests.clients import slide_vectors
+from tests.support.docs import DOCS
+
+
+def test_the_libraries_are_imported_with_the_first_map() -> None:
+    code = """
+import os, sys
+os.environ.pop("OPENBLAS_NUM_THREADS", None)
+from connserver.world.maps import TileMap
+assert "numpy" not in sys.modules
+tiles = TileMap.from_text(".#.\\n...")
+before = set(sys.modules)
+assert tiles.find_path(0, 0, 2, 0) and tiles.chunk(0, 0) and tiles.describe()
+assert set(sys.modules) == before
+import psutil
+assert psutil.Process().num_threads() == 1
+"""
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_a_missing_extra_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "tcod.path", None)
+    with pytest.raises(PluginLoadError, match=r"connserver\[world\].* run: "):
+        TileMap.empty(1, 1)
+
+
+@pytest.mark.parametrize(
+    ("file", "pattern"),
+    [
+        (".made-1-2", r"\S+/cs --install-world"),
+        ("pipx_metadata.json", r"pipx inject connserver .*'numpy.*'tcod[^;]*"),
+        ("pyvenv.cfg", r"uv pip install --python \S+/.venv/bin/python .*'tcod[^;]*"),
+        ("other", r".*python.* -m pip install .*'tcod[^;]*"),
+    ],
+)
+def test_the_command_fits_the_installation(tmp_path: Path, file: str, pattern: str) -> None:
+    (tmp_path / ".venv").mkdir()
+    (tmp_path / ".venv" / file).write_text("home = /usr/bin\nuv = 0.9.0\n")
+    assert re.fullmatch(pattern, install_command(tmp_path / ".venv"))
+
+
+def test_a_map_is_deployed_with_its_plugin(tmp_path: Path) -> None:
+    folder = tmp_path / "realm"
+    folder.mkdir()
+    (folder / "plugin.toml").write_text(
+        'name = "realm"\nversion = "1"\nlanguage = "python"\nentry = "main.py"\n'
+    )
+    (folder / "main.py").write_text(
+        "from pathlib import Path\nfrom connserver import Plugin\nfrom connserver.world.maps import TileMap\n"
+        'plugin = Plugin("realm", version="1")\nTileMap.load(Path(__file__).with_name("realm.tmx"))\n'
+    )
+    text = '<map orientation="{}" width="1" height="1" tilewidth="8" tileheight="8"/>'
+    staged = []
+    for orientation in ("orthogonal", "hexagonal"):
+        (folder / "realm.tmx").write_text(text.format(orientation))
+        staged.append(StagingFolder(tmp_path / "node").add(pack(folder).data, str(folder)))
+    assert load_manifest(staged[0].manifest).name == "realm"
+    with pytest.raises(PluginLoadError, match=r"main.py:5: MapError: .*realm.tmx: the map is hexagonal"):
+        load_manifest(staged[1].manifest)
+
+
+def test_the_manual_is_right_and_specifies_sliding() -> None:
+    example, _, specification = re.findall(r"```python\n(.*?)```", (DOCS / "maps.md").read_text(), re.DOTALL)
+    names: dict = {}
+    exec(example + specification, names)
+    vectors = json.loads(slide_vectors.FILE.read_text())
+    tiles = TileMap.from_text("\n".join(vectors["rows"]))
+    for case in vectors["cases"]:
+        route = case.pop("route")
+        assert names["slide"](tiles.is_free, **case) == route

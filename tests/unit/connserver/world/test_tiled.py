@@ -1,0 +1,264 @@
+"""Loading maps of the Tiled editor."""
+
+from __future__ import annotations
+
+import base64
+import gzip
+import json
+import struct
+import tracemalloc
+import zlib
+from pathlib import Path
+
+import pytest
+
+from connserver.world.maps import MapError, TileMap
+from connserver.world.maps.tiled.tile_data import zstd
+
+FLIPPED = 0xF000_0000
+GIDS = [1, 0, 2 | FLIPPED, 0, 0, 1]
+COMPRESSORS = {"": bytes, "gzip": gzip.compress, "zlib": zlib.compress, "zstd": zstd.compress}
+TILESET = """<tileset name="land" tilewidth="16" tileheight="8" spacing="1" margin="1" {}>
+  <image source="land.png" width="69" height="19"/>
+  <tile id="1" class="tree">
+    <properties><property name="wood" type="int" value="3"/></properties>
+    <objectgroup><object x="1" y="1" width="4" height="4"/></objectgroup>
+  </tile>
+  <tile id="2"><properties>
+    <property name="collides" type="bool" value="true"/><property name="opaque" value="false"/>
+  </properties></tile>
+  <tile id="3"><properties><property name="solid" type="bool" value="false"/></properties></tile>
+  <tile id="4"><properties><property name="opaque" type="bool" value="true"/></properties></tile>
+</tileset>"""
+EMBEDDED = TILESET.format('firstgid="1"')
+
+
+def tmx(body: str, width: int = 3, height: int = 2, **attributes: object) -> str:
+    attributes = {"orientation": "orthogonal", "tilewidth": 16, "tileheight": 8, **attributes}
+    text = " ".join(f'{name}="{value}"' for name, value in attributes.items())
+    return f'<map width="{width}" height="{height}" {text}>{body}</map>'
+
+
+def layer(name: str, csv: str, attributes: str = "", properties: str = "") -> str:
+    return f'<layer name="{name}" {attributes}>{properties}<data encoding="csv">\n{csv}\n</data></layer>'
+
+
+def tmj(*layers: dict[str, object], **fields: object) -> str:
+    header = {"orientation": "orthogonal", "tilewidth": 16, "tileheight": 8, "width": 3, "height": 2}
+    return json.dumps({**header, "layers": layers, **fields})
+
+
+def packed(data: bytes, compression: str) -> str:
+    text = base64.b64encode(data).decode()
+    return (
+        f'<layer name="walls"><data encoding="base64" compression="{compression}">\n {text}\n</data></layer>'
+    )
+
+
+def load(folder: Path, text: str, collision: str | list[str] | None = None) -> TileMap:
+    (folder / "realm.tmx").write_text(text, encoding="utf-8")
+    return TileMap.load(folder / "realm.tmx", collision=collision)
+
+
+def picture(tiles: TileMap) -> str:
+    """Draw walls as #, water as ~, hedges as % and the rest as dots, with spaces between rows."""
+    return " ".join(
+        "".join("#~%."[2 * tiles.is_free(x, y) + tiles.line_of_sight(x, y, x, y)] for x in range(tiles.width))
+        for y in range(tiles.height)
+    )
+
+
+def every_format() -> list[str]:
+    walls = {"type": "tilelayer", "name": "walls"}
+    elements = "".join(f'<tile gid="{gid}"/>' if gid else "<tile/>" for gid in GIDS)
+    texts = [
+        tmx(layer("walls", ",\n".join(map(str, GIDS)))),
+        '<?xml version="1.0"?><!DOCTYPE map SYSTEM "map.dtd">'
+        + tmx(f'<layer name="walls"><data>{elements}</data></layer>'),
+        "\ufeff" + tmj({**walls, "data": GIDS}),
+    ]
+    for name, compress in COMPRESSORS.items():
+        data = compress(struct.pack("<6I", *GIDS))
+        text = base64.b64encode(data).decode()
+        texts += [
+            tmx(packed(data, name)),
+            tmj({**walls, "encoding": "base64", "compression": name, "data": text}),
+        ]
+    return texts
+
+
+def test_every_format_gives_the_same_map(tmp_path: Path) -> None:
+    for text in every_format():
+        tiles = load(tmp_path, text)
+        assert (picture(tiles), tiles.tile_size) == ("#.# ..#", (16, 8)), text
+        assert tiles.chunk(0, 0)["layers"] == [[1, 1, 0, 1, 2 | FLIPPED, 1, 0, 31, 1, 1, 0, 989]], text
+
+
+@pytest.mark.parametrize(
+    ("name", "setting", "collision", "expected"),
+    [
+        ("ground", None, None, ".#~ .%."),
+        ("Collision", None, None, "##~ .#."),
+        ("cliffs", ("solid", "true"), None, "##~ .#."),
+        ("walls", ("solid", "false"), None, "... ..."),
+        ("walls", ("opaque", "false"), None, "~~~ .#."),
+        ("cliffs", None, "Cliffs", "##~ ##."),
+        ("walls", None, [], "... ..."),
+    ],
+)
+def test_what_is_solid(
+    tmp_path: Path, name: str, setting: tuple[str, str] | None, collision: str | None, expected: str
+) -> None:
+    properties = '<properties><property name="{}" type="bool" value="{}"/></properties>'
+    body = layer(name, f"1,{2 | FLIPPED},3,4,5,0", properties=properties.format(*setting) if setting else "")
+    assert picture(load(tmp_path, tmx(EMBEDDED + body), collision)) == expected
+
+
+def test_groups_pass_on_offset_visibility_and_collision(tmp_path: Path) -> None:
+    inner = layer("rocks", "1,0,1,0,0,0") + '<objectgroup offsety="4"><object x="16" y="8"/></objectgroup>'
+    body = f'<group name="walls" visible="0" offsetx="16"><group>{inner}</group></group>'
+    tiles = load(tmp_path, tmx(layer("ground", "1,1,1,1,1,1") + body + "<imagelayer/>"))
+    assert picture(tiles) == ".#. ..."
+    assert tiles.describe()["layers"] == ["ground"]
+    assert tiles.objects[0].center == (2, 1.5)
+
+
+def test_an_infinite_map_is_shifted_and_ignores_its_declared_size(tmp_path: Path) -> None:
+    chunks = "".join(
+        f'<chunk x="{x}" y="{y}" width="2" height="1">{csv}</chunk>'
+        for x, y, csv in ((-2, -1, "1,0"), (2, 1, "0,1"))
+    )
+    body = f'<layer name="walls"><data encoding="csv">{chunks}</data></layer>' + layer("unpainted", "")
+    tiles = load(tmp_path, tmx(body + '<objectgroup><object x="-16" y="0"/></objectgroup>', 1, 1, infinite=1))
+    assert picture(tiles) == "#..... ...... .....#"
+    assert (tiles.origin, tiles.objects[0].center) == ((-2, -1), (1, 1))
+
+
+@pytest.mark.parametrize(
+    ("element", "shape", "box", "inside", "outside"),
+    [
+        ('width="32" height="8">', "rectangle", (2, 4, 2, 1), (2, 4), (4, 4)),
+        ('width="32" height="16" rotation="90">', "rectangle", (1, 4, 1, 4), (1.5, 7), (2.5, 4.5)),
+        ('width="32" height="16"><ellipse/>', "ellipse", (2, 4, 2, 2), (3, 5), (2.1, 4.1)),
+        ('width="32" height="16"><capsule/>', "polygon", (2, 4, 2, 2), (2.6, 4.1), (2.05, 4.1)),
+        ('width="16" height="16" rotation="45">', "polygon", (1.29, 4, 1.41, 2.83), (2, 5), (1.4, 4.1)),
+        ('><polygon points="0,0 -16,8 16,8"/>', "polygon", (1, 4, 2, 1), (2, 4.5), (1.1, 4.1)),
+        ('><polyline points="0,0 -16,8 16,8"/>', "polyline", (1, 4, 2, 1), None, (2, 4.5)),
+        ("><point/>", "point", (2, 4, 0, 0), None, (2, 4)),
+        (f'gid="{2 | FLIPPED}">', "rectangle", (2, 3, 1, 1), (2.5, 3.5), (2.5, 4.5)),
+        ('gid="2" width="16" height="16" rotation="180">', "rectangle", (1, 4, 1, 2), (1.5, 5), (2.5, 3.5)),
+    ],
+)
+def test_shapes(
+    tmp_path: Path, element: str, shape: str, box: tuple, inside: tuple | None, outside: tuple
+) -> None:
+    tiles = load(
+        tmp_path, tmx(f'{EMBEDDED}<objectgroup><object x="32" y="32" {element}</object></objectgroup>', 9, 9)
+    )
+    [item] = tiles.objects
+    assert item.shape == shape
+    assert (item.x, item.y, item.width, item.height) == pytest.approx(box, abs=0.01)
+    assert inside is None or tiles.objects_at(*inside) == [item]
+    assert not tiles.objects_at(*outside)
+
+
+@pytest.mark.parametrize(
+    ("element", "expected"),
+    [
+        ('x="14" y="1" width="36" height="8">', ".##. .... ...."),
+        ('x="-99" y="9" width="131" height="1">', ".... ##.. ...."),
+        ('x="-99" y="-99" width="20" height="20">', ".... .... ...."),
+        ('x="0" y="0"><polygon points="0,0 48,0 0,24"/>', "###. ##.. #..."),
+        ('x="16" y="0" width="48" height="24"><ellipse/>', ".### .### .###"),
+        ('x="8" y="4"><polyline points="0,0 32,0 32,16"/>', "###. ..#. ..#."),
+        ('x="16" y="0"><polyline points="0,0 0,24"/>', ".#.. .#.. .#.."),
+    ],
+)
+def test_solid_objects(tmp_path: Path, element: str, expected: str) -> None:
+    body = f'<objectgroup name="Collisions"><object {element}</object></objectgroup>'
+    assert picture(load(tmp_path, tmx(body, 4, 3))) == expected
+
+
+def test_templates_and_external_tilesets(tmp_path: Path) -> None:
+    (tmp_path / "sets").mkdir()
+    (tmp_path / "sets" / "land.tsx").write_text(TILESET.format('objectalignment="center"'))
+    (tmp_path / "sets" / "oak.tx").write_text(
+        '<template><tileset firstgid="1" source="land.tsx"/>'
+        '<object name="oak" gid="2" width="32" height="16">'
+        '<properties><property name="age" type="int" value="1"/>'
+        '<property name="sick" type="bool" value="false"/>'
+        "</properties></object></template>"
+    )
+    oak = {"id": 7, "template": "sets/oak.tx", "x": 16, "y": 8, "properties": [{"name": "age", "value": 90}]}
+    text = tmj(
+        {"type": "objectgroup", "name": "plants", "objects": [oak]},
+        tilesets=[{"firstgid": 100, "source": "sets\\land.tsx"}],
+    )
+    tiles = load(tmp_path, text)
+    [item] = tiles.objects
+    assert (item.id, item.name, item.type, item.layer, item.center) == (7, "oak", "tree", "plants", (1, 1))
+    assert item.properties == {"wood": 3, "age": 90, "sick": False}
+    sizes = {"columns": 4, "tile_size": [16, 8], "margin": 1, "spacing": 1}
+    assert tiles.describe()["tilesets"] == [
+        {"name": "land", "first_id": 100, "image": "sets/land.png", **sizes}
+    ]
+
+
+def test_properties_keep_their_types(tmp_path: Path) -> None:
+    body = """<properties>
+      <property name="code" value="007"/><property name="speed" type="float" value="1.5"/>
+      <property name="sign">Café\nclosed</property>
+      <property name="loot" type="class"><properties><property name="gold" type="int" value="5"/></properties>
+      </property>
+      <property name="waves" type="list"><item type="int" value="2"/></property>
+    </properties>"""
+    expected = {"code": "007", "speed": 1.5, "sign": "Café\nclosed", "loot.gold": 5, "waves.0": 2}
+    assert load(tmp_path, tmx(body)).properties == expected
+
+
+INVALID = {
+    "only orthogonal maps": tmx("", orientation="isometric"),
+    "each side must have 1 to 4096": tmx("", 10**9, 10**9),
+    "tiles in all layers": tmx(layer("a", "") * 5, 4096, 4096),
+    "257 layers": tmx("<group/>" * 257),
+    "3 × 2 tiles are declared, but 2 are stored": tmx(layer("a", "1,2")),
+    "other than tile IDs": tmx(layer("a", "1,1,1,1,1,-1")),
+    "more than 32 bits": tmx(layer("a", "1,1,1,1,1,4294967296")),
+    "layer 'a' are invalid": tmx(layer("a", "1,1,1,,1,1")),
+    "unknown compression 'lzma'": tmx(packed(b"data", "lzma")),
+    "cut off": tmx(packed(zlib.compress(bytes(24))[:-2], "zlib")),
+    "layer 'walls' are invalid": tmx(packed(b"not compressed", "zstd")),
+    "tileset gone.tsx: there is no such file": tmx('<tileset firstgid="1" source="gone.tsx"/>'),
+    "a 'map' instead of a template": tmx('<objectgroup><object template="realm.tmx"/></objectgroup>'),
+    "a 'tileset' instead of a map": TILESET.format(""),
+    "declares XML entities": '<!DOCTYPE map [<!ENTITY a "aaaa">]>' + tmx("&a;"),
+    "no element found: line 1": tmx("")[:-6],
+    "recursion": tmx("<group>" * 5000 + "</group>" * 5000),
+    "tilewidth": tmx("", tilewidth=0),
+    r"objects\[0\].x": tmx('<objectgroup><object x="nan"/></objectgroup>'),
+    "not a valid Tiled map": "",
+}
+
+
+@pytest.mark.parametrize("problem", INVALID)
+def test_errors_name_the_file_the_problem_and_a_remedy(tmp_path: Path, problem: str) -> None:
+    with pytest.raises(MapError, match=f"realm.tmx: .*{problem}.*; [a-z]"):
+        load(tmp_path, INVALID[problem])
+
+
+def test_a_misspelled_collision_layer_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(MapError, match=r"'rock', which does not exist; choose from \['rocks'\]"):
+        load(tmp_path, tmx(layer("rocks", "0,0,0,0,0,0")), "rock")
+
+
+@pytest.mark.parametrize("compression", ["zlib", "zstd"])
+def test_decompression_stops_at_the_size_of_the_layer(tmp_path: Path, compression: str) -> None:
+    text = tmx(packed(COMPRESSORS[compression](bytes(8 << 20)), compression))
+    load(tmp_path, tmx(""))  # so that imports are not measured
+    tracemalloc.start()
+    try:
+        with pytest.raises(MapError, match="larger than the layer"):
+            load(tmp_path, text)
+        assert tracemalloc.get_traced_memory()[1] < 4 << 20
+    finally:
+        tracemalloc.stop()
