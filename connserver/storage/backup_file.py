@@ -13,7 +13,7 @@ import logging
 import re
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import IO, Final
 
@@ -28,6 +28,9 @@ from connserver.storage.schema import FORMAT, VERSION, VERSION_TABLE, apply_migr
 SIGNATURE: Final = b"PGDMP"
 """The first bytes of the custom format."""
 TABLES: Final = ("cluster", "partition_groups", "newer", "objects")
+HISTORY_TABLES: Final = ("history", "history_groups")
+"""Their rows are only in a backup that was asked to include them."""
+FIRST_HISTORY_SCHEMA: Final = "0004"
 ERROR_BYTES: Final = 1_000
 """The maximum length of pg_restore's output in an error message."""
 BATCH_BYTES: Final = 256 << 10
@@ -91,10 +94,12 @@ class BackupFile(Struct, frozen=True):
             )
         return backup
 
-    def tables(self) -> Iterator[Table]:
-        """Yield the tables in the order of TABLES. Raises StorageError on reaching a damaged part."""
-        for name in TABLES:
-            yield from _tables(self.path, self.programs, name, self.namespace)
+    def tables(self, names: Iterable[str] = (*TABLES, *HISTORY_TABLES)) -> Iterator[Table]:
+        """Yield those of the tables that the file has. Raises StorageError on reaching a damaged part."""
+        for name in names:
+            # Before that schema, a table named `history` was another application's.
+            if name not in HISTORY_TABLES or self.schema >= FIRST_HISTORY_SCHEMA:
+                yield from _tables(self.path, self.programs, name, self.namespace)
 
     def unreadable(self, table: Table) -> StorageError:
         """Return the error for a malformed row."""

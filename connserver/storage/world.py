@@ -33,13 +33,12 @@ UNION ALL
 SELECT kind, oid, data FROM (SELECT DISTINCT ON (oid) * FROM newer ORDER BY oid, round DESC) AS latest
 WHERE kind = ANY(%(kinds)s) AND data IS NOT NULL
 """
-GO_BACK: Final = (
+DISCARD_NEWER: Final = (
     "DELETE FROM history USING cluster WHERE history.oid IN (SELECT oid FROM newer) "
     "AND history.round > cluster.complete",
     "DELETE FROM newer",
-    "UPDATE partition_groups SET era = era + 1, view = 0, round = 0, changed = 0, exact = 0",
 )
-"""Also raises the eras, which fences off all existing archivers."""
+RAISE_ERAS: Final = "UPDATE partition_groups SET era = era + 1, view = 0, round = 0, changed = 0, exact = 0"
 
 
 class ArchivedWorld(Struct, frozen=True):
@@ -79,7 +78,13 @@ def read_world(connection: BoundedConnection, dsn: str) -> ArchivedWorld:
     return ArchivedWorld(cut, str(snapshot_time), max(0.0, float(behind_s or 0.0)), len(groups))
 
 
-def go_back(connection: BoundedConnection) -> None:
+def discard_newer(connection: BoundedConnection) -> None:
     """Discard all changes after the snapshot in `objects`, in the current transaction."""
-    for statement in GO_BACK:
+    for statement in DISCARD_NEWER:
         connection.execute(statement)
+
+
+def go_back(connection: BoundedConnection) -> None:
+    """Return to the snapshot in `objects`, and raise the eras, which fences off all existing archivers."""
+    discard_newer(connection)
+    connection.execute(RAISE_ERAS)

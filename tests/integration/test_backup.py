@@ -29,6 +29,7 @@ from connserver.client import Client
 from connserver.cluster.feature_levels import KNOWN, stored_feature_level
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
 from connserver.errors import ClusterError, StorageError
+from connserver.plugin.package import pack
 from connserver.storage.account import current_account
 from connserver.storage.backup_file import BackupFile
 from connserver.storage.connection import Bounds, connect
@@ -120,7 +121,11 @@ def test_a_backup_starts_a_different_cluster(tmp_path: Path) -> None:
         new_cluster(nodes=1, groups=2, plugins=[]) as second,
     ):
         shutil.copytree(ROOT / "plugins" / "world", first.folder / "world")
-        first.file.write_text(f'{first.file.read_text()}\n[[plugins]]\npath = "world"\n')
+        (first.folder / "web").mkdir()
+        (first.folder / "web" / "index.html").write_text("<h1>world</h1>")
+        more = '[gateway]\nfiles = "web"\n[storage]\nhistory_days = 1\n[[plugins]]\npath = "world"\n'
+        for cluster in (first, second):
+            cluster.file.write_text(f"{cluster.file.read_text()}\n{more}")
         second.file.write_text(second.file.read_text().replace('name = "test"', 'name = "other"'))
         first.up()
         for zone in range(12):
@@ -128,10 +133,12 @@ def test_a_backup_starts_a_different_cluster(tmp_path: Path) -> None:
                 "object", "put", "new", json.dumps({"zone": f"z{zone}", "name": "lamp"}), "--kind", "thing"
             )
         assert first.cli("user", "role", "player1", "--add", "builder").returncode == 0
+        lamp = first.ask("object", "list", "--kind", "thing")["objects"][0]["oid"]
+        past = first.ask("object", "history", lamp)["changes"]
         with trading(first) as market:
             wait_for("trade", lambda: market.given > 100)
             known = about(first)
-            assert first.ask("backup", str(file))["complete"] is False
+            assert first.ask("backup", "--history", str(file))["complete"] is False
             given_before = market.given
             wait_for("trade after the backup", lambda: market.given > given_before + 20)
         assert first.down() == 0
@@ -141,9 +148,15 @@ def test_a_backup_starts_a_different_cluster(tmp_path: Path) -> None:
         assert (report["cluster"], report["partition_groups"], report["damaged"]) == ("test", 3, 0)
         assert report["objects"] == {"player": PLAYERS, "thing": 12, "world": 1}
         assert report["plugins"] == {"world": "2.0.0"}
+        assert report["has_settings"] and report["web_files"] == 1 and report["history_rows"] > 100
 
         second.up("--from", str(file))
         assert about(second) == known
+        assert pack(second.folder / "world") == pack(ROOT / "plugins" / "world")
+        assert (second.folder / "web" / "index.html").read_text() == "<h1>world</h1>"
+        second.ask("object", "put", lamp, json.dumps({"zone": "z0", "name": "torch"}), "--kind", "thing")
+        *restored, renamed = second.ask("object", "history", lamp)["changes"]
+        assert restored == past != [] and "torch" in json.dumps(renamed)
         wait_for("calls that were on their way", lambda: coins(second) == Counter(COINS))
         with trading(second) as market:
             wait_for("trade in the new cluster", lambda: market.given > 20)

@@ -43,6 +43,15 @@ BECOME: Final = """
 UPDATE cluster SET id = %s, name = %s, partition_groups = %s, round = %s, complete = %s, round_at = now(),
     complete_at = %s
 """
+READ_HISTORY_START: Final = """
+SELECT max(CASE WHEN archived_op = 0 THEN '-infinity' WHEN op = archived_op THEN since ELSE now() END)::text
+FROM partition_groups LEFT JOIN history_groups USING (group_id) HAVING count(op) > 0
+"""
+"""Selects the time since which the history of every group is complete; no row if there is no history."""
+RENUMBER_HISTORY: Final = (
+    "ALTER TABLE history ALTER op TYPE bigint USING op - {}, ALTER round TYPE bigint USING 0"
+)
+"""Not an UPDATE, which would double the table's size and could collide with rows that it has not reached."""
 
 
 def load_as_it_is(dsn: str, backup: BackupFile) -> None:
@@ -104,7 +113,7 @@ def _become(connection: BoundedConnection, dsn: str, *, name: str, groups: int, 
     """Assign the loaded world to another cluster, with all groups consistent as of one point in time."""
     from connserver.protocol.ids import even_groups, split_base_op
     from connserver.storage.schema import enter_groups
-    from connserver.storage.world import read_world
+    from connserver.storage.world import discard_newer, read_world
     from partition.archive.rounds import MOVE
     from partition.archived_groups import regroup
 
@@ -113,12 +122,26 @@ def _become(connection: BoundedConnection, dsn: str, *, name: str, groups: int, 
     era, op, last_round, moment, initial_groups = last or (1, 0, 0, None, 1)
     world = read_world(connection, dsn)
     if world.cut and world.complete_at:
-        connection.execute("DELETE FROM newer")
+        discard_newer(connection)
         moment = f"{world.complete_at} UTC"
     else:
         connection.execute(MOVE, (last_round,))
     current_round = last_round + 2 if groups > 1 else 0  # the previous round is complete
     regroup(connection, initial_groups, even_groups(groups), current_round)
+    history_start = connection.execute(READ_HISTORY_START).fetchone()
     connection.execute("DELETE FROM partition_groups")
     enter_groups(connection, groups, era=era + 1, op=op + 1)
+    if history_start is not None:
+        _continue_history(connection, history_start[0])
     connection.execute(BECOME, (cluster_id, name, groups, current_round, max(0, current_round - 1), moment))
+
+
+def _continue_history(connection: BoundedConnection, since: str) -> None:
+    """Place the loaded history before all ops and rounds of the new groups, which then continue it."""
+    ((last_op,),) = connection.execute("SELECT coalesce(max(op), 0) FROM history")
+    connection.execute(RENUMBER_HISTORY.format(f"({int(last_op)})"))
+    connection.execute("DELETE FROM history_groups")
+    connection.execute(
+        "INSERT INTO history_groups SELECT group_id, archived_op, %s::timestamptz FROM partition_groups",
+        (since,),
+    )

@@ -72,6 +72,7 @@ def restore_backup(
     with database_of_stopped(config, locations) as dsn:
         load_as_it_is(dsn, backup)
         warn_of_unreadable_secrets(config, dsn, warn)
+        warn_of_unkept_history(config, dsn, warn)
         return RestoredBackup(config.cluster.name, str(file), database_problem(config, dsn).fault)
 
 
@@ -92,6 +93,20 @@ def warn_of_unreadable_secrets(config: ClusterConfig, dsn: str, warn: Callable[[
             decrypt(key_file(config), name, secret.ciphertext)
         except SecretUnavailable as error:
             warn(f"Warning: {error}.")
+
+
+def warn_of_unkept_history(config: ClusterConfig, dsn: str, warn: Callable[[str], None]) -> None:
+    """Warn if a restored world has a history that these settings delete."""
+    from connserver.admin.backup.loading import BOUNDS
+    from connserver.storage.connection import connect, storage_errors
+
+    with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn):
+        has_history = connection.execute("SELECT FROM history LIMIT 1").fetchone() is not None
+    if has_history and not config.storage.history_days:
+        warn(
+            "Warning: the cluster deletes the history that the backup contains; to keep it, restore with "
+            f"history_days under [storage] in {config.file}."
+        )
 
 
 def load_new_world(
@@ -140,7 +155,7 @@ def load_new_world(
                 name=name,
                 groups=groups,
                 cluster_id=cluster_id,
-                on_progress=lambda rows: show(f"loading {file.name}: {rows:,} objects"),
+                on_progress=lambda rows: show(f"loading {file.name}: {rows:,} rows"),
             )
         except BaseException:
             if previous_marker:  # it has the id of a world that may be loaded already
@@ -151,6 +166,7 @@ def load_new_world(
         finally:
             show("")
         warn_of_unreadable_secrets(config, dsn, warn)
+        warn_of_unkept_history(config, dsn, warn)
     placement = compute(name, cluster_id, [node.name for node in config.nodes], groups)
     for node in config.host_nodes:
         with closing(NodeFolder(locations.node_dir(node.name))) as node_folder:

@@ -3,23 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final
 
+from connserver.admin.backup.attachments import open_attachments
+from connserver.admin.backup.images import stored_images
 from connserver.admin.backup.restore import open_backup
 from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.messages import Image
-from connserver.protocol.ids import from_bigint
-
-if TYPE_CHECKING:
-    from connserver.storage.backup_file import Table
-
-PROGRESS_ROWS: Final = 10_000
-"""The number of rows between progress reports."""
 
 
 class BackupContents(AdminRecord):
@@ -36,6 +30,9 @@ class BackupContents(AdminRecord):
     """The version of each plugin."""
     damaged: int
     """The number of objects that were already unreadable when the backup was written."""
+    has_settings: bool
+    web_files: int
+    history_rows: int
 
 
 @dataclass(slots=True)
@@ -51,18 +48,20 @@ class _Tally:
 
 
 def verify_backup(file: Path, cluster: str, show: Callable[[str], None] = ignore) -> BackupContents:
-    """Read a whole backup, or raise StorageError if it is damaged. See `BackupFile.open` for `cluster`."""
+    """Read a whole backup, and raise an error if it is damaged. See `BackupFile.open` for `cluster`."""
+    from connserver.storage.backup_file import HISTORY_TABLES
+
     tally = _Tally()
     with TemporaryDirectory() as folder:
         backup = open_backup(file, Path(folder), cluster, show)
-        for table in backup.tables():
-            try:
-                for number, (image, round_) in enumerate(_images(table)):
-                    _add(tally, image, round_)
-                    if number % PROGRESS_ROWS == 0:
-                        show(f"reading {file.name}: {number:,} rows of {table.name}")
-            except ValueError:
-                raise backup.unreadable(table) from None
+        for image, round_ in stored_images(backup, show):
+            _add(tally, image, round_)
+        show(f"reading {file.name}: the history")
+        others = backup.tables(("partition_groups", *HISTORY_TABLES))
+        rows = {table.name: sum(1 for _ in table.rows) for table in others}
+    with open_attachments(file) as attachments:
+        if attachments is not None:
+            attachments.verify(show)
     tally.kinds.update(kind for _, kind in tally.newer.values() if kind)
     return BackupContents(
         file=str(file),
@@ -73,18 +72,10 @@ def verify_backup(file: Path, cluster: str, show: Callable[[str], None] = ignore
         sessions=tally.kinds["cs.session"],
         plugins=tally.plugins,
         damaged=tally.damaged,
+        has_settings=attachments is not None,
+        web_files=len(attachments.web_files) if attachments else 0,
+        history_rows=rows.get("history", 0),
     )
-
-
-def _images(table: Table) -> Iterator[tuple[Image, int]]:
-    """Yield each image of a table with its archive round, which is 0 for those in `objects`."""
-    if table.name not in ("objects", "newer"):
-        return
-    for row in table.values():
-        data = row["data"]
-        stored = None if data is None else bytes.fromhex(data.removeprefix("\\x"))
-        image = Image(from_bigint(int(row["oid"] or 0)), row["kind"] or "", int(row["schema"] or 0), stored)
-        yield image, int(row.get("round") or 0)
 
 
 def _add(tally: _Tally, image: Image, round_: int) -> None:

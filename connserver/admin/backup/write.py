@@ -1,4 +1,4 @@
-"""Writes a backup: a pg_dump of the cluster's tables. It never overwrites a file that is not a backup."""
+"""Writes a backup: a pg_dump of the cluster's tables, with attachments. It overwrites only other backups."""
 
 from __future__ import annotations
 
@@ -31,8 +31,6 @@ STATUS_DELAY_S: Final = 1.0
 """The time within which every node learns the current commit position of all groups."""
 ARCHIVE_TIMEOUT_S: Final = 15.0
 """Limits each of the two waits for earlier changes to reach PostgreSQL."""
-SCHEMA_ONLY_TABLES: Final = ("history", "history_groups")
-"""Tables whose rows are omitted, because a restored world starts a new history."""
 
 
 class WrittenBackup(AdminRecord):
@@ -46,9 +44,11 @@ class WrittenBackup(AdminRecord):
     """The time of a running cluster's snapshot in UTC, or ""."""
     replaced_bytes: int
     """The size of the earlier backup that it replaced, or 0."""
+    web_files: int
+    """The number of web files in it."""
 
 
-def _require_absolute_path(file: str) -> None:
+def _require_absolute_path(file: str, **options: bool) -> None:
     """A console user does not know the working directory of the console's process."""
     path = Path(file)
     if not path.is_absolute():
@@ -58,11 +58,16 @@ def _require_absolute_path(file: str) -> None:
 
 
 @operation("backup", OPERATOR, Effect.CHANGES, console_check=_require_absolute_path)
-def write_backup(admin: Admin, file: Name, *, progress: Progress) -> WrittenBackup:
+def write_backup(
+    admin: Admin, file: Name, *, history: bool = False, web_files: bool = True, progress: Progress
+) -> WrittenBackup:
     """Back up a running or stopped cluster to a file, or to a new file in a directory.
 
-    An earlier backup is replaced only when the new one is complete.
+    It has the world and the active settings, and optionally the change history and the web files. An earlier
+    backup is replaced only when the new one is complete.
     """
+    from connserver.admin.backup.attachments import append_attachments
+    from connserver.config.active_settings import active_config
     from connserver.storage.connection import Bounds, connect, major_version
     from connserver.storage.dump_programs import programs_for_server
     from connserver.storage.embedded import embedded_dsn
@@ -91,10 +96,13 @@ def write_backup(admin: Admin, file: Name, *, progress: Progress) -> WrittenBack
             as_of = wait_until_archived(admin, dsn)
         else:
             refuse_incomplete(config, locations, dsn)
-        dump_database(programs, dsn, stream, show_size)
+        dump_database(programs, dsn, stream, show_size, history=history)
+        attached = append_attachments(stream, active_config(config), progress, web_files=web_files)
         # Another program may have written the file during the dump.
         size = replaced_bytes(path, locations.storage_dir, progress.show)
-    return WrittenBackup(name, str(path), complete=not is_online, as_of=as_of, replaced_bytes=size)
+    return WrittenBackup(
+        name, str(path), complete=not is_online, as_of=as_of, replaced_bytes=size, web_files=attached
+    )
 
 
 def backup_path(target: str, cluster: str) -> Path:
@@ -183,7 +191,12 @@ def refuse_incomplete(config: ClusterConfig, locations: Locations, dsn: str) -> 
 
 
 def dump_database(
-    programs: Path, dsn: str, stream: IO[bytes], on_progress: Callable[[int], None] = lambda written: None
+    programs: Path,
+    dsn: str,
+    stream: IO[bytes],
+    on_progress: Callable[[int], None] = lambda written: None,
+    *,
+    history: bool = False,
 ) -> None:
     """Write the cluster's tables in pg_dump's custom format. Raises ClusterError if that fails.
 
@@ -191,6 +204,7 @@ def dump_database(
     """
     from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+    from connserver.storage.backup_file import HISTORY_TABLES
     from connserver.storage.connection import Bounds, connect, describe_dsn, storage_errors
     from connserver.storage.tables import own_tables
 
@@ -202,7 +216,8 @@ def dump_database(
             "[storage] dsn"
         )
     selection = [f"--table={qualified}" for qualified in tables.values()]
-    selection += [f"--exclude-table-data={tables[name]}" for name in SCHEMA_ONLY_TABLES if name in tables]
+    if not history:
+        selection += [f"--exclude-table-data={tables[name]}" for name in HISTORY_TABLES if name in tables]
     parameters = {key: str(value) for key, value in conninfo_to_dict(dsn).items()}
     password = parameters.pop("password", "")  # other users can see the arguments of a program
     with subprocess.Popen(

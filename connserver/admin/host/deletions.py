@@ -94,7 +94,7 @@ RETENTIONS: Final = (
     Retention(
         setting="storage.history_days",
         noun="row",
-        effect="deletes {} of the change history, which backups do not contain",
+        effect="deletes {} of the change history, which backups do not contain by default",
         count=_count_history,
     ),
     Retention(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -11,13 +12,20 @@ from connserver.cli.find import load
 from connserver.cli.output import ChangingText, TerminalProgress, echo, json_option, print_json
 from connserver.errors import ConnServerError
 
+if TYPE_CHECKING:
+    from connserver.admin.backup.extract import ExtractedBackup
+
 
 @click.command("backup")
-@click.argument("words", nargs=-1, required=True, metavar="[check] FILE")
+@click.argument("words", nargs=-1, required=True, metavar="[check|extract] FILE")
+@click.option("--history", is_flag=True, help="Include the change history, which can be large.")
+@click.option("--no-web-files", is_flag=True, help="Leave out the web files.")
 @json_option
 @click.pass_context
-def backup_command(context: click.Context, words: tuple[str, ...], as_json: bool) -> None:
-    """Write a backup of the world to FILE: all objects, users and rooms, and the plugin code.
+def backup_command(
+    context: click.Context, words: tuple[str, ...], history: bool, no_web_files: bool, as_json: bool
+) -> None:
+    """Write a backup to FILE: all objects, users and rooms, the plugin code, the settings and the web files.
 
     The cluster stays online. The backup is a consistent snapshot taken after the command started. A backup of
     a stopped cluster contains every change, or the command fails. Restore it on any machine with `cs-cluster
@@ -27,11 +35,12 @@ def backup_command(context: click.Context, words: tuple[str, ...], as_json: bool
     file is never overwritten. If FILE is a directory, the backup gets a new file in it.
 
     `backup check FILE` verifies a backup by reading every object in it, and summarises its contents.
+    `backup extract FILE` writes its cluster.toml, plugin folders and web files, except those that exist.
 
     \b
     Examples:
       cs-cluster backup world.backup
-      cs-cluster backup /srv/backups/
+      cs-cluster backup --history /srv/backups/
       cs-cluster backup check world.backup
     """
     match words:
@@ -41,20 +50,43 @@ def backup_command(context: click.Context, words: tuple[str, ...], as_json: bool
             )
         case ["check", file]:
             _verify(Path(file), _configured_name(context), as_json=as_json)
+        case ["extract"]:
+            raise click.UsageError(
+                "`backup extract` needs the FILE to read; to write a backup named extract, write ./extract"
+            )
+        case ["extract", file]:
+            result = extract_missing(context, Path(file), adapt=False, quiet=as_json)
+            if as_json:
+                print_json(result)
+            elif not result.written:
+                echo(f"Nothing was written: {file} has nothing that is missing here.")
         case [file]:
-            _back_up(context, file, as_json=as_json)
+            _back_up(context, file, history=history, web_files=not no_web_files, as_json=as_json)
         case _:
-            raise click.UsageError("write one FILE, or `check FILE`")
+            raise click.UsageError("write one FILE, `check FILE` or `extract FILE`")
 
 
-def _back_up(context: click.Context, target: str, *, as_json: bool) -> None:
+def extract_missing(
+    context: click.Context, backup: Path, cluster_file: str | None = None, *, adapt: bool, quiet: bool
+) -> ExtractedBackup:
+    """Complete the selected cluster's directory from a backup, before its configuration is loaded."""
+    from connserver.admin.backup.extract import extract_backup
+
+    path = Path(cluster_file or context.find_root().obj["cluster"] or "cluster.toml")
+    with TerminalProgress(quiet=quiet) as progress:
+        return extract_backup(backup, path, progress, adapt=adapt)
+
+
+def _back_up(
+    context: click.Context, target: str, *, history: bool = False, web_files: bool = True, as_json: bool
+) -> None:
     from connserver.admin.backup.write import write_backup
     from connserver.admin.client import Admin
     from connserver.config import Locations
 
     config = load(context)
     with Admin(config, Locations(config), lazy=True) as cluster, TerminalProgress(quiet=as_json) as progress:
-        backup = write_backup(cluster, target, progress=progress)
+        backup = write_backup(cluster, target, history=history, web_files=web_files, progress=progress)
     if as_json:
         print_json(backup)
     elif backup.complete:
@@ -78,6 +110,13 @@ def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
     echo(f"  rooms: {contents.rooms:,}\n  sessions: {contents.sessions:,}{kinds}")
     if contents.damaged:
         echo(f"  {contents.damaged:,} objects were damaged before, and cannot be read")
+    if contents.has_settings:
+        echo(
+            f"It also has the settings, {contents.web_files:,} web files and {contents.history_rows:,} rows "
+            "of history."
+        )
+    else:
+        echo("It has no settings and no web files, because an earlier release wrote it.")
 
 
 def _configured_name(context: click.Context) -> str:
@@ -118,6 +157,7 @@ def restore_command(context: click.Context, file: Path, as_json: bool) -> None:
     """
     from connserver.admin.backup.restore import restore_backup
 
+    extract_missing(context, file, adapt=True, quiet=as_json)
     config = load(context)
     result = restore_backup(config, file, ChangingText().show, partial(echo, err=True))
     if as_json:

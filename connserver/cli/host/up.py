@@ -15,6 +15,7 @@ from connserver.admin.host.detached import PipeReporter, start_detached
 from connserver.admin.host.prerequisites import file_faults, full_disks, other_game
 from connserver.admin.host.supervision import run_supervisor
 from connserver.cli.find import load
+from connserver.cli.host.backup import extract_missing
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
 from connserver.cli.output import ChangingText, echo, json_option, print_json
@@ -64,7 +65,8 @@ def up_command(
     terminal it then asks for confirmation.
 
     --from needs a new cluster, whose name, nodes and partition groups may differ from the backup's. With
-    several machines, use --from on one of them and start the others as usual.
+    several machines, use --from on one of them and start the others as usual. If cluster.toml, a plugin's
+    folder or the web files are missing, they are written from the backup.
 
     \b
     Examples:
@@ -77,6 +79,8 @@ def up_command(
         hangup.hold()
     options = context.find_root().obj
     options.update(node=node or options["node"], state_dir=state_dir or options["state_dir"])
+    if backup is not None:
+        extract_missing(context, backup, file, adapt=True, quiet=as_json)
     config = load(context, file)
     RESOLVER.folder = Locations(config).names_dir
     config = replace(config, local=replace(config.local, node=node_of_this_machine(config)))

@@ -1,0 +1,167 @@
+"""The part of a backup that is not in the database: the settings and the web files.
+
+They are a ZIP archive that follows the dump. `pg_restore` and earlier releases read a dump from its start and
+ignore what follows, and ZIP tools read an archive from its end, so both work on the same file.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import mmap
+import os
+import shutil
+import tomllib
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path, PurePath, PurePosixPath
+from typing import IO, Final
+from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
+
+from connserver.admin.backup.settings import settings_text
+from connserver.admin.operations import Progress
+from connserver.config import ClusterConfig
+from connserver.errors import ClusterError
+from connserver.util.quantities import megabytes
+
+MARKER: Final = b"\nConnServer backup: settings and web files\n"
+"""Precedes the archive, and is also its comment. A file that has it only once was cut off."""
+SETTINGS: Final = "cluster.toml"
+WEB_PREFIX: Final = "web/"
+MAX_SETTINGS_BYTES: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
+
+
+def append_attachments(
+    stream: IO[bytes], config: ClusterConfig, progress: Progress, *, web_files: bool
+) -> int:
+    """Append the archive to a dump, and return the number of web files in it."""
+    # pg_dump leaves its output in append mode, in which ZipFile could not go back to complete a header.
+    fcntl.fcntl(stream, fcntl.F_SETFL, fcntl.fcntl(stream, fcntl.F_GETFL) & ~os.O_APPEND)
+    stream.seek(0, os.SEEK_END)
+    stream.write(MARKER)
+    count = 0
+    with ZipFile(stream, "w", ZIP_DEFLATED, compresslevel=1, strict_timestamps=False) as archive:
+        archive.comment = MARKER
+        archive.writestr(SETTINGS, settings_text(config))
+        for relative, path in _served_files(config, progress.say) if web_files else ():
+            progress.show(f"adding web files: {count:,}")
+            archive.write(path, WEB_PREFIX + relative.as_posix())
+            count += 1
+    return count
+
+
+def _served_files(config: ClusterConfig, warn: Callable[[str], None]) -> Iterator[tuple[PurePath, Path]]:
+    """Yield the name and real path of each file that gateways serve, which excludes secrets and backups."""
+    from connserver.runtime.web_files.lookup import WELL_KNOWN
+    from connserver.runtime.web_files.site import Site
+
+    if config.gateway.files is None:
+        return
+    site = Site(config.gateway.files, config)
+    root = Path(os.path.realpath(site.directory))
+
+    def walk(relative: PurePath, parents: tuple[Path, ...]) -> Iterator[tuple[PurePath, Path]]:
+        try:
+            str(relative).encode()
+            real = Path(os.path.realpath(root / relative))
+            if parents and not real.is_dir():
+                if path := site.locate(relative):
+                    yield relative, path
+            elif real.is_relative_to(root) and real not in parents:  # a link can lead to a parent
+                for child in () if site.private.classify_directory(real) else sorted(real.iterdir()):
+                    if not child.name.startswith(".") or (child.name == WELL_KNOWN and not parents):
+                        yield from walk(relative / child.name, (*parents, real))
+        except OSError as error:
+            warn(f"Warning: the backup lacks {root / relative}: {error.strerror}.")
+        except UnicodeEncodeError:
+            warn(f"Warning: the backup lacks {str(root / relative)!a}: its name is not UTF-8.")
+
+    yield from walk(PurePath(), ())
+    if Path(os.path.realpath(site.directory)) != root:  # the previous version may be partly deleted
+        raise ClusterError("the web files were replaced during the backup; run the command again")
+
+
+@dataclass(frozen=True, slots=True)
+class Attachments:
+    """The settings, as the text of a cluster.toml, and the web files of a backup."""
+
+    settings: str
+    web_files: list[ZipInfo]
+    _archive: ZipFile
+
+    def verify(self, show: Callable[[str], None]) -> None:
+        """Read every web file, which checks its CRC."""
+        for number, entry in enumerate(self.web_files):
+            show(f"reading web files: {number:,} of {len(self.web_files):,}")
+            with self._archive.open(entry) as source:
+                while source.read(CHUNK_BYTES):
+                    pass
+
+    def are_in(self, folder: Path) -> bool:
+        """Whether a directory has all these web files, unchanged."""
+        for entry in self.web_files:
+            crc = 0
+            try:
+                with (folder / entry.filename.removeprefix(WEB_PREFIX)).open("rb") as file:
+                    while chunk := file.read(CHUNK_BYTES):
+                        crc = zlib.crc32(chunk, crc)
+            except OSError:
+                return False
+            if crc != entry.CRC:
+                return False
+        return True
+
+    def write_web_files(self, folder: Path, show: Callable[[str], None]) -> None:
+        """Write the web files into an empty directory."""
+        needed, free = sum(entry.file_size for entry in self.web_files), shutil.disk_usage(folder).free
+        if needed > free:
+            raise ClusterError(
+                f"the web files need {megabytes(needed)}, and {folder.parent} has {megabytes(free)} free; "
+                "free some space, or restore on another disk"
+            )
+        for number, entry in enumerate(self.web_files):
+            show(f"writing web files: {number:,} of {len(self.web_files):,}")
+            path = folder / entry.filename.removeprefix(WEB_PREFIX)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with self._archive.open(entry) as source, path.open("xb") as target:
+                shutil.copyfileobj(source, target, CHUNK_BYTES)
+
+
+@contextmanager
+def open_attachments(file: Path) -> Iterator[Attachments | None]:
+    """Yield a backup's attachments, or None if an earlier release wrote it. ClusterError if damaged."""
+    from connserver.storage.backup_file import require_signature
+
+    require_signature(file)
+    with file.open("rb") as stream, mmap.mmap(stream.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        last = content.rfind(MARKER)
+    if last < 0:
+        yield None
+        return
+    try:
+        if last + len(MARKER) != file.stat().st_size:
+            raise BadZipFile("it ends too early")
+        with ZipFile(file) as archive:
+            yield _read(archive)
+    except (BadZipFile, EOFError, NotImplementedError, zlib.error) as error:
+        raise ClusterError(
+            f"{file} has damaged settings or web files ({error}); use another backup, or restore only its "
+            "world, with your own cluster.toml and web files"
+        ) from None
+
+
+def _read(archive: ZipFile) -> Attachments:
+    try:
+        with archive.open(SETTINGS) as source:
+            settings = source.read(MAX_SETTINGS_BYTES).decode()
+        tomllib.loads(settings)
+    except (KeyError, ValueError):
+        raise BadZipFile(f"{SETTINGS} cannot be read") from None
+    web_files = [entry for entry in archive.infolist() if entry.filename.startswith(WEB_PREFIX)]
+    for entry in web_files:
+        path = PurePosixPath(entry.filename)
+        if ".." in path.parts or path.as_posix() != entry.filename:
+            raise BadZipFile(f"{entry.filename[:80]!r} is not a valid name")
+    return Attachments(settings, web_files, archive)

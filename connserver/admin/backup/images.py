@@ -1,0 +1,33 @@
+"""Decodes the object images in a backup."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from typing import TYPE_CHECKING, Final
+
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import from_bigint
+
+if TYPE_CHECKING:
+    from connserver.storage.backup_file import BackupFile
+
+PROGRESS_ROWS: Final = 10_000
+"""The number of rows between progress reports."""
+
+
+def stored_images(
+    backup: BackupFile, show: Callable[[str], None], kinds: Collection[str] | None = None
+) -> Iterator[tuple[Image, int]]:
+    """Yield each image, or those of `kinds`, with its archive round: first `newer`, then `objects` as 0."""
+    for table in backup.tables(("newer", "objects")):
+        try:
+            for number, row in enumerate(table.values()):
+                if number % PROGRESS_ROWS == 0:
+                    show(f"reading {backup.path.name}: {number:,} rows of {table.name}")
+                kind, data = row["kind"] or "", row["data"]
+                if kinds is None or kind in kinds:
+                    stored = None if data is None else bytes.fromhex(data.removeprefix("\\x"))
+                    image = Image(from_bigint(int(row["oid"] or 0)), kind, int(row["schema"] or 0), stored)
+                    yield image, int(row.get("round") or 0)
+        except ValueError:
+            raise backup.unreadable(table) from None
