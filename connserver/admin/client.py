@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from connserver.admin.operator_log import OperatorLog
 from connserver.admin.roles import OPERATOR, Operator, login_name
-from connserver.cluster.admin_api.base import REPLY_TIMEOUT_S, Page, Request
+from connserver.cluster.admin_api.base import Page, Request
 from connserver.cluster.admin_api.status import ListRoutes
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import AdminReply, AdminRequest
@@ -144,10 +144,6 @@ class Admin:
         if reply.error:
             raise error_of(reply)
         return reply.result
-
-    def ask(self, command: str, **arguments: Any) -> Any:
-        """The untyped form of `call`."""
-        return self.send(command, arguments, REPLY_TIMEOUT_S)
 
 
 class RetryingAdmin(Admin):

@@ -11,12 +11,12 @@ import os
 import signal
 from typing import Any, Final
 
-from connserver.admin.client import RetryingAdmin
 from connserver.errors import ConnServerError
 from tests.failures.line import Line
 from tests.failures.nodes import World, until
 from tests.failures.wire import Fields
 from tests.failures.workloads import names
+from tests.support.admin import RetryingWireAdmin
 from tests.support.cluster import wait_for
 
 OWN_KINDS: Final = ("tally", "page")
@@ -64,7 +64,7 @@ Objects = dict[str, tuple[str, Fields]]
 def inventory(world: World, *kinds: str) -> Objects:
     """Object id → (kind, fields), of all objects of these kinds (default: all kinds) in all groups."""
     objects: Objects = {}
-    with world.nodes["n1"].admin(RetryingAdmin) as admin:
+    with world.nodes["n1"].admin(RetryingWireAdmin) as admin:
         for kind in kinds or ALL_KINDS:
             for group in admin.groups:
                 after: str | None = None

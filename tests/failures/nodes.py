@@ -28,7 +28,6 @@ from typing import Any, Final
 
 import psutil
 
-from connserver.admin.client import Admin
 from connserver.admin.cluster_secret import create_secret_file
 from connserver.config import ClusterConfig, Locations, Overrides, find_secret_file, load_cluster
 from connserver.errors import ConnServerError
@@ -36,6 +35,7 @@ from tests.failures.database import Database
 from tests.failures.network import Network, possible
 from tests.failures.tampering import NODE, Tampering
 from tests.support import alert_coverage
+from tests.support.admin import WireAdmin
 from tests.support.cluster import Mark, _die_with_the_tests, wait_for
 
 ROOT: Final = Path(__file__).resolve().parents[2]
@@ -196,7 +196,7 @@ class Node:
         return Counter(name for at, name in rows if datetime.fromisoformat(at).timestamp() >= since)
 
     @contextlib.contextmanager
-    def admin(self, kind: type[Admin] = Admin) -> Iterator[Admin]:
+    def admin(self, kind: type[WireAdmin] = WireAdmin) -> Iterator[WireAdmin]:
         """A client for admin commands on this node."""
         config = self.config()
         with kind(config, Locations(config)) as admin:

@@ -1,4 +1,4 @@
-"""A base class for fake clusters in tests of operations and commands."""
+"""Admin clients for tests: untyped ones for real clusters, and a base class for fake clusters."""
 
 from __future__ import annotations
 
@@ -7,9 +7,21 @@ from typing import Any
 
 from msgspec import to_builtins
 
-from connserver.admin.client import Admin
+from connserver.admin.client import Admin, RetryingAdmin
 from connserver.admin.roles import OPERATOR, Operator
+from connserver.cluster.admin_api.base import REPLY_TIMEOUT_S
 from connserver.config import ClusterConfig, Locations
+
+
+class WireAdmin(Admin):
+    """An `Admin` that also exchanges plain maps, so that a test sees exactly what a release sends."""
+
+    def ask(self, command: str, **arguments: Any) -> Any:
+        return self.send(command, arguments, REPLY_TIMEOUT_S)
+
+
+class RetryingWireAdmin(WireAdmin, RetryingAdmin):
+    """A `WireAdmin` that retries during a failover."""
 
 
 class FakeAdmin(Admin):

@@ -27,7 +27,6 @@ import psutil
 import psycopg
 import pytest
 
-from connserver.admin.client import Admin
 from connserver.client.blocking import Client
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.errors import ClusterError
@@ -37,6 +36,7 @@ from connserver.storage.lock import is_locked
 from connserver.system import PR_SET_PDEATHSIG, prctl
 from tests.integration.forked import Forked, run_command, start_command
 from tests.support import alert_coverage
+from tests.support.admin import WireAdmin
 from tests.support.ports import free_ports
 from tests.support.shared import give_database
 
@@ -243,10 +243,10 @@ class Cluster:
         return json.loads(done.stdout)
 
     @contextlib.contextmanager
-    def admin(self) -> Iterator[Admin]:
+    def admin(self) -> Iterator[WireAdmin]:
         """A client for the admin API."""
         config = load_cluster(self.file, flags=Overrides(state_dir=self.folder / "state"))
-        with Admin(config, Locations(config)) as admin:
+        with WireAdmin(config, Locations(config)) as admin:
             yield admin
 
     def status(self) -> dict[str, Any]:
