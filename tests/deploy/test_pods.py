@@ -17,8 +17,8 @@ import pytest
 import yaml
 
 from tests.deploy.dockerfile import DOCKERFILE, ROOT, stages
-from tests.failures.network import machines, possible
 from tests.integration.conftest import _postgres_server, postgres
+from tests.support.network import machines, possible
 
 __all__ = ["_postgres_server", "postgres"]
 

@@ -30,7 +30,7 @@ from random import Random
 from typing import Any
 
 from connserver.errors import ConnServerError
-from tests.failures import crowd, network, pauses, trades, trial
+from tests.failures import crowd, pauses, trades, trial
 from tests.failures.catalogue import FAULTS, NEED_CUTS, NEED_TAMPERING
 from tests.failures.controls import CONTROLS, with_control
 from tests.failures.load import WINDOW
@@ -38,6 +38,7 @@ from tests.failures.nodes import World, new_world, tampered_world, until
 from tests.failures.trades import ROUND
 from tests.failures.wire import BOTH
 from tests.failures.workloads import WORKLOADS
+from tests.support import network
 
 FULL_S = 180.0
 

@@ -6,7 +6,7 @@
         names.names["n1.test"] = ["10.0.0.9"]           # another address
         print(names.asked)                              # {"n1.test": 12}: queries, each for one family
 
-It needs network namespaces (`tests.failures.network.possible`).
+It needs network namespaces (`tests.support.network.possible`).
 """
 
 from __future__ import annotations

@@ -32,11 +32,11 @@ from connserver.admin.cluster_secret import create_secret_file
 from connserver.config import ClusterConfig, Locations, Overrides, find_secret_file, load_cluster
 from connserver.errors import ConnServerError
 from tests.failures.database import Database
-from tests.failures.network import Network, possible
 from tests.failures.tampering import NODE, Tampering
 from tests.support import alert_coverage
 from tests.support.admin import WireAdmin
 from tests.support.cluster import Mark, _die_with_the_tests, wait_for
+from tests.support.network import Network, possible
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 HERE: Final = Path(__file__).resolve().parent

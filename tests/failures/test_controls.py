@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from tests.failures import network, trial
+from tests.failures import trial
 from tests.failures.controls import with_control
 from tests.failures.faults_network import Cut, Isolate, Way
 from tests.failures.load import Client, Load
@@ -14,6 +14,7 @@ from tests.failures.nodes import NODES, World, new_world
 from tests.failures.transcript import Part
 from tests.failures.wire import JSON
 from tests.failures.workloads import names
+from tests.support import network
 
 pytestmark = pytest.mark.integration
 

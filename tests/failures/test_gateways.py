@@ -20,9 +20,9 @@ from connserver.client import Client, RoomMessage
 from connserver.client.blocking import Client as Line
 from connserver.errors import ClusterError
 from connserver.protocol.encodings import Encoding
-from tests.failures.network import possible
 from tests.failures.nodes import GATEWAY_PORT, START_S, World, new_world
 from tests.support.cluster import PATIENT, wait_for
+from tests.support.network import possible
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.integration

@@ -9,8 +9,8 @@ import pytest
 from connserver.client.blocking import Client
 from connserver.protocol.encodings import Encoding
 from tests.failures.name_server import named
-from tests.failures.network import possible
 from tests.failures.nodes import GATEWAY_PORT, World, new_world
+from tests.support.network import possible
 
 pytestmark = pytest.mark.integration
 

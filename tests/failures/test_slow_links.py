@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.failures.line import Line
-from tests.failures.network import possible
 from tests.failures.nodes import GATEWAY_PORT, new_world
 from tests.support.cluster import PATIENT
+from tests.support.network import possible
 
 pytestmark = pytest.mark.integration
 

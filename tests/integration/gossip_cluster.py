@@ -33,8 +33,8 @@ from connserver.cluster.messages import (
 )
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.transport import sockets
-from tests.integration.forked import Forked
 from tests.support import alert_coverage
+from tests.support.forked import Forked
 from tests.unit.gossip.model_worker import ModelWorker
 
 DEADLINE_S = 60.0

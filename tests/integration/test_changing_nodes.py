@@ -21,11 +21,11 @@ import pytest
 
 from connserver.admin.cluster_secret import create_secret_file
 from connserver.errors import ConnServerError
-from tests.failures.network import Network, possible
 from tests.failures.nodes import Node
 from tests.failures.releases import make_next, run, start, upgrade
 from tests.integration.players import Players, write_bank
 from tests.support.cluster import wait_for
+from tests.support.network import Network, possible
 
 pytestmark = [
     pytest.mark.integration,

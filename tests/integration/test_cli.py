@@ -16,8 +16,8 @@ from unicodedata import normalize
 import pytest
 
 from connserver.cli import COMMANDS
-from tests.integration.forked import run_command
 from tests.support.cluster import Cluster, new_cluster, wait_for
+from tests.support.forked import run_command
 from tests.support.plugin_folders import plugin_folder
 from tests.support.voices import login
 

@@ -16,8 +16,8 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from tests.integration.fakes.fake_workers import FakeCluster
-from tests.integration.gateway_process import (
+from tests.support.fake_workers import FakeCluster
+from tests.support.gateway_process import (
     WAIT_TIMEOUT_S,
     Client,
     GatewayProcess,

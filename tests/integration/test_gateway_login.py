@@ -20,13 +20,13 @@ from joserfc import jwt
 from joserfc.jwk import OctKey
 from websockets.sync.client import connect
 
-from tests.integration.gateway_process import (
+from tests.support.certificates import REQUEST_CERTIFICATE
+from tests.support.gateway_process import (
     WAIT_TIMEOUT_S,
     Client,
     running,
     until,
 )
-from tests.support.certificates import REQUEST_CERTIFICATE
 from tests.support.identity_provider import IdentityProvider
 
 pytestmark = pytest.mark.integration

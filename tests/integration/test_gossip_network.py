@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.failures.network import Network, possible
 from tests.integration import gossip_cluster
 from tests.integration.gossip_cluster import Cluster, cluster
+from tests.support.network import Network, possible
 
 pytestmark = [
     pytest.mark.integration,

@@ -21,9 +21,9 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
 
-from tests.integration.fakes.fake_workers import FakeCluster
-from tests.integration.gateway_process import WAIT_TIMEOUT_S, Client, GatewayProcess, running, until
 from tests.support.certificates import REQUEST_CERTIFICATE
+from tests.support.fake_workers import FakeCluster
+from tests.support.gateway_process import WAIT_TIMEOUT_S, Client, GatewayProcess, running, until
 from tests.support.ports import free_port
 
 PAGE = Path(__file__).parents[2] / "docs" / "proxies.md"

@@ -21,8 +21,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.failures.network import machines, possible
 from tests.support.cluster import wait_for
+from tests.support.network import machines, possible
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/several-machines.md"

@@ -34,9 +34,9 @@ from connserver.protocol.encodings import Encoding
 from connserver.storage.embedded import PORT, USER
 from connserver.storage.lock import is_locked
 from connserver.system import PR_SET_PDEATHSIG, prctl
-from tests.integration.forked import Forked, run_command, start_command
 from tests.support import alert_coverage
 from tests.support.admin import WireAdmin
+from tests.support.forked import Forked, run_command, start_command
 from tests.support.ports import free_ports
 from tests.support.shared import give_database
 

@@ -31,8 +31,8 @@ from connserver.transport.sockets import SendResult
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.routing import home_of_user
 from gateway.server import Gateway
-from tests.integration.gateway_process import write_cluster
 from tests.support.gateway_connection import Wire
+from tests.support.gateway_process import write_cluster
 
 PERIOD_S = 0.05
 

@@ -29,8 +29,8 @@ from gateway.connection.client_protocol import ClientProtocol
 from gateway.connection.framer import ListenerSettings
 from gateway.connection.input_frames import WAKE_BYTES
 from gateway.input_schedule import REVIEW_S, SILENCE_S
-from tests.integration.gateway_process import WAIT_TIMEOUT_S
 from tests.support.gateway_harness import PERIOD_S, Harness, line
+from tests.support.gateway_process import WAIT_TIMEOUT_S
 
 pytestmark = pytest.mark.skipif(not HAS_RECEIVE_LOW_WATER, reason="needs SO_RCVLOWAT")
 

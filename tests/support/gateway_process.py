@@ -19,7 +19,7 @@ from connserver.config import ClusterConfig, Overrides, load_cluster
 from connserver.config.serialization import to_text
 from connserver.protocol.ids import even_groups
 from gateway.routing import home_of_user
-from tests.integration.fakes.fake_workers import FakeCluster
+from tests.support.fake_workers import FakeCluster
 from tests.support.ports import free_port
 
 WAIT_TIMEOUT_S = 45.0
