@@ -6,6 +6,8 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
+from queue import Queue
+from threading import Thread, current_thread
 from typing import Any
 
 import pytest
@@ -193,13 +195,21 @@ def test_the_state_of_the_archive_is_returned_once_it_is_read(database: Database
 
 
 def test_results_after_the_end_are_ignored(database: Database) -> None:
+    query_threads: Queue[Thread] = Queue()
+
+    def access() -> ArchiveAccess:
+        query_threads.put(current_thread())
+        return ACCESS
+
     async def story() -> None:
-        shell = ArchiveEras(asyncio.get_running_loop(), lambda: ACCESS)
+        shell = ArchiveEras(asyncio.get_running_loop(), access)
         shell.state(0)
+        thread = query_threads.get(timeout=10)  # blocks the loop, so the result cannot arrive before `close`
         shell.close()
-        await until(lambda: len(database.asked) <= 1)
+        thread.join()
         await asyncio.sleep(0)
-        assert shell._states[0].archived is None
+        assert len(database.asked) == 1
+        assert shell.state(0) == Pending()
 
     asyncio.run(story())
 

@@ -109,6 +109,7 @@ def test_an_alert_about_different_settings_does_not_count(host: Host) -> None:
     alert = Alert("", "warning", "another cluster.toml", "settings:54e6c5b1c423fe22", "settings-differ")
     host.on_restart = lambda node: host.alerts.append(alert)
     restart(host, "n1")
+    assert host.steps == ["n2 leads", "n1 restarts", "n1 leads"]
 
 
 def test_no_node_restarts_while_another_replica_is_stale(host: Host) -> None:

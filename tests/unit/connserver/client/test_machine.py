@@ -592,6 +592,7 @@ def test_unexpected_messages_are_tolerated(story: Story, hostile: Message) -> No
     story.hear(hostile)
     story.lose()
     story.enter()
+    assert story.machine.state is State.READY
 
 
 def test_a_late_resume_on_a_dropped_connection_does_not_end_the_session(story: Story) -> None:

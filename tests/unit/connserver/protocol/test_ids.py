@@ -81,7 +81,6 @@ def test_an_invalid_id_is_quoted_in_the_error(text: str) -> None:
 
 
 def test_named_ids_are_stable_and_distinct_from_allocated_ones() -> None:
-    assert named_id("user", "alice") == named_id("user", "alice")
     assert named_id("user", "alice") != named_id("room", "alice")
     assert local_of(named_id("user", "alice")) >= FIRST_NAMED_LOCAL
     assert format_oid(named_id("user", "alice")) == "18add81557ac04f7"  # kept in archives: never changes
