@@ -169,7 +169,7 @@ class Entity(Object):
         return neighbors[0] if neighbors else None
 
     def find(self, target: Target | None, kind: type[E], within: float | None = None) -> E | None:
-        """Return an entity by its reference, if it is of this class and no farther away than `within`.
+        """Return another entity by its reference, if it is of this class and no farther away than `within`.
 
         The default distance is the world's `sight`. Use this to check a target that a client has named.
         """

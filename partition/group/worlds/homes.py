@@ -12,6 +12,7 @@ Invariant: every entity is in exactly one place: a zone, a stored `Handover`, or
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import dist
 from typing import Any
 
 import msgpack
@@ -22,13 +23,16 @@ from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import replace
 from connserver.protocol.routes import pack_route, read_route
 from connserver.world import Avatar, Entity
+from connserver.world.declarations import HANDOVER_MARGIN
 from connserver.world.places import start_objects
 from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
 from partition.group.core import Core
 from partition.group.messaging.operations import Controller, Handover, TimerInTransit
+from partition.group.worlds.entries import Entry
 from partition.group.worlds.layout import region_at, zone_address
 from partition.group.worlds.population import Spawner
 from partition.group.worlds.records import Locator, StoredPlayer, body_id, locator_id, player_id
+from partition.group.worlds.zone import Zone
 from partition.group.worlds.zones import ZoneRegistry
 from partition.objects.conversion import TransientValues
 
@@ -92,13 +96,13 @@ class Homes:
                 {"place": place, "route": pack_route(now, 0, (x, y))},
             )
         if region is not None:
-            self._depart(entity, region.name, changes, is_walking=region.place == entity.place)
+            self._depart(entity, region.name, changes)
 
     def park(self, avatar: Entity) -> None:
         """Take an avatar out of the world."""
-        self._depart(avatar, "", {}, is_walking=False)
+        self._depart(avatar, "", {})
 
-    def _depart(self, entity: Entity, destination: str, changes: dict[str, Any], *, is_walking: bool) -> None:
+    def _depart(self, entity: Entity, destination: str, changes: dict[str, Any]) -> None:
         body, now = entity._oid, self._turn.now
         image, state = self._store.image(body), self._store.transients_of(body)
         assert image is not None and state is not None
@@ -115,16 +119,20 @@ class Homes:
             timers=[TimerInTransit(t.name, t.method, t.due, t.arguments) for t in self._timers.take(body)],
         )
         if (known := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:
-            zone, entry = known
-            # After a teleport the entry still has the former route, so it must not stay as a ghost.
-            if is_walking and entity.place == zone.region.place and entry.route.data == entity.route:
-                zone.hand_over(entry, destination, now)
-            else:
-                zone.remove(entry)
+            self._leave_index(entity, *known, destination)
         self._store.changed_entities.pop(body, None)
         self._objects.place(Image(body, image.kind, image.schema, None))
         self._transients.forget(body)
         self._send_home(body, handover)
+
+    def _leave_index(self, entity: Entity, zone: Zone, entry: Entry, destination: str) -> None:
+        """Keep an entity that has walked out as a ghost. One that has teleported or is parked disappears."""
+        now = self._turn.now
+        step = dist(entry.route.position(now), read_route(entity.route).position(now))
+        if destination and entity.place == zone.region.place and step <= HANDOVER_MARGIN:
+            zone.hand_over(zone.update(entity, entry.kind, now), destination, now)
+        else:
+            zone.remove(entry)
 
     def _on_removed(self, entity: Entity) -> None:
         if (known := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:

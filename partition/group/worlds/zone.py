@@ -167,11 +167,13 @@ class Zone:
 
     def end_publication(self) -> None:
         """Forget the changes and events that players have been sent."""
-        for key, entry in self.unpublished.items():
+        published, self.unpublished = self.unpublished, {}
+        for key, entry in published.items():
             entry.published_cell = entry.cell
-            if entry.cell == NOWHERE:
+            if entry.cell == NOWHERE and key in self.unshared:
+                self.unpublished[key] = entry  # a new entry would not know which neighbors have the ghost
+            elif entry.cell == NOWHERE:
                 del self.entries[key]
-        self.unpublished.clear()
         self.events.clear()
 
     # --- the grid ---

@@ -40,11 +40,13 @@ class ZoneRegistry:
         self._store = core.dispatcher.store
         self._objects = core.objects
         self._turn = core.turn
+        self._entity_kinds: set[str] = set()
 
     def clear(self) -> None:
         """Forget all zones, because their entries belong to other plugins."""
         self.loaded.clear()
         self.awake.clear()
+        self._entity_kinds = {kind.kind.name for kind in self._dispatcher.plugins.entities.values()}
 
     def get(self, name: str) -> Zone | None:
         """Return a zone of this group, loading it if needed. None if no attached world has such a zone."""
@@ -152,7 +154,9 @@ class ZoneRegistry:
 
     def prepare(self, body: int) -> None:
         """Bring the zone of a callback's target up to date. Queries only read, so they can be interrupted."""
-        entity = self.read(body)
+        image = self._store.image(body)
+        is_entity = image is not None and image.kind in self._entity_kinds
+        entity = self.read(body) if is_entity else None
         if entity is not None and entity.zone and entity.zone not in self.awake:
             zone = self.get(entity.zone)
             if zone is not None:
@@ -169,7 +173,9 @@ class ZoneRegistry:
         """Return a read-only copy of an entity that this one's zone knows."""
         zone = self.loaded.get(entity.zone)
         entry = zone.entries.get(key) if zone is not None and entity.place == zone.region.place else None
-        return None if entry is None or entry.cell == NOWHERE else entry.read_only_copy(entity.place)
+        if entry is None or entry.cell == NOWHERE or key == entity.entity_id:
+            return None
+        return entry.read_only_copy(entity.place)
 
     def avatar_of(self, world: str, user: int) -> int:
         """Return the ID of the avatar of a user of this group, or 0 if it has none."""

@@ -39,6 +39,19 @@ def test_an_avatar_crosses_a_border_without_flickering(groups):
     world.check()
 
 
+def test_an_input_between_a_crossing_and_the_next_tick_causes_no_flicker():
+    world, _ = start()
+    ann, west = enter(world, "ann", (30, 10)), enter(world, "west", (30, 12))
+    ann.walk_to(40, 10)
+    world.advance(1.4)
+    world._cluster.now += 0.2
+    ann.walk_to(39, 10)
+    assert world.fields(ann.me["id"])["zone"] != west._state.zone
+    for _ in range(10):
+        world.advance(0.05)
+        assert len(west.entities()) == 1
+
+
 def test_an_avatar_seen_from_a_third_zone_does_not_flicker():
     world, _ = start()
     ann, south = enter(world, "ann", (28, 30)), enter(world, "south", (30, 34))

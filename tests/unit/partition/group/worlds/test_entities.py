@@ -131,6 +131,14 @@ def test_any_handler_can_spawn_and_an_entity_can_expire():
     world.check()
 
 
+def test_an_entity_does_not_find_itself_as_a_target():
+    world = TestWorld([realm().plugin])
+    ann = enter(world, "ann")
+    ann.input("realm.hit", target=ann.me["id"])
+    world.advance(0.3)
+    assert ann.me["hp"] == 100
+
+
 def test_a_failed_handler_spawns_nothing():
     game = realm()
     game.scripts["fail"] = lambda me, ctx: (me.spawn(game.Loot), me.teleport((50, 50)), me.remove(), 1 / 0)
