@@ -176,9 +176,11 @@ class CompactDecoder {
   /** Returns the message in an ArrayBuffer or a Uint8Array. Throws if it is malformed. */
   decode(data) {
     frame = data instanceof Uint8Array ? data : new Uint8Array(data);
-    if (frame[0] >> 4 !== 9) return JSON.parse(utf8.decode(frame));
+    const isWorldFrame = frame[0] >> 4 === 8;
+    if (!isWorldFrame && frame[0] >> 4 !== 9) return JSON.parse(utf8.decode(frame));
     view = new DataView(frame.buffer, frame.byteOffset, frame.length);
     position = 0;
+    if (isWorldFrame) return expand(readValue(), new Map());
     const items = readValue(), ack = items.length > 3 && typeof items.at(-1) === "number" ? items.pop() : undefined;
     const [number, time, set, gone, definitions] = items;
     if (definitions) this.#define(number, definitions.items);
@@ -225,7 +227,12 @@ const forCall = (error, sent) => error instanceof SessionOver ? new SessionOver(
 
 // The numbered inputs of one room: docs/netcode.md, "Inputs". Times are in seconds.
 
-const PENDING_S = 2, STALL_S = 0.25, FALLBACK_IN_FLIGHT = 32;
+const PENDING_S = 2;
+const STALL_S = 0.25, FALLBACK_IN_FLIGHT = 32;
+
+function checkInputArguments(method, args) {
+  if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);
+}
 
 class Inputs {
   #room; #link; #methods = []; #number = 0; #inFlight = 0; #ackedAt = 0;
@@ -240,7 +247,7 @@ class Inputs {
 
   /** Returns the input's number, or 0 if it was dropped. */
   send(method, args) {
-    if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);
+    checkInputArguments(method, args);
     const room = this.#room, link = this.#link, isStream = this.#methods.includes(method);
     if (!room.isMember || room.stale || !link.isReady() || !isStream && this.#inFlight >= FALLBACK_IN_FLIGHT) return 0;
     const { timeline } = room, now = localTime(), number = this.#number + 1;
@@ -424,7 +431,8 @@ class Mixer {
 
 // Client-side prediction with reconciliation: docs/netcode.md, "Prediction". Times are in seconds.
 
-const BLEND_S = 0.1, CATCH_UP_S = 0.25;
+const BLEND_S = 0.1;
+const CATCH_UP_S = 0.25;
 
 class Prediction {
   #room; #inputs; #field; #options; #mixer; #drift;
@@ -1075,6 +1083,493 @@ export class Room extends Shares {
   }
 }
 
+// An entity's position as a function of time: docs/netcode.md, "Routes" and "Drawing an entity".
+
+const TELEPORT_TILES = 2, MAX_BLEND_TILES = 8;
+
+/** A polyline that is walked at constant speed. The arithmetic is the server's, in the same order. */
+class Route {
+  #legs = [];
+
+  /** `numbers`: the route as it is sent, [start, speed, x0, y0, x1, y1, …]. */
+  constructor(numbers) {
+    this.numbers = numbers;
+    const speed = numbers[1] / 100;
+    let end = this.start = numbers[0] / 1000, [x, y] = this.origin = [numbers[2] / 100, numbers[3] / 100];
+    for (let index = 4; speed && index < numbers.length; index += 2) {
+      const dx = numbers[index] / 100 - x, dy = numbers[index + 1] / 100 - y;
+      const duration = Math.sqrt(dx * dx + dy * dy) / speed;
+      if (!duration) continue;
+      x = numbers[index] / 100;
+      y = numbers[index + 1] / 100;
+      this.#legs.push({ end: end += duration, x, y, vx: dx / duration, vy: dy / duration });
+    }
+    this.end = end;
+  }
+
+  #legAt(time) { return this.#legs.find(leg => time < leg.end) ?? this.#legs.at(-1); }
+
+  position(time) {
+    const leg = time > this.start && this.#legAt(time);
+    if (!leg) return this.origin;
+    const remaining = max(0, leg.end - time);
+    return [leg.x - leg.vx * remaining, leg.y - leg.vy * remaining];
+  }
+
+  /** The direction of the current or last leg, or undefined if there are no legs. */
+  direction(time) {
+    const leg = this.#legAt(time);
+    return leg && Math.atan2(leg.vy, leg.vx);
+  }
+
+  /** Whether getting here from `previous` takes a teleport. An older route is a failover's rollback, not a teleport. */
+  isTeleportFrom(previous) {
+    const [x, y] = previous.position(this.start);
+    return this.start >= previous.start && Math.hypot(x - this.origin[0], y - this.origin[1]) > TELEPORT_TILES;
+  }
+}
+
+/** The routes of one entity as they are drawn, each from its own time and with an error that fades. */
+class Trajectory {
+  #segments;
+
+  constructor(route) { this.#segments = [{ route, from: -Infinity, errorX: 0, errorY: 0, direction: 0 }]; }
+
+  get route() { return this.#segments.at(-1).route; }
+
+  #segmentAt(time) { return this.#segments.findLast(segment => segment.from <= time) ?? this.#segments[0]; }
+
+  position(time) {
+    const { route, from, errorX, errorY } = this.#segmentAt(time), [x, y] = route.position(time);
+    const weight = Math.exp(min(0, from - time) / BLEND_S);
+    return [x + errorX * weight, y + errorY * weight];
+  }
+
+  direction(time) {
+    const { route, direction } = this.#segmentAt(time);
+    return route.direction(time) ?? direction;
+  }
+
+  isMoving(time) {
+    const { route } = this.#segmentAt(time);
+    return time >= route.start && time < route.end;
+  }
+
+  /** Continues with `route` at the time `from`. `time`: the time that is being drawn. */
+  add(route, from, time, isTeleport) {
+    const [drawnX, drawnY] = this.position(from), [x, y] = route.position(from), current = this.#segmentAt(time);
+    const weight = isTeleport || Math.hypot(drawnX - x, drawnY - y) > MAX_BLEND_TILES ? 0 : 1;
+    const segment = { route, from, errorX: (drawnX - x) * weight, errorY: (drawnY - y) * weight, direction: this.direction(from) };
+    this.#segments = [...this.#segments.filter(other => other.from >= current.from && other.from < from), segment];
+  }
+}
+
+// Movement by keys, exactly as the server computes it: docs/maps.md, "Movement by keys".
+
+/** The steps along one axis into the next tile if that is open, and otherwise to 0.25 tiles before it. */
+function stepsAlong(position, direction, isOpen) {
+  const inTile = position % 100;
+  if (direction > 0) return isOpen ? 100 - inTile : max(0, 75 - inTile);
+  if (direction < 0) return isOpen ? inTile + 1 : max(0, inTile - 25);
+  return 0;
+}
+
+/** Returns the points [x0, y0, x1, y1, …] in tiles. `isFree(i, j)` says whether a tile is walkable. */
+function slide(isFree, x, y, dx, dy, length) {
+  const { floor } = Math;
+  if (!isFree(floor(x), floor(y))) return [x, y];
+  let px = min(floor(x * 100 + 0.5), floor(x) * 100 + 99), py = min(floor(y * 100 + 0.5), floor(y) * 100 + 99);
+  let budget = floor(length * 100000 + 0.5), heading;
+  const points = [px / 100, py / 100];
+  for (;;) {
+    const i = floor(px / 100), j = floor(py / 100);
+    let openX = isFree(i + dx, j), openY = isFree(i, j + dy);
+    if (openX && openY && !isFree(i + dx, j + dy)) {  // a corner: pass it on the nearer side
+      openX = stepsAlong(px, dx, true) <= stepsAlong(py, dy, true);
+      openY = !openX;
+    }
+    const nx = stepsAlong(px, dx, openX), ny = stepsAlong(py, dy, openY), isDiagonal = nx > 0 && ny > 0;
+    const cost = isDiagonal ? 1415 : 1000, steps = min(isDiagonal ? min(nx, ny) : nx + ny, floor(budget / cost));
+    if (!(steps > 0)) return points;
+    budget -= steps * cost;
+    const mx = nx && dx, my = ny && dy;
+    px += mx * steps;
+    py += my * steps;
+    if (heading === 3 * mx + my) points.length -= 2;  // extend the last leg
+    heading = 3 * mx + my;
+    points.push(px / 100, py / 100);
+  }
+}
+
+// The inputs of an avatar and their prediction: docs/netcode.md, "Avatar inputs" and "Predicting the avatar".
+
+const STEER = "avatar.steer", STEER_S = 2, STEER_REPEAT_S = 1, DIAGONAL_RATIO = 0.4142;
+
+const toHundredths = coordinate => Math.floor(coordinate * 100 + 0.000001);
+
+class AvatarInputs {
+  #link; #number = 0; #pending = []; #needsResend = false;
+  #held = { dx: 0, dy: 0 }; #steeredAt = 0; #needsSteer = false;
+  zone;  // where inputs go; undefined until the connection's first whole frame
+
+  constructor(link) { this.#link = link; }
+
+  get #isOpen() { return this.zone && this.#link.isReady(); }
+  get #isHeld() { return !!(this.#held.dx || this.#held.dy); }
+
+  /** Returns the input's number, or 0 if it was dropped. `time`: a server time. */
+  send(method, args, time) {
+    if (!this.#isOpen) return 0;
+    this.#resend();
+    const input = { number: this.#number + 1, method, args: copy(args), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
+    this.#write(input);
+    this.#pending.push(input);
+    return ++this.#number;
+  }
+
+  #write({ number, method, args, time }) { this.#link.sendInput([this.zone, number, method, args, time], localTime()); }
+
+  #resend() {
+    if (this.#needsResend) for (const input of this.#pending) this.#write(input);
+    this.#needsResend = false;
+  }
+
+  /** Holds the nearest of the eight directions. Returns whether that is a change. */
+  hold(x, y) {
+    const axis = (along, across) => abs(along) > DIAGONAL_RATIO * abs(across) ? Math.sign(along) : 0;
+    const dx = axis(x, y), dy = axis(y, x);
+    if (dx === this.#held.dx && dy === this.#held.dy) return false;
+    this.#held = { dx, dy };
+    return this.#needsSteer = true;
+  }
+
+  /** Forgets the held direction without stopping the avatar. */
+  release() {
+    this.#held = { dx: 0, dy: 0 };
+    this.#needsSteer = false;
+  }
+
+  /** The avatar's route may no longer follow the held direction. */
+  steerAgain() { this.#needsSteer ||= this.#isHeld; }
+
+  /** Forgets the inputs of an earlier session, whose acknowledgements have ended with it. */
+  forget() { this.#pending = []; }
+
+  acknowledge(ack) {
+    this.#number = max(this.#number, ack);
+    this.#pending = this.#pending.filter(input => input.number > ack);
+  }
+
+  /** A whole frame has arrived from `zone`, which may lack the inputs that went elsewhere. */
+  redirect(zone) {
+    this.zone = zone;
+    this.#needsResend = true;
+    this.steerAgain();
+  }
+
+  /** Forgets the inputs that must have been lost, and sends what is due. `time`: the server's. */
+  flush(time) {
+    const now = localTime(), lastMove = this.#pending.findLast(({ method }) => method === STEER || method === "avatar.walk");
+    this.#pending = this.#pending.filter(input => now - input.sentAt <= PENDING_S);
+    const isSteerPending = lastMove?.method === STEER;
+    // While the last one is unacknowledged, as in a failover, repeating it would only add movement to take back.
+    if (isSteerPending) this.#needsSteer ||= !this.#pending.includes(lastMove);
+    else if (now - this.#steeredAt >= STEER_REPEAT_S) this.steerAgain();
+    if (!this.#isOpen) return;
+    this.#resend();
+    if (!this.#needsSteer) return;
+    this.send(STEER, this.#held, time);
+    this.#needsSteer = false;
+    this.#steeredAt = now;
+  }
+
+  /** The route that the server will have made of `route` after the pending inputs. */
+  predict(route, speed, map) {
+    const isFree = (i, j) => map.isFree(i, j) !== false;
+    for (const { method, args, time } of this.#pending) {
+      if (method !== STEER) continue;
+      const start = max(time, route.start), [x, y] = route.position(start).map(value => toHundredths(value) / 100);
+      const points = slide(isFree, x, y, args.dx, args.dy, speed * STEER_S);
+      route = new Route([Math.round(start * 1000), Math.round(speed * 100), ...points.map(toHundredths)]);
+    }
+    return route;
+  }
+}
+
+// The map of a world, and the chunks of it that are loaded: docs/netcode.md, "Chunks".
+
+const CHUNK_TILES = 32, CHUNK_REACH_TILES = 32, MAX_CHUNK_REACH_TILES = 128;
+const MAX_CHUNKS = 256, CHUNKS_IN_FLIGHT = 4, CHUNK_RETRY_S = 1;
+
+const chunkKey = (map, cx, cy) => `${map.digest} ${cx} ${cy}`;
+
+function expandRuns(runs) {
+  const ids = new Uint32Array(CHUNK_TILES ** 2);
+  for (let index = 0, filled = 0; index < runs.length; index += 2) ids.fill(runs[index], filled, filled += runs[index + 1]);
+  return ids;
+}
+
+/** The map that the avatar is on. */
+class WorldMap {
+  #chunks;
+
+  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets }, chunks) {
+    Object.assign(this, { name, instance, digest, width, height, tileSize, layers });
+    this.tilesets = tilesets.map(({ first_id: firstId, tile_size: tileSize, ...others }) => ({ ...others, firstId, tileSize }));
+    this.#chunks = chunks;
+  }
+
+  #contains(x, y) { return x >= 0 && y >= 0 && x < this.width && y < this.height; }
+
+  #chunkAt(x, y) { return this.#chunks.get(chunkKey(this, x >> 5, y >> 5)); }
+
+  /** Whether a point is walkable, or undefined until its chunk has loaded. */
+  isFree(x, y) {
+    if (!this.#contains(x, y)) return false;
+    const chunk = this.#chunkAt(x, y);
+    return chunk && !(chunk.solid[y & 31] >>> (x & 31) & 1);
+  }
+
+  /** The tile ID at a point, or undefined until its chunk has loaded. `layer`: a name or an index. */
+  tile(layer, x, y) {
+    const index = typeof layer === "string" ? this.layers.indexOf(layer) : layer;
+    if (this.layers[index] === undefined)
+      throw new RangeError(`the map ${this.name} has no layer ${layer}; its layers are ${this.layers.join(", ")}`);
+    return this.#contains(x, y) ? this.#chunkAt(x, y)?.layers[index][(y & 31) * CHUNK_TILES + (x & 31)] : 0;
+  }
+}
+
+/** Loads the chunks around the avatar, and keeps the most recently needed ones. */
+class ChunkLoader {
+  #request; #onLoad; #loading = new Set(); #retryAt = 0;
+  chunks = new Map();  // the least recently needed first
+
+  /** `request(fields, done)` asks the server for a chunk. */
+  constructor(request, onLoad) {
+    this.#request = request;
+    this.#onLoad = onLoad;
+  }
+
+  loadAround(map, [x, y], sight) {
+    const reach = min(max(CHUNK_REACH_TILES, 2 * sight), MAX_CHUNK_REACH_TILES), { chunks } = this, missing = [];
+    for (let cy = max(0, y - reach) >> 5; cy <= min(map.height - 1, y + reach) >> 5; cy++)
+      for (let cx = max(0, x - reach) >> 5; cx <= min(map.width - 1, x + reach) >> 5; cx++) {
+        const key = chunkKey(map, cx, cy), chunk = chunks.get(key);
+        if (chunks.delete(key)) chunks.set(key, chunk);
+        else if (!this.#loading.has(key)) missing.push([cx, cy]);
+      }
+    if (localTime() < this.#retryAt) return;
+    const farness = ([cx, cy]) => Math.hypot((cx + 0.5) * CHUNK_TILES - x, (cy + 0.5) * CHUNK_TILES - y);
+    missing.sort((a, b) => farness(a) - farness(b));
+    for (const [cx, cy] of missing.slice(0, CHUNKS_IN_FLIGHT - this.#loading.size)) this.#load(map, cx, cy);
+  }
+
+  #load(map, cx, cy) {
+    const key = chunkKey(map, cx, cy), { chunks } = this;
+    this.#loading.add(key);
+    this.#request({ map: map.name, x: cx, y: cy }, reply => {
+      this.#loading.delete(key);
+      // During a reload, the group that answers can have another version of the map than the avatar's zone.
+      if (reply?.digest !== map.digest) return void (this.#retryAt = localTime() + CHUNK_RETRY_S);
+      chunks.set(key, { solid: reply.solid, layers: reply.layers.map(expandRuns) });
+      if (chunks.size > MAX_CHUNKS) chunks.delete(chunks.keys().next().value);
+      this.#onLoad(map, { x: cx * CHUNK_TILES, y: cy * CHUNK_TILES, size: CHUNK_TILES });
+    });
+  }
+}
+
+// The client's copy of a world: docs/protocol.md and docs/netcode.md, "Worlds".
+
+const DELAY_TICKS = 2, MAX_STEER_DELAY_S = 0.3, UPKEEP_S = 0.25;
+const WORLD_EVENTS = ["map", "chunk", "enter", "change", "leave", "event", "left"];
+
+/** An entity in view. Its position is computed whenever it is read. */
+class Entity {
+  #view;
+  fields = {};
+
+  /** `view`: the world's record of it, with its `trajectory` and the function `time` that says when that is drawn. */
+  constructor(id, view) {
+    this.id = id;
+    this.#view = view;
+  }
+
+  get x() { return this.#view.trajectory.position(this.#view.time())[0]; }
+  get y() { return this.#view.trajectory.position(this.#view.time())[1]; }
+  get moving() { return this.#view.trajectory.isMoving(this.#view.time()); }
+  get direction() { return this.#view.trajectory.direction(this.#view.time()); }
+}
+
+/** Sets fields, and returns whether any has changed. */
+function setFields({ fields }, names, values) {
+  const differing = names.filter((name, index) => !same(fields[name], values[index]));
+  for (const name of differing) fields[name] = values[names.indexOf(name)];
+  return differing.length > 0;
+}
+
+/** The client's copy of a world, and the application's interface to it. */
+export class World {
+  #link; #room; #inputs; #loader; #loadsChunks; #upkeep; #listeners = new Map(); #calls = [];
+  #views = new Map();  // id → { entity, route: the server's, trajectory, time }
+  #description; #epoch = -1; #delay; #easedAt;
+  entities = new Map();
+  me; map;
+  gone;  // why the client is no longer in the world
+
+  /** `link`: the client's interface for its rooms; see `Client.#link`. */
+  constructor(name, link, { chunks = true } = {}) {
+    this.name = name;
+    this.#link = link;
+    this.#loadsChunks = chunks;
+    this.#inputs = new AvatarInputs(link);
+    this.#loader = new ChunkLoader((fields, done) => link.request({ msg: `${name}.chunk`, ...fields }, done), (map, area) => {
+      if (map.digest === this.map.digest) this.#emit("chunk", area);
+      this.#update();
+    });
+  }
+
+  /** Calls `listener` for each event of this type, and at once for the current map and entities. Returns a function that unsubscribes. */
+  on(type, listener) {
+    if (!WORLD_EVENTS.includes(type))
+      throw new RangeError(`a world has no event type ${type}; use one of ${WORLD_EVENTS.join(", ")}`);
+    const listeners = this.#listeners, others = () => listeners.get(type)?.filter(other => other !== listener) ?? [];
+    listeners.set(type, [...others(), listener]);  // a new list, because `notify` may be waiting with the old one
+    if (type === "map") listener(this.map);
+    if (type === "enter") for (const entity of this.entities.values()) listener(entity);
+    if (type === "left" && this.gone) listener(this.gone);
+    return () => { listeners.set(type, others()); };
+  }
+
+  /** The server time at which other entities are drawn. */
+  get renderTime() {
+    const now = localTime(), rtt = this.#link.rtt();
+    const goal = rtt / 2 + min(rtt / 2, MAX_STEER_DELAY_S) + DELAY_TICKS / this.#description.hz;
+    this.#delay = this.#delay === undefined ? goal : ease(this.#delay, goal, now - this.#easedAt);
+    this.#easedAt = now;
+    return this.#link.now() - this.#delay;
+  }
+
+  steer(dx, dy) { if (this.#inputs.hold(dx, dy)) this.#update(); }
+
+  walkTo(x, y) {
+    this.#inputs.release();
+    return this.input("avatar.walk", { x, y });
+  }
+
+  input(method, args = {}) {
+    checkInputArguments(method, args);
+    return this.#inputs.send(method, args, this.renderTime);
+  }
+
+  call(method, fields) { return this.#room.call(method, fields); }
+
+  leave() {
+    this.end("left");
+    return this.#room.leave();
+  }
+
+  // --- the client's side ---
+
+  /** Takes over the room that stands for the membership, and ends when that does. */
+  async attach(room) {
+    this.#room = room;
+    if (!this.gone) this.#upkeep = setInterval(() => this.#update(), UPKEEP_S * 1000);
+    try {
+      for await (const event of room.events()) if (event.kind === "RoomLost") this.end("lost");
+      this.end(room.gone ?? "closed");
+    } catch (error) { this.end(error.why ?? "lost"); }
+  }
+
+  end(reason) {
+    if (this.gone) return;
+    this.gone = reason;
+    this.#inputs.zone = undefined;
+    clearInterval(this.#upkeep);
+    this.#emit("left", reason);
+  }
+
+  /** A new connection begins, on which frames of any epoch are accepted. */
+  restart(isNewSession) {
+    this.#epoch = -1;
+    this.#inputs.zone = undefined;
+    if (isNewSession) this.#inputs.forget();
+  }
+
+  /** Applies a frame. Returns false if it is from a zone that the avatar has left. */
+  receive({ room: zone, all, epoch, avatar = this.me?.id, world, ack = 0, gone = [], set = {}, events = [] }) {
+    if (this.gone || (all ? epoch < this.#epoch : zone !== this.#inputs.zone)) return false;
+    const rows = { ...set.near, [avatar]: set.self }, speed = this.me?.fields.speed;
+    const hasMoved = all && this.#describe(world);
+    this.#inputs.acknowledge(ack);
+    if (all) {
+      this.#epoch = epoch;
+      this.#inputs.redirect(zone);
+    }
+    for (const id of all ? [...this.#views.keys()].filter(id => !rows[id]) : gone.map(path => path[1]))
+      if (id !== avatar) this.#remove(id);
+    const { renderTime } = this, modified = new Set();
+    for (const id in rows) if (rows[id] && this.#setRow(id, rows[id], id === avatar, hasMoved, renderTime)) modified.add(id);
+    const me = this.me = this.entities.get(avatar);
+    if (set.own && setFields(me, this.#description.own, set.own) && speed !== undefined) modified.add(avatar);
+    if (me.fields.speed !== speed) this.#inputs.steerAgain();
+    for (const id of modified) this.#emit("change", this.entities.get(id));
+    for (const [name, entity, x, y, fields] of events) this.#emit("event", { name, entity, x: x / 100, y: y / 100, fields });
+    this.#update(all);
+    return true;
+  }
+
+  /** Takes the description of a whole frame. Returns whether the avatar is on another map or instance now. */
+  #describe(description) {
+    const { map } = this.#description = description, hasMoved = map.name !== this.map?.name || map.instance !== this.map.instance;
+    if (hasMoved || map.digest !== this.map.digest) this.#emit("map", this.map = new WorldMap(map, this.#loader.chunks));
+    return hasMoved;
+  }
+
+  #remove(id) {
+    if (this.#views.delete(id)) this.#emit("leave", this.entities.get(id));
+    this.entities.delete(id);
+  }
+
+  /** Returns whether an entity that was in view has changed. */
+  #setRow(id, [kindIndex, numbers, ...values], isAvatar, hasMoved, renderTime) {
+    const kind = this.#description.kinds[kindIndex], known = this.#views.get(id);
+    const view = known ?? { time: isAvatar ? this.#link.now : () => this.renderTime };
+    const entity = view.entity ??= new Entity(id, view), previous = view.route;
+    const isNewRoute = hasMoved || !same(numbers, previous?.numbers), hasNewFields = setFields(entity, kind.fields, values);
+    entity.kind = kind.name;
+    if (isNewRoute) {
+      const route = view.route = new Route(numbers);
+      if (!known || hasMoved) view.trajectory = new Trajectory(route);
+      else if (!isAvatar) view.trajectory.add(route, max(route.start, renderTime), renderTime, route.isTeleportFrom(previous));
+      else view.hasTeleported = route.isTeleportFrom(previous);
+      if (view.hasTeleported) this.#inputs.steerAgain();
+    }
+    if (known) return isNewRoute || hasNewFields;
+    this.#views.set(id, view);
+    this.entities.set(id, entity);
+    this.#emit("enter", entity);
+    return false;
+  }
+
+  /** Sends the inputs that are due, predicts the avatar, and loads the chunks around it. */
+  #update(loadsChunks = true) {
+    if (this.gone) return;
+    const view = this.#views.get(this.me.id), time = this.#link.now();
+    this.#inputs.flush(time);
+    const route = this.#inputs.predict(view.route, this.me.fields.speed, this.map);
+    if (view.hasTeleported || !same(route.numbers, view.trajectory.route.numbers)) view.trajectory.add(route, time, time, view.hasTeleported);
+    view.hasTeleported = false;
+    if (loadsChunks && this.#loadsChunks && this.#link.isReady())
+      this.#loader.loadAround(this.map, route.position(time), this.#description.sight);
+  }
+
+  /** Listeners run after the whole frame has been applied. */
+  #emit(type, value) {
+    const listeners = this.#listeners.get(type);
+    if (listeners?.length && this.#calls.push([listeners, value]) === 1) queueMicrotask(() => notify(this.#calls.splice(0)));
+  }
+}
+
 // Connections, the session and calls.
 
 const RETRYABLE = ["unavailable", "overloaded", "rate_limited", "timeout"];
@@ -1133,7 +1628,10 @@ export class Client extends Shares {
     warnRejected: rejection => this.#warnRejected(rejection),
     isReady: () => this.#isReady,
     isDev: () => !!this.#hello.dev,
+    now: () => this.now(),
+    rtt: () => this.#clock.rtt,
   };
+  #worlds = new Map();  // name → { world, joining }. One that has ended stays, to absorb its late frames.
   rooms = new Map();
   state = "new";
 
@@ -1229,6 +1727,34 @@ export class Client extends Shares {
       if (room.gone === "left" && room.wasReturned) continue;
       room.wasReturned = !room.gone;
       return room;
+    }
+  }
+
+  /** Joins a world. Resolves when the avatar and its surroundings have arrived. */
+  world(name, options) {
+    name = name.normalize();
+    const current = this.#worlds.get(name);
+    if (current && !current.world.gone) return current.joining;
+    const entry = { world: new World(name, this.#link, options) };
+    this.#worlds.set(name, entry);
+    return entry.joining = this.#joinWorld(entry.world);
+  }
+
+  async #joinWorld(world) {
+    const { name } = world, wasMember = this.rooms.get(name)?.isMember;
+    try {
+      const room = await this.join(name);
+      if (!world.me) {
+        if (room.gone) throw new CallError({ error: "forbidden", reason: `no longer a member of ${name}: ${room.gone}` });
+        if (!wasMember) await room.leave();
+        throw new CallError({ error: "not_found", reason: `${name} is a room, not a world: use join, or check the name` });
+      }
+      world.attach(room);
+      return world;
+    } catch (error) {
+      world.end("lost");
+      this.#worlds.delete(name);
+      throw error;
     }
   }
 
@@ -1444,6 +1970,7 @@ export class Client extends Shares {
   // --- sessions ---
 
   async #sendLogin() {
+    for (const { world } of this.#worlds.values()) world.restart(!this.#token);
     if (this.#token) {
       let size = 0;
       const rooms = [...this.rooms.values()].filter(room => {
@@ -1635,13 +2162,29 @@ export class Client extends Shares {
     this.#completeJoins(target);
   }
 
+  /** Whether a leave is unanswered. Until then, events belong to the membership that is being left. */
+  #isLeaving(name) { return this.#unanswered.some(call => leaves(call) && call.target.name === name); }
+
+  /** Handles a frame from a zone of a world. To the session, the world is a room whose whole state is a whole frame. */
+  #worldFrame(name, frame) {
+    if (frame.all && this.#isLeaving(name)) return;
+    const isWhole = this.#worlds.get(name)?.world.receive(frame) && frame.all;
+    if (isWhole) this.#roomEvent({ msg: frame.msg, room: name, all: true, key: frame.avatar, seq: 0, live: true });
+    else if (frame.all && !this.#worlds.has(name)) for (const call of this.#inFlight) if (joins(call) && call.room === name) {
+      this.#forget(call);
+      this.#fail(call, new CallError({ error: "bad_argument", reason: `${name} is a world: use world("${name}"), not join` }));
+      this.call("room.leave", { room: name }).catch(() => {});
+    }
+  }
+
   #roomEvent(message) {
-    const { msg, room: name } = message;
+    const { msg, room: name } = message, [kind] = name.split(":", 1);
+    // Only the whole state of an ordinary room has a `key`.
+    if (msg === "room.shared" && (message.world || this.#worlds.has(kind) && !message.key && !this.rooms.get(name)?.isMember))
+      return this.#worldFrame(kind, message);
     let room = this.rooms.get(name), pendingJoins = [];
     if (!room?.isMember) {
-      // a late event of the membership that is being left
-      if (this.#unanswered.some(call => leaves(call) && call.target.name === name)
-        || !room && this.rooms.size >= MAX_ROOMS) return;
+      if (this.#isLeaving(name) || !room && this.rooms.size >= MAX_ROOMS) return;
       room = this.#room(name);
       pendingJoins = this.#inFlight.filter(call => joins(call) && covers(call, name));
       if (msg !== "room.shared" && pendingJoins.some(({ room }) => room === name)) {

@@ -177,6 +177,7 @@ class World:
 
     def _add_handlers(self, avatar: type[Avatar]) -> None:
         """Declare the method with which clients load the maps, and the handlers for users' data."""
+        digests = {name: tiles.describe()["digest"] for name, tiles in self.maps.items()}
 
         def chunk(ctx: Context, me: Object, map: str, x: int, y: int) -> Mapping[str, Any]:
             tiles = self.maps.get(map)
@@ -184,7 +185,7 @@ class World:
                 0 <= x * CHUNK_TILES < tiles.width and 0 <= y * CHUNK_TILES < tiles.height
             ):
                 raise Refused("no_chunk", f"world {self.name} has no such map, or the chunk is outside it")
-            return tiles.chunk(x, y)
+            return {**tiles.chunk(x, y), "digest": digests[map]}
 
         def delete_avatar(ctx: Context, user: str) -> None:
             if oid := running.get().entities.avatar_of(self.name, ctx.objects.user(user)):

@@ -90,6 +90,7 @@ def test_the_javascript_reference_is_complete() -> None:
     assert {"RoomLeft", "changes"} <= names["RoomEvent"] and "patienceMs" in names["Options"]
     for permissive in ("AnyGame", "AnyRoom"):  # they only repeat the members of GameTypes and RoomTypes
         names[permissive] -= names["GameTypes"] | names["RoomTypes"]
+    names["AnyWorld"] -= names["WorldTypes"]
     assert undocumented(names, read_page("javascript-api.md")) == []
 
 

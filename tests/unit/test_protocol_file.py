@@ -65,10 +65,11 @@ def test_netcode_constants_of_the_python_client() -> None:
 
 def test_netcode_constants_of_the_javascript_client_and_the_specification() -> None:
     source = Path(smoothing.__file__).with_name("connserver.js").read_text()
-    for name, value in SPECIFICATION["netcode"].items():
+    constants = SPECIFICATION["netcode"] | SPECIFICATION["world"]
+    for name, value in constants.items():
         assert [float(text) for text in re.findall(rf"\b{name.upper()} = ([\d.]+)", source)] == [value]
     documented = set(re.findall(r"\b[A-Z][A-Z_]{2,}\b", (ROOT / "docs/netcode.md").read_text()))
-    assert documented - {"CAPITALS"} == {name.upper() for name in SPECIFICATION["netcode"]}
+    assert documented - {"CAPITALS"} == {name.upper() for name in constants}
 
 
 def test_constants_of_the_python_client() -> None:

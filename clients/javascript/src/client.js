@@ -6,6 +6,7 @@ import { Room } from "./room.js";
 import { Shares } from "./shares.js";
 import { Stream } from "./stream.js";
 import { localTime, max, min } from "./values.js";
+import { World } from "./world.js";
 
 const RETRYABLE = ["unavailable", "overloaded", "rate_limited", "timeout"];
 const SILENCE_MS = 4500, LIVE_SILENCE_MS = 3000, SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/clients.md
@@ -63,7 +64,10 @@ export class Client extends Shares {
     warnRejected: rejection => this.#warnRejected(rejection),
     isReady: () => this.#isReady,
     isDev: () => !!this.#hello.dev,
+    now: () => this.now(),
+    rtt: () => this.#clock.rtt,
   };
+  #worlds = new Map();  // name → { world, joining }. One that has ended stays, to absorb its late frames.
   rooms = new Map();
   state = "new";
 
@@ -159,6 +163,34 @@ export class Client extends Shares {
       if (room.gone === "left" && room.wasReturned) continue;
       room.wasReturned = !room.gone;
       return room;
+    }
+  }
+
+  /** Joins a world. Resolves when the avatar and its surroundings have arrived. */
+  world(name, options) {
+    name = name.normalize();
+    const current = this.#worlds.get(name);
+    if (current && !current.world.gone) return current.joining;
+    const entry = { world: new World(name, this.#link, options) };
+    this.#worlds.set(name, entry);
+    return entry.joining = this.#joinWorld(entry.world);
+  }
+
+  async #joinWorld(world) {
+    const { name } = world, wasMember = this.rooms.get(name)?.isMember;
+    try {
+      const room = await this.join(name);
+      if (!world.me) {
+        if (room.gone) throw new CallError({ error: "forbidden", reason: `no longer a member of ${name}: ${room.gone}` });
+        if (!wasMember) await room.leave();
+        throw new CallError({ error: "not_found", reason: `${name} is a room, not a world: use join, or check the name` });
+      }
+      world.attach(room);
+      return world;
+    } catch (error) {
+      world.end("lost");
+      this.#worlds.delete(name);
+      throw error;
     }
   }
 
@@ -374,6 +406,7 @@ export class Client extends Shares {
   // --- sessions ---
 
   async #sendLogin() {
+    for (const { world } of this.#worlds.values()) world.restart(!this.#token);
     if (this.#token) {
       let size = 0;
       const rooms = [...this.rooms.values()].filter(room => {
@@ -565,13 +598,29 @@ export class Client extends Shares {
     this.#completeJoins(target);
   }
 
+  /** Whether a leave is unanswered. Until then, events belong to the membership that is being left. */
+  #isLeaving(name) { return this.#unanswered.some(call => leaves(call) && call.target.name === name); }
+
+  /** Handles a frame from a zone of a world. To the session, the world is a room whose whole state is a whole frame. */
+  #worldFrame(name, frame) {
+    if (frame.all && this.#isLeaving(name)) return;
+    const isWhole = this.#worlds.get(name)?.world.receive(frame) && frame.all;
+    if (isWhole) this.#roomEvent({ msg: frame.msg, room: name, all: true, key: frame.avatar, seq: 0, live: true });
+    else if (frame.all && !this.#worlds.has(name)) for (const call of this.#inFlight) if (joins(call) && call.room === name) {
+      this.#forget(call);
+      this.#fail(call, new CallError({ error: "bad_argument", reason: `${name} is a world: use world("${name}"), not join` }));
+      this.call("room.leave", { room: name }).catch(() => {});
+    }
+  }
+
   #roomEvent(message) {
-    const { msg, room: name } = message;
+    const { msg, room: name } = message, [kind] = name.split(":", 1);
+    // Only the whole state of an ordinary room has a `key`.
+    if (msg === "room.shared" && (message.world || this.#worlds.has(kind) && !message.key && !this.rooms.get(name)?.isMember))
+      return this.#worldFrame(kind, message);
     let room = this.rooms.get(name), pendingJoins = [];
     if (!room?.isMember) {
-      // a late event of the membership that is being left
-      if (this.#unanswered.some(call => leaves(call) && call.target.name === name)
-        || !room && this.rooms.size >= MAX_ROOMS) return;
+      if (this.#isLeaving(name) || !room && this.rooms.size >= MAX_ROOMS) return;
       room = this.#room(name);
       pendingJoins = this.#inFlight.filter(call => joins(call) && covers(call, name));
       if (msg !== "room.shared" && pendingJoins.some(({ room }) => room === name)) {

@@ -91,9 +91,11 @@ export class CompactDecoder {
   /** Returns the message in an ArrayBuffer or a Uint8Array. Throws if it is malformed. */
   decode(data) {
     frame = data instanceof Uint8Array ? data : new Uint8Array(data);
-    if (frame[0] >> 4 !== 9) return JSON.parse(utf8.decode(frame));
+    const isWorldFrame = frame[0] >> 4 === 8;
+    if (!isWorldFrame && frame[0] >> 4 !== 9) return JSON.parse(utf8.decode(frame));
     view = new DataView(frame.buffer, frame.byteOffset, frame.length);
     position = 0;
+    if (isWorldFrame) return expand(readValue(), new Map());
     const items = readValue(), ack = items.length > 3 && typeof items.at(-1) === "number" ? items.pop() : undefined;
     const [number, time, set, gone, definitions] = items;
     if (definitions) this.#define(number, definitions.items);

@@ -1,7 +1,12 @@
 // The numbered inputs of one room: docs/netcode.md, "Inputs". Times are in seconds.
 import { copy, isMap, localTime, max, min } from "./values.js";
 
-const PENDING_S = 2, STALL_S = 0.25, FALLBACK_IN_FLIGHT = 32;
+export const PENDING_S = 2;
+const STALL_S = 0.25, FALLBACK_IN_FLIGHT = 32;
+
+export function checkInputArguments(method, args) {
+  if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);
+}
 
 export class Inputs {
   #room; #link; #methods = []; #number = 0; #inFlight = 0; #ackedAt = 0;
@@ -16,7 +21,7 @@ export class Inputs {
 
   /** Returns the input's number, or 0 if it was dropped. */
   send(method, args) {
-    if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);
+    checkInputArguments(method, args);
     const room = this.#room, link = this.#link, isStream = this.#methods.includes(method);
     if (!room.isMember || room.stale || !link.isReady() || !isStream && this.#inFlight >= FALLBACK_IN_FLIGHT) return 0;
     const { timeline } = room, now = localTime(), number = this.#number + 1;

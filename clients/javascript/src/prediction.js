@@ -3,7 +3,8 @@ import { DriftDetector } from "./drift.js";
 import { FAR, Mixer, usualDistance } from "./mixer.js";
 import { copy, localTime, max } from "./values.js";
 
-const BLEND_S = 0.1, CATCH_UP_S = 0.25;
+export const BLEND_S = 0.1;
+const CATCH_UP_S = 0.25;
 
 export class Prediction {
   #room; #inputs; #field; #options; #mixer; #drift;

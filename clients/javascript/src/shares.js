@@ -7,7 +7,7 @@ const NONE = [];
 const entryOf = (value, key) => key === undefined ? value : isMap(value) ? value[key] : undefined;
 
 /** Calls listeners with their changes. An exception in one is reported, and stops neither the others nor the client. */
-function notify(calls) {
+export function notify(calls) {
   for (const [listeners, change] of calls) for (const listener of listeners) {
     try { listener(change); } catch (error) { queueMicrotask(() => { throw error; }); }
   }

@@ -7,7 +7,7 @@ const JITTER_FACTOR = 2, MAX_JITTER_S = 0.1, SLEW = 0.1, EASE_S = 0.5, RESYNC_S 
 const CADENCE_GAPS = 5, SLOW_STEPS = 1.25;
 
 /** Approaches `target` at a rate that is proportional to the distance, up to SLEW. */
-function ease(value, target, elapsed) {
+export function ease(value, target, elapsed) {
   elapsed = max(0, elapsed);
   return value + clamp((target - value) * (1 - Math.exp(-elapsed / EASE_S)), -SLEW * elapsed, SLEW * elapsed);
 }

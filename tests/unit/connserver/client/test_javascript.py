@@ -28,8 +28,8 @@ def test_the_minified_file_is_built_from_the_source() -> None:
 
 
 def test_the_minified_file_is_small() -> None:
-    assert len(gzip.compress(SHIPPED, mtime=0)) < 13 * 1024
-    assert len(SHIPPED) < 30 * 1024
+    assert len(gzip.compress(SHIPPED, mtime=0)) < 17 * 1024
+    assert len(SHIPPED) < 40 * 1024
 
 
 def test_every_exported_class_has_types() -> None:

@@ -22,14 +22,16 @@ def run(script: str) -> str:
     return result.stdout
 
 
-@pytest.mark.parametrize("script", ["netcode.test.mjs", "wire.test.mjs"])
+@pytest.mark.parametrize("script", ["netcode.test.mjs", "wire.test.mjs", "world.test.mjs"])
 def test_in_node(script: str) -> None:
     run(script)
 
 
-def test_the_library_produces_the_test_vectors() -> None:
-    expected = json.loads((CLIENTS / "netcode_vectors.json").read_text(encoding="utf-8"))
-    actual = json.loads(
-        run("record_vectors.mjs"), parse_float=lambda text: pytest.approx(float(text), abs=1e-5)
-    )
+@pytest.mark.parametrize(
+    ("script", "vectors"),
+    [("record_vectors.mjs", "netcode_vectors.json"), ("record_world_vectors.mjs", "world_vectors.json")],
+)
+def test_the_library_produces_the_test_vectors(script: str, vectors: str) -> None:
+    expected = json.loads((CLIENTS / vectors).read_text(encoding="utf-8"))
+    actual = json.loads(run(script), parse_float=lambda text: pytest.approx(float(text), abs=1e-5))
     assert actual == expected

@@ -1,0 +1,98 @@
+// The inputs of an avatar and their prediction: docs/netcode.md, "Avatar inputs" and "Predicting the avatar".
+import { PENDING_S } from "./inputs.js";
+import { Route } from "./route.js";
+import { slide } from "./slide.js";
+import { abs, copy, localTime, max } from "./values.js";
+
+const STEER = "avatar.steer", STEER_S = 2, STEER_REPEAT_S = 1, DIAGONAL_RATIO = 0.4142;
+
+const toHundredths = coordinate => Math.floor(coordinate * 100 + 0.000001);
+
+export class AvatarInputs {
+  #link; #number = 0; #pending = []; #needsResend = false;
+  #held = { dx: 0, dy: 0 }; #steeredAt = 0; #needsSteer = false;
+  zone;  // where inputs go; undefined until the connection's first whole frame
+
+  constructor(link) { this.#link = link; }
+
+  get #isOpen() { return this.zone && this.#link.isReady(); }
+  get #isHeld() { return !!(this.#held.dx || this.#held.dy); }
+
+  /** Returns the input's number, or 0 if it was dropped. `time`: a server time. */
+  send(method, args, time) {
+    if (!this.#isOpen) return 0;
+    this.#resend();
+    const input = { number: this.#number + 1, method, args: copy(args), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
+    this.#write(input);
+    this.#pending.push(input);
+    return ++this.#number;
+  }
+
+  #write({ number, method, args, time }) { this.#link.sendInput([this.zone, number, method, args, time], localTime()); }
+
+  #resend() {
+    if (this.#needsResend) for (const input of this.#pending) this.#write(input);
+    this.#needsResend = false;
+  }
+
+  /** Holds the nearest of the eight directions. Returns whether that is a change. */
+  hold(x, y) {
+    const axis = (along, across) => abs(along) > DIAGONAL_RATIO * abs(across) ? Math.sign(along) : 0;
+    const dx = axis(x, y), dy = axis(y, x);
+    if (dx === this.#held.dx && dy === this.#held.dy) return false;
+    this.#held = { dx, dy };
+    return this.#needsSteer = true;
+  }
+
+  /** Forgets the held direction without stopping the avatar. */
+  release() {
+    this.#held = { dx: 0, dy: 0 };
+    this.#needsSteer = false;
+  }
+
+  /** The avatar's route may no longer follow the held direction. */
+  steerAgain() { this.#needsSteer ||= this.#isHeld; }
+
+  /** Forgets the inputs of an earlier session, whose acknowledgements have ended with it. */
+  forget() { this.#pending = []; }
+
+  acknowledge(ack) {
+    this.#number = max(this.#number, ack);
+    this.#pending = this.#pending.filter(input => input.number > ack);
+  }
+
+  /** A whole frame has arrived from `zone`, which may lack the inputs that went elsewhere. */
+  redirect(zone) {
+    this.zone = zone;
+    this.#needsResend = true;
+    this.steerAgain();
+  }
+
+  /** Forgets the inputs that must have been lost, and sends what is due. `time`: the server's. */
+  flush(time) {
+    const now = localTime(), lastMove = this.#pending.findLast(({ method }) => method === STEER || method === "avatar.walk");
+    this.#pending = this.#pending.filter(input => now - input.sentAt <= PENDING_S);
+    const isSteerPending = lastMove?.method === STEER;
+    // While the last one is unacknowledged, as in a failover, repeating it would only add movement to take back.
+    if (isSteerPending) this.#needsSteer ||= !this.#pending.includes(lastMove);
+    else if (now - this.#steeredAt >= STEER_REPEAT_S) this.steerAgain();
+    if (!this.#isOpen) return;
+    this.#resend();
+    if (!this.#needsSteer) return;
+    this.send(STEER, this.#held, time);
+    this.#needsSteer = false;
+    this.#steeredAt = now;
+  }
+
+  /** The route that the server will have made of `route` after the pending inputs. */
+  predict(route, speed, map) {
+    const isFree = (i, j) => map.isFree(i, j) !== false;
+    for (const { method, args, time } of this.#pending) {
+      if (method !== STEER) continue;
+      const start = max(time, route.start), [x, y] = route.position(start).map(value => toHundredths(value) / 100);
+      const points = slide(isFree, x, y, args.dx, args.dy, speed * STEER_S);
+      route = new Route([Math.round(start * 1000), Math.round(speed * 100), ...points.map(toHundredths)]);
+    }
+    return route;
+  }
+}

@@ -1,0 +1,82 @@
+// The map of a world, and the chunks of it that are loaded: docs/netcode.md, "Chunks".
+import { localTime, max, min } from "./values.js";
+
+const CHUNK_TILES = 32, CHUNK_REACH_TILES = 32, MAX_CHUNK_REACH_TILES = 128;
+const MAX_CHUNKS = 256, CHUNKS_IN_FLIGHT = 4, CHUNK_RETRY_S = 1;
+
+const chunkKey = (map, cx, cy) => `${map.digest} ${cx} ${cy}`;
+
+function expandRuns(runs) {
+  const ids = new Uint32Array(CHUNK_TILES ** 2);
+  for (let index = 0, filled = 0; index < runs.length; index += 2) ids.fill(runs[index], filled, filled += runs[index + 1]);
+  return ids;
+}
+
+/** The map that the avatar is on. */
+export class WorldMap {
+  #chunks;
+
+  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets }, chunks) {
+    Object.assign(this, { name, instance, digest, width, height, tileSize, layers });
+    this.tilesets = tilesets.map(({ first_id: firstId, tile_size: tileSize, ...others }) => ({ ...others, firstId, tileSize }));
+    this.#chunks = chunks;
+  }
+
+  #contains(x, y) { return x >= 0 && y >= 0 && x < this.width && y < this.height; }
+
+  #chunkAt(x, y) { return this.#chunks.get(chunkKey(this, x >> 5, y >> 5)); }
+
+  /** Whether a point is walkable, or undefined until its chunk has loaded. */
+  isFree(x, y) {
+    if (!this.#contains(x, y)) return false;
+    const chunk = this.#chunkAt(x, y);
+    return chunk && !(chunk.solid[y & 31] >>> (x & 31) & 1);
+  }
+
+  /** The tile ID at a point, or undefined until its chunk has loaded. `layer`: a name or an index. */
+  tile(layer, x, y) {
+    const index = typeof layer === "string" ? this.layers.indexOf(layer) : layer;
+    if (this.layers[index] === undefined)
+      throw new RangeError(`the map ${this.name} has no layer ${layer}; its layers are ${this.layers.join(", ")}`);
+    return this.#contains(x, y) ? this.#chunkAt(x, y)?.layers[index][(y & 31) * CHUNK_TILES + (x & 31)] : 0;
+  }
+}
+
+/** Loads the chunks around the avatar, and keeps the most recently needed ones. */
+export class ChunkLoader {
+  #request; #onLoad; #loading = new Set(); #retryAt = 0;
+  chunks = new Map();  // the least recently needed first
+
+  /** `request(fields, done)` asks the server for a chunk. */
+  constructor(request, onLoad) {
+    this.#request = request;
+    this.#onLoad = onLoad;
+  }
+
+  loadAround(map, [x, y], sight) {
+    const reach = min(max(CHUNK_REACH_TILES, 2 * sight), MAX_CHUNK_REACH_TILES), { chunks } = this, missing = [];
+    for (let cy = max(0, y - reach) >> 5; cy <= min(map.height - 1, y + reach) >> 5; cy++)
+      for (let cx = max(0, x - reach) >> 5; cx <= min(map.width - 1, x + reach) >> 5; cx++) {
+        const key = chunkKey(map, cx, cy), chunk = chunks.get(key);
+        if (chunks.delete(key)) chunks.set(key, chunk);
+        else if (!this.#loading.has(key)) missing.push([cx, cy]);
+      }
+    if (localTime() < this.#retryAt) return;
+    const farness = ([cx, cy]) => Math.hypot((cx + 0.5) * CHUNK_TILES - x, (cy + 0.5) * CHUNK_TILES - y);
+    missing.sort((a, b) => farness(a) - farness(b));
+    for (const [cx, cy] of missing.slice(0, CHUNKS_IN_FLIGHT - this.#loading.size)) this.#load(map, cx, cy);
+  }
+
+  #load(map, cx, cy) {
+    const key = chunkKey(map, cx, cy), { chunks } = this;
+    this.#loading.add(key);
+    this.#request({ map: map.name, x: cx, y: cy }, reply => {
+      this.#loading.delete(key);
+      // During a reload, the group that answers can have another version of the map than the avatar's zone.
+      if (reply?.digest !== map.digest) return void (this.#retryAt = localTime() + CHUNK_RETRY_S);
+      chunks.set(key, { solid: reply.solid, layers: reply.layers.map(expandRuns) });
+      if (chunks.size > MAX_CHUNKS) chunks.delete(chunks.keys().next().value);
+      this.#onLoad(map, { x: cx * CHUNK_TILES, y: cy * CHUNK_TILES, size: CHUNK_TILES });
+    });
+  }
+}

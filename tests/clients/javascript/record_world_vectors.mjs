@@ -1,0 +1,74 @@
+// Prints tests/clients/world_vectors.json: what the JavaScript library makes of the scenarios below. docs/netcode.md
+// describes the format. world.test.mjs checks independently that this behavior is right.
+import { time } from "./harness.mjs";
+import { OFFSET, OTHER_ZONE, chunk, enter, frame, hero, orc, settle, upkeep, whole } from "./world_harness.mjs";
+
+const round = value => Math.round(value * 1e6) / 1e6;
+const draws = (from, count, interval = 0.071) => Array.from({ length: count }, (_, index) => ({ at: from + 0.0013 + index * interval, draw: true }));
+const upkeeps = (from, count) => Array.from({ length: count }, (_, index) => ({ at: from + 0.0107 + index * 0.25, upkeep: true }));
+const receive = (at, message) => ({ at, receive: message });
+const steer = (at, dx, dy) => ({ at, steer: [dx, dy] });
+const self = hero(99, 0, 10.5, 10.5), first = near => receive(100, whole({ self, near }));
+const orcMoves = (at, ...numbers) => receive(at, frame({ near: { orc: orc(...numbers) } }));
+const heroMoves = (at, ack, ...numbers) => receive(at, frame({ self: hero(...numbers) }, { ack }));
+const walker = { orc: orc(99.5, 4, 5, 5, 25, 5) };
+
+const SCENARIOS = {
+  "a route is played back": [first({ orc: orc(100, 4, 5, 5, 6, 5, 6, 5, 7, 6) }), ...draws(100, 14)],
+  "a timely route joins exactly": [first(walker), orcMoves(100.6, 100.5, 4, 9, 5, 9, 15), orcMoves(100.7, 100.6, 0, 9, 5.4), ...draws(100.5, 9)],
+  "a late route is blended": [first(walker), orcMoves(101, 100.5, 4, 9, 5, 9, 15), ...draws(100.9, 9)],
+  "a teleport snaps when it is due": [first(walker), orcMoves(100.5, 100.45, 0, 14, 5), ...draws(100.5, 6)],
+  "a rollback is blended, unless it is far": [first(walker), orcMoves(100.5, 98, 0, 4, 5), orcMoves(101, 97, 0, 20, 5), ...draws(100.4, 12)],
+  "entities enter, change and leave": [first({ orc: orc(99, 0, 5, 5) }), ...draws(100, 4, 0.1),
+    receive(100.1, frame({ near: { orc: [1, orc(99, 0, 5, 5)[1], 3], imp: orc(99, 0, 6, 6), me: hero(0, 0, 1, 1) } }, { events: [["hit", "orc", 500, 500, { damage: 7 }]] })),
+    receive(100.2, frame({ own: [4, 105] }, { gone: [["near", "orc"], ["near", "me"], ["near", "unknown"]] }))],
+  "a crossing changes nothing, and late frames are ignored": [first({ ...walker, imp: orc(99, 0, 6, 6) }), ...draws(100.1, 6),
+    receive(100.2, whole({ self, near: walker }, { room: OTHER_ZONE, epoch: 2 })), orcMoves(100.3, 100.2, 0, 1, 1), receive(100.4, whole({ self }))],
+  "another map, instance or digest": [first(walker), ...draws(100, 8), receive(100.1, whole({ self, near: walker }, {}, { digest: "d2" })),
+    receive(100.2, whole({ self: hero(100.1, 0, 11, 11) }, { epoch: 2 }, { name: "cave" })),
+    receive(100.4, whole({ self: hero(100.3, 0, 12, 11) }, { epoch: 3 }, { name: "cave", instance: "ann" }))],
+  "a click is not predicted": [first(), { at: 100.1, walk_to: [12.5, 10.5] }, heroMoves(100.3, 1, 100.15, 4, 10.5, 10.5, 12.5, 10.5),
+    { at: 100.4, input: "realm.hit", args: { target: "orc" } }, ...draws(100.1, 10)],
+  "steering without an error": [first(), steer(100.1, 1, 0), steer(100.2, 0.9, 0.2), steer(100.35, 0.5, -0.5), heroMoves(100.4, 1, 100.1, 4, 10.5, 10.5, 18.5, 10.5),
+    steer(100.6, 0, 0), heroMoves(100.65, 2, 100.35, 4, 11.49, 10.5, 17.14, 4.85), ...draws(100, 12)],
+  "a held key is repeated": [first(), steer(100.1, 1, 0), heroMoves(100.3, 1, 100.1, 4, 10.5, 10.5, 18.5, 10.5), ...upkeeps(100.2, 5), ...draws(101, 6),
+    { at: 101.3, walk_to: [1, 1] }, ...upkeeps(102.2, 2)],
+  "a lost stop is sent again": [first(), steer(100.1, 1, 0), heroMoves(100.3, 1, 100.1, 4, 10.5, 10.5, 18.5, 10.5), steer(100.4, 0, 0), ...upkeeps(102, 4),
+    ...draws(102.4, 4)],
+  "a wall that loads late": [first(), steer(100.1, 1, 1), { at: 100.6, chunk: chunk(12) }, ...draws(100.4, 9)],
+  "the server refuses to move": [first(), steer(100.1, 1, 0), receive(100.3, frame({}, { ack: 1 })), ...draws(100.1, 9)],
+  "the speed changes": [first(), steer(100.1, 1, 0), heroMoves(100.2, 1, 100.1, 4, 10.5, 10.5, 18.5, 10.5), receive(100.4, frame({ own: [0, 100] })),
+    ...draws(100.3, 4)],
+  "a teleport with a key held": [first(), steer(100.1, 1, 0), heroMoves(100.2, 1, 100.1, 4, 10.5, 10.5, 18.5, 10.5), heroMoves(100.4, 1, 100.3, 0, 15, 15),
+    ...draws(100.3, 4)],
+  "inputs follow a crossing": [first(), steer(100.1, 1, 0), { at: 100.15, input: "realm.hit", args: {} }, ...draws(100.1, 6),
+    receive(100.3, whole({ self: hero(100.1, 4, 10.5, 10.5, 18.5, 10.5) }, { room: OTHER_ZONE, epoch: 2, ack: 1 }))],
+  "a failover takes movement back": [first(), steer(100.1, 1, 0), heroMoves(100.2, 1, 100.1, 4, 10.5, 10.5, 18.5, 10.5),
+    receive(100.9, whole({ self }, { ack: 7 })), ...draws(100.8, 8)],
+};
+
+async function record([start, ...steps], rtt) {
+  const peer = await enter(start.receive, { rtt }), { world } = peer, recorded = [{ ...start, told: peer.told.splice(0) }];
+  for (const step of steps.map(step => ({ ...step, at: round(step.at) })).sort((a, b) => a.at - b.at)) {
+    time.now = step.at;
+    if (step.receive) peer.receive(step.receive);
+    else if (step.steer) world.steer(...step.steer);
+    else if (step.walk_to) world.walkTo(...step.walk_to);
+    else if (step.input) world.input(step.input, step.args);
+    else if (step.chunk) peer.replyTo("realm.chunk", step.chunk);
+    else if (step.upkeep) upkeep();
+    else step.draw = Object.fromEntries([...world.entities].map(([id, { x, y, moving, direction, fields }]) => [id, { x, y, moving, direction, fields: { ...fields } }]));
+    await settle();
+    const sent = peer.takeInputs(), told = peer.told.splice(0);
+    recorded.push({ ...step, ...sent.length && { sent }, ...told.length && { told } });
+  }
+  await peer.close();
+  return recorded;
+}
+
+const texts = [], line = step => `   ${JSON.stringify(step, (_, value) => typeof value === "number" && Math.abs(value) < 1e6 ? round(value) : value)}`;
+for (const [name, steps] of Object.entries(SCENARIOS)) {
+  const rtt = texts.length % 2 ? 0.1 : 0.02;
+  texts.push(`  {"name": "${name}", "rtt": ${rtt}, "steps": [\n${(await record(steps, rtt)).map(line).join(",\n")}\n  ]}`);
+}
+console.log(`{\n "offset": ${OFFSET},\n "worlds": [\n${texts.join(",\n")}\n ]\n}`);
