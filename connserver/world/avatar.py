@@ -76,7 +76,7 @@ class Avatar(Entity):
             if goal is not None:
                 self.walk_to(*goal)
 
-    @method("avatar.steer", fast=True)
+    @method("avatar.steer", fast=True, rate_hz=40)  # each one can gain 1/100 tile by rounding
     def steer(self, ctx: Context, dx: Direction, dy: Direction) -> None:
         """Walk in the direction of the keys that the player holds, sliding along walls; (0, 0) stops."""
         # Never before the start of the current route: time only moves forwards, so no distance is gained.

@@ -30,7 +30,7 @@ from random import Random
 from typing import Any
 
 from connserver.errors import ConnServerError
-from tests.failures import crowd, pauses, trades, trial
+from tests.failures import border_crowd, borders, crowd, pauses, trades, trial
 from tests.failures.catalogue import FAULTS, NEED_CUTS, NEED_TAMPERING
 from tests.failures.controls import CONTROLS, with_control
 from tests.failures.load import WINDOW
@@ -52,6 +52,8 @@ def main() -> int:
     more = f'[replication]\ndurability = "{options.durability}"\nreads = "{options.reads}"\n'
     with world_for(options, groups=options.groups, more=more) as world:
         world.up()
+        if options.borders:
+            return borders.run(world, options.borders, options.seed)
         if options.pauses:
             return measure(world, options)
         if "trade" in (options.workload or ()):
@@ -68,6 +70,8 @@ def main() -> int:
 def world_for(options: argparse.Namespace, **given: Any) -> AbstractContextManager[World]:
     """A cluster for these options: with a known bug, with patched processes if a fault needs them, or as
     shipped."""
+    if options.borders:
+        return new_world(**given, plugin=border_crowd.GAME)
     if "trade" in (options.workload or ()):
         return new_world(**given, plugin=trades.WORLD)
     if options.control:
@@ -124,6 +128,9 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--crowd", type=int, default=0, metavar="N")
     parser.add_argument("--control", choices=sorted(CONTROLS))
     parser.add_argument("--keep", type=Path, default=Path("chaos-kept"), metavar="FOLDER")
+    parser.add_argument(
+        "--borders", type=int, metavar="KILLS", help="kill nodes while a crowd crosses borders"
+    )
     parser.add_argument("--list", action="store_true")
     return parser.parse_args()
 

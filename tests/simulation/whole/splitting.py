@@ -7,6 +7,7 @@ archive has that group.
 from __future__ import annotations
 
 from functools import partial
+from pathlib import Path
 
 from connserver.cluster.messages import AdminRequest
 from connserver.protocol.ids import GroupId, Groups, even_groups, split_base_op
@@ -15,6 +16,7 @@ from tests.simulation.whole.bots import Bot
 from tests.simulation.whole.environment import simulated_environment
 from tests.simulation.whole.nemesis import WholeNemesis
 from tests.simulation.whole.runner import HEALED_S, settle
+from tests.simulation.whole.settings import PLUGIN
 from tests.simulation.whole.world import WholeWorld
 
 HALVES = Groups((0, 32_768))
@@ -29,8 +31,8 @@ REQUEST_RETRY_S = 0.3
 class SplitWorld(WholeWorld):
     """A world with one group and an operator who splits it."""
 
-    def __init__(self, seed: int) -> None:
-        super().__init__(seed, groups=len(HALVES))
+    def __init__(self, seed: int, plugins: tuple[Path, ...] = (PLUGIN,)) -> None:
+        super().__init__(seed, groups=len(HALVES), plugins=plugins)
         self.settings.groups = 1
         self.archive.rows.pop(NEW)
         self.archive.history.pop(NEW)
