@@ -128,9 +128,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--crowd", type=int, default=0, metavar="N")
     parser.add_argument("--control", choices=sorted(CONTROLS))
     parser.add_argument("--keep", type=Path, default=Path("chaos-kept"), metavar="FOLDER")
-    parser.add_argument(
-        "--borders", type=int, metavar="KILLS", help="kill nodes while a crowd crosses borders"
-    )
+    parser.add_argument("--borders", type=int, metavar="KILLS", help="kill nodes under a world's crowd")
     parser.add_argument("--list", action="store_true")
     return parser.parse_args()
 

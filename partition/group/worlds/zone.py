@@ -198,7 +198,7 @@ class Zone:
             if entry.body and not self.region.holds(x, y):
                 self.leaving[entry.id] = entry
         xs, ys = route.xs, route.ys
-        if now >= route.end:
+        if now >= route.end or not route.speed:  # another node's clock can put a start in the future
             self.moving.pop(entry.id, None)
         elif left <= min(xs) and max(xs) < right and top <= min(ys) and max(ys) < bottom:
             if entry.body and "areas" in entry.kind.hooks:

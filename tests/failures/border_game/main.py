@@ -4,6 +4,8 @@ Every monster drops coins and an item, and reports that to the mint. So at rest,
 exactly what the heroes started with and what the mint has recorded.
 """
 
+# ruff: noqa: RUF012
+
 from connserver import Context, Object, Plugin, Reply, Result, method
 from connserver.world import Avatar, Entity, TileMap, World, nearby, own
 

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from connserver.protocol.ids import even_groups
+from connserver.protocol.routes import pack_route, read_route
 from connserver.world import TileMap
 from partition.group.worlds.layout import region_at
 from partition.testing import TestWorld
@@ -69,6 +70,16 @@ def test_pacing_over_a_border_causes_no_handover():
         ann.walk_to(x, 10)
         world.advance(2)
     assert world.fields(ann.me["id"])["epoch"] == epoch
+
+
+def test_a_zone_survives_a_route_that_starts_in_its_future():
+    world, _ = start()
+    ann, bob = enter(world, "ann", (30, 10)), enter(world, "bob", (30, 12))
+    zone = world._cluster.groups[group_of(world, ann)].worlds.zones.awake[ann._state.zone]
+    entry = zone.entries[bob.me["id"]]
+    entry.route = read_route(pack_route(world.now + 0.001, 0, (37, 12)))
+    zone.place(entry, world.now)
+    assert entry.id in zone.leaving and entry.id not in zone.moving
 
 
 def test_a_hero_kills_and_loots_across_a_border_between_groups():
