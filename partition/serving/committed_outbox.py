@@ -15,14 +15,15 @@ OutboxByGroup = dict[int, list[tuple[int, bytes]]]
 
 
 class CommittedOutbox:
-    """Tracks the committed part of the outbox during one grant. Initially, all of it has committed."""
+    """Tracks the committed part of the outbox during one grant.
+
+    Initially that is what the outbox has loaded. Loading a group can already send further messages.
+    """
 
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
-        self._upto: dict[int, int] = {}
+        self._upto = outbox.loaded_numbers()
         """By target group: the number of the last committed outbox message."""
-        for target, number, _ in outbox.unconfirmed():
-            self._upto[target] = number
         self._renumbered_at: dict[int, int] = {}
         """By target group: the op of the entry that renumbers its outbox messages."""
 

@@ -60,6 +60,10 @@ class Outbox:
             target.unconfirmed.append((stored["number"], oid, stored["body"]))
             target.last = target.loaded = max(target.last, stored["number"])  # its counter may be damaged
 
+    def loaded_numbers(self) -> dict[int, int]:
+        """By target group: the last number that was assigned before this worker became primary."""
+        return {group: target.loaded for group, target in self._targets.items()}
+
     # --- sending ---
 
     def send(self, target: int, body: bytes) -> None:

@@ -17,9 +17,12 @@ def test_uncommitted_outbox_messages_are_not_sent() -> None:
     assert outbox_messages.unconfirmed(1) == [(1, b"a")] and outbox_messages.unconfirmed(2) == []
 
 
-def test_outbox_messages_in_the_loaded_state_have_committed() -> None:
-    outbox = Outbox(Kept().objects, 0)
-    outbox.send(1, b"a")
+def test_loaded_messages_have_committed_but_not_those_sent_while_loading() -> None:
+    objects = Kept().objects
+    Outbox(objects, 0).send(1, b"a")
+    outbox = Outbox(objects, 0)
+    outbox.load()
+    outbox.send(1, b"b")
     assert CommittedOutbox(outbox).unconfirmed(1) == [(1, b"a")]
 
 
