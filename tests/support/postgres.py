@@ -25,7 +25,7 @@ class InstalledPostgres(EmbeddedPostgres):
     """Runs the programs in a given directory, whatever their version."""
 
     def __init__(self, state: Path, programs: Path, *, lock: StateLock) -> None:
-        super().__init__(state, lock=lock)
+        super().__init__(state, {"fsync": "off"}, lock=lock)  # each DROP DATABASE is a checkpoint
         del self.settings["io_method"]  # new in PostgreSQL 18
         self._installed = programs
 
