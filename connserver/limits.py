@@ -128,6 +128,11 @@ ENTRY_BYTES = 32 << 20
 """Largest entry of a group's log; one message may contain several."""
 ADMIN_ROWS = 1_000
 """Rows in one admin reply; longer lists are paginated."""
+SQL_DEFAULT_ROWS = 1_000
+SQL_MAX_ROWS = 250_000
+"""Rows in the result of an operator's SQL query: unless it asks for more, and at most."""
+SQL_TIMEOUT_S = 30
+"""Time limit of an operator's SQL query. Only the command line can raise it."""
 
 # --- gossip -------------------------------------------------------------------------------------
 GOSSIP_HEARTBEAT_MS = 200

@@ -52,6 +52,7 @@ SECTIONS: Final = {
     },
     "Manage players and data": {
         "object": ("connserver.cli.objects", "Inspect and modify objects."),
+        "sql": ("connserver.cli.sql", "Query all objects with SQL, or export them as CSV."),
         "room": ("connserver.cli.rooms", "List, inspect and close rooms."),
         "session": ("connserver.cli.sessions", "List sessions, or disconnect a user."),
         "user": (

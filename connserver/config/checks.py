@@ -99,6 +99,14 @@ def _check_gateway_endpoints(config: ClusterConfig) -> Iterator[Problem]:
             )
 
 
+def _check_sql_views(config: ClusterConfig) -> Iterator[Problem]:
+    if config.storage.sql_views and config.storage.idle_s:
+        yield Problem(
+            ("storage", "sql_views"),
+            "the SQL views poll the database, so it can never suspend; remove `idle_s` or `sql_views`",
+        )
+
+
 def _check_metrics_endpoint(config: ClusterConfig) -> Iterator[Problem]:
     return _check_host_endpoint(config, "metrics", config.metrics.listen, "metrics")
 
@@ -374,6 +382,7 @@ CHECKS: Final[tuple[tuple[str, Check], ...]] = (
         _check_tls_files,
     ),
     ("gateway.files", _check_static_files),
+    ("storage.sql_views storage.idle_s", _check_sql_views),
     ("limits.message_bytes limits.login_message_bytes", _check_login_limit),
     ("limits.message_bytes limits.bytes_per_s limits.burst", _check_rate_limit),
     ("limits.message_bytes limits.unsent_bytes", _check_unsent_limit),

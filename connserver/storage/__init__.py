@@ -3,7 +3,7 @@
 * The database: `connection`, `schema` with its `migrations`, and `tables`. `ownership` restricts it to one
   cluster.
 * Its contents: `eras` and `ranges` per partition group, and `counts`. `world` and `outbox_state` find a
-  consistent state for a recovery, and `backup_file` reads a backup.
+  consistent state for a recovery, and `backup_file` reads a backup. `view_schemas` locates the SQL views.
 * The embedded server, used unless a DSN is configured: `embedded`, with `account`, `lock` and `orphans`.
   `programs` finds PostgreSQL's binaries, `fetch` downloads them, and `dump_programs` picks those for backups.
 """

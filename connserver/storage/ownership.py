@@ -23,6 +23,7 @@ from connserver.protocol.ids import to_bigint
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.ranges import bigint_ranges
 from connserver.storage.tables import own_tables
+from connserver.storage.view_schemas import ViewSchemas
 from connserver.storage.world import go_back
 
 WATCH_S: Final = 8.0
@@ -182,7 +183,8 @@ def is_owned_by(connection: BoundedConnection, cluster_id: str) -> bool:
 
 
 def drop_tables(connection: BoundedConnection) -> None:
-    """Remove all tables of the archive, and no others."""
+    """Remove all tables of the archive with its SQL views, and no others."""
+    ViewSchemas.of(connection).drop(connection)
     connection.execute(f"DROP TABLE {', '.join(own_tables(connection).values())}")
 
 

@@ -27,6 +27,7 @@ STORAGE: Final = "storage"
 WORKER: Final = "worker"
 METRICS: Final = "metrics"
 CONSOLE: Final = "console"
+SQL: Final = "sql"
 
 STOP_RANKS: Final = {
     FORK_SERVER: 0,
@@ -34,6 +35,7 @@ STOP_RANKS: Final = {
     CONSOLE: 1,
     STORAGE: 1,
     "gossip": 1,
+    SQL: 2,
     WORKER: 2,
     "gateway": 3,
 }
@@ -111,6 +113,8 @@ def plan(
     ]
     if config.metrics.listen:
         specs.append(ProcessSpec(name=METRICS, role=METRICS, node=here[0].name, listen=config.metrics.listen))
+    if config.storage.sql_views:
+        specs.append(ProcessSpec(name=SQL, role=SQL, node=here[0].name, after=(STORAGE,)))
     if console:
         specs.append(ProcessSpec(name=CONSOLE, role=CONSOLE, node=here[0].name, listen=console))
     return tuple(specs)

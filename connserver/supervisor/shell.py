@@ -46,6 +46,7 @@ from connserver.supervisor.plan import (
     CONSOLE,
     FORK_SERVER,
     METRICS,
+    SQL,
     STORAGE,
     GroupNodes,
     ProcessSpec,
@@ -65,8 +66,8 @@ MODULES: Final = {
     **ENTRY_MODULES,
     METRICS: "connserver.supervisor.metrics.process",
 }
-"""The entry module of each role, in the order in which they are needed. The caller adds the console's."""
-ON_DEMAND_ROLES: Final = (CONSOLE,)
+"""The entry module of each role, in the order in which they are needed. The caller adds ON_DEMAND_ROLES."""
+ON_DEMAND_ROLES: Final = (CONSOLE, SQL)
 """Roles that few hosts run. The fork server does not preload their modules, which saves memory."""
 PRELOADED: Final = ("connserver.telemetry", "msgpack", "orjson", "zmq", "uvloop", "psycopg")
 """Packages that the processes import lazily, and that the fork server should preload anyway."""
@@ -293,8 +294,9 @@ class Supervisor:
         if nodes_changed or bool(before.metrics.listen) != bool(config.metrics.listen):
             self._connect()
         old, new = before.storage, config.storage
-        storage_changed = (old.dsn, old.idle_s) != (new.dsn, new.idle_s)
-        names = [STORAGE] if storage_changed or before.log != config.log else []
+        # The storage process drops the SQL views when it starts without them.
+        storage_changed = (old.dsn, old.idle_s) != (new.dsn, new.idle_s) or old.sql_views > new.sql_views
+        names = [STORAGE, SQL] if storage_changed or before.log != config.log else []
         names.append(CONSOLE)
         return [*names, METRICS] if (before.metrics, before.log) != (config.metrics, config.log) else names
 
@@ -358,7 +360,7 @@ class Supervisor:
             "name": spec.name,
             "group": spec.group,
             "listen": spec.listen,
-            "storage_dsn": dsn if spec.role in ("worker", "gossip") else "",
+            "storage_dsn": dsn if spec.role in ("worker", "gossip", SQL) else "",
         }
         self._launcher.spawn(options, config)
 

@@ -14,6 +14,7 @@ import errno
 import os
 import signal
 import threading
+import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Final
@@ -182,6 +183,8 @@ class StorageProcess:
         await self._run_in_thread(
             lambda: ensure_schema(dsn, cluster.name, cluster.partition_groups, self._report_waiting, level)
         )
+        if not config.storage.sql_views:
+            _start_daemon_thread(lambda: _remove_sql_views(dsn))
 
     def _report_waiting(self, text: str) -> None:
         """Report from another thread what this process waits for."""
@@ -215,6 +218,20 @@ class StorageProcess:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._stopped.wait(), seconds)
             raise Stopped
+
+
+def _remove_sql_views(dsn: str) -> None:
+    """Drop views that nothing updates any more, because they would keep the data of erased users.
+
+    Waits while they are in use, or while a host that has yet to apply the setting maintains them.
+    """
+    from connserver.storage.view_schemas import remove_views
+
+    while True:
+        with contextlib.suppress(StorageError):  # the main loop reports an outage
+            if remove_views(dsn):
+                return
+        time.sleep(CHECK_INTERVAL_S)
 
 
 def _start_daemon_thread(work: Callable[[], object]) -> None:

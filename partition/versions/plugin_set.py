@@ -7,12 +7,13 @@ immutable: each change returns a new one.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS, PLUGIN_PART_BYTES
 from connserver.protocol.ids import ObjectId, object_id
@@ -200,10 +201,15 @@ def read_plugin_set(store: Store, first_partition: int) -> PluginSet | None:
 
 
 def read_code(store: Store) -> dict[str, bytes]:
-    """Return all stored packages by digest. A package with a missing chunk is left out."""
+    """Return all stored packages by digest."""
+    return code_in(store.images(CODE))
+
+
+def code_in(images: Iterable[Image]) -> dict[str, bytes]:
+    """Join the chunks in these objects to packages, by digest. A package with a missing chunk is left out."""
     parts: dict[str, dict[int, bytes]] = {}
     counts: dict[str, int] = {}
-    for _, fields in readable(store.images(CODE)):
+    for _, fields in readable(images):
         counts[fields["digest"]] = fields["parts"]
         parts.setdefault(fields["digest"], {})[fields["part"]] = fields["data"]
     return {

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from connserver.cluster.messages import ProcessRecord
-from connserver.supervisor.plan import CONSOLE, FORK_SERVER, METRICS, STORAGE, group_of_worker
+from connserver.supervisor.plan import CONSOLE, FORK_SERVER, METRICS, SQL, STORAGE, group_of_worker
 
 ROLES: Final = {
     FORK_SERVER: "program code",
@@ -19,6 +19,7 @@ ROLES: Final = {
     "worker": "workers",
     "gateway": "gateways",
     METRICS: "metrics",
+    SQL: "SQL views",
     CONSOLE: "console",
 }
 """The display name of each role, in start order."""

@@ -102,6 +102,12 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
     return Finding(f"{text}: use another database, or see `cs-cluster recover --help`")
 
 
+def stored_cluster_id(config: ClusterConfig) -> str:
+    """Return the id of the cluster that this host belongs to, or "" if it has none yet."""
+    placement = _placement(config.local.state_dir / config.cluster.name)
+    return placement.cluster_id if placement else ""
+
+
 def _known_nodes(config: ClusterConfig, folder: Path) -> list[str]:
     """Return the nodes of the active settings if this file is merely outdated, so that a start ignores it."""
     text = shared_text(config)

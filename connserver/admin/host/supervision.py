@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     Companion = Callable[[Supervisor], Coroutine[Any, Any, None]]
 
 CONSOLE_MODULE: Final = "connserver.console.process"
+SQL_MODULE: Final = "connserver.admin.sql.process"
 """The entry module of the console process. It is named here because it is a layer above the supervisor."""
 TASK_FAILED: Final = "supervisor.task_failed"
 UPDATE_DELAY_S: Final = 0.02
@@ -140,7 +141,7 @@ class _Monitor:
         tasks: Mapping[str, str],
         on_settings: Callable[[ClusterConfig], None],
     ) -> None:
-        from connserver.supervisor.plan import CONSOLE
+        from connserver.supervisor.plan import CONSOLE, SQL
         from connserver.supervisor.shell import MODULES, Supervisor
 
         self._reporter = reporter
@@ -155,7 +156,7 @@ class _Monitor:
             loop,
             config,
             locations,
-            modules={**MODULES, CONSOLE: CONSOLE_MODULE, **tasks},
+            modules={**MODULES, CONSOLE: CONSOLE_MODULE, SQL: SQL_MODULE, **tasks},
             on_change=self._schedule_update,
             on_note=reporter.note,
             on_settings=on_settings,

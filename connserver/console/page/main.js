@@ -16,6 +16,7 @@ import { Player, Players } from "./players.js";
 import { Plugins } from "./plugins.js";
 import { Notice, ConfirmDialog } from "./question.js";
 import { Room, Rooms } from "./rooms.js";
+import { Sql } from "./sql.js";
 import { Undo } from "./undo.js";
 
 const POLL_MS = 1000;
@@ -28,6 +29,7 @@ const PAGES = {
   reports: ["Reports", Reports, null, "user.reports"],
   rooms: ["Rooms", Rooms, Room, "room.list"],
   objects: ["Objects", Objects, ObjectView, "object.list"],
+  sql: ["SQL", Sql, null, "sql.query"],
   plugins: ["Plugins", Plugins, null, "plugin.list"],
   failures: ["Failures", Failures, Incident, "incident.list"],
   capacity: ["Capacity", Capacity, null, "resources"],

@@ -98,7 +98,10 @@ class Calls:
         self._send(call, caller, oid)
 
     def _send(self, call: Call, caller: Caller, continuation: int) -> None:
-        operation = CallObject(call.target, call.method, call.arguments, caller, continuation, call.named)
+        sensitive = tuple(sorted(call.sensitive)) if call.sensitive else ()
+        operation = CallObject(
+            call.target, call.method, call.arguments, caller, continuation, call.named, sensitive
+        )
         self._router.send(call.target, operation)
 
     def wait(

@@ -385,7 +385,7 @@ class Hear(Operation, tag="bot.hear"):
 class CallObject(Operation, tag="call"):
     """A `ctx.call`. `continuation` is the id of the continuation that awaits the result, or 0.
 
-    For `named`, see `Call`. Earlier releases ignore it.
+    For `named` and `sensitive`, see `Call`. Earlier releases ignore them.
     """
 
     target: int
@@ -394,6 +394,7 @@ class CallObject(Operation, tag="call"):
     caller: Caller
     continuation: int
     named: str = ""
+    sensitive: tuple[str, ...] = ()
 
 
 class Return(Operation, tag="result"):

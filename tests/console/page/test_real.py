@@ -21,7 +21,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[Cluster]:
-    with new_cluster(groups=2, more=f"{PATIENT}[storage]\nhistory_days = 1\n") as started:
+    with new_cluster(groups=2, more=f"{PATIENT}[storage]\nhistory_days = 1\nsql_views = true\n") as started:
         started.up()
         yield started
         assert started.down() == 0
@@ -85,3 +85,25 @@ def test_a_drill_runs_from_the_page(tab: Tab) -> None:
     tab.press("Kill a worker")
     tab.sees("None were lost or duplicated.")
     tab.until("document.querySelectorAll('figure .drawn path').length === 2")
+
+
+def test_the_world_can_be_queried_and_exported(tab: Tab, running: Cluster) -> None:
+    running.ask("object", "put", "new", "--kind", "player", '{"gold": 4242}')
+    query = "select gold, '=<b>' || gold as note from player where gold = 4242"
+    wait_for("the views", lambda: "4242  =<b>4242" in running.cli("sql", query).stdout or None, 60)
+    csv = '"gold","note"\n4242,"\'=<b>4242"\n'
+    assert running.cli("sql", "--csv", "-", given=query).stdout == csv
+    tab.press("SQL")
+    tab.press("cs_snapshot")
+    tab.sees("1 row, as of")
+    tab.fill("Query", "select * from public.objects")
+    tab.press("Run")
+    tab.sees("permission denied for table objects")
+    tab.fill("Query", query)
+    tab.press("Run")
+    tab.sees("=<b>4242")
+    tab.run("URL.createObjectURL = (file) => { file.text().then((text) => window.saved = text); return '' }")
+    tab.press("Export CSV")
+    tab.sees("Exported 1 row.")
+    tab.until("window.saved")
+    assert tab.run("window.saved") == csv
