@@ -13,7 +13,7 @@ from typing import Final
 
 from connserver.cluster.messages import Image
 from connserver.limits import PLUGIN_CODE_SLOTS
-from connserver.protocol.ids import from_bigint, object_id, partition_of, to_bigint
+from connserver.protocol.ids import PartitionId, from_bigint, object_id, partition_of, to_bigint
 from connserver.storage.connection import BoundedConnection
 from connserver.storage.ranges import stored_groups
 from connserver.storage.view_schemas import IN_FLIGHT_VIEW, SNAPSHOT_VIEW
@@ -42,7 +42,7 @@ class DeclaredKinds:
 
     def __init__(self, folder: Path) -> None:
         self._loader = PluginLoader(StagingFolder(folder), {})
-        self._plugin_sets: dict[int, PluginSet] | None = None
+        self._plugin_sets: dict[PartitionId, PluginSet] | None = None
         self._views: list[View] = []
 
     def views(self, connection: BoundedConnection) -> list[View]:

@@ -295,7 +295,7 @@ REFUSED = {
     "select pg_read_file('PG_VERSION')": "permission denied",
     f"select set_config('role', 'none', true), {ESCAPE}": "cannot set parameter",
     f"select set_config('session_authorization', session_user, true), {ESCAPE}": "cannot set parameter",
-    "select pg_terminate_backend(pid) from pg_stat_activity where application_name like '%test'": "denied|superuser",
+    "select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid()": "denied|must be",
     "select 1\0": "NUL",
     "select\n  gld from player": r"line 2, column 3.*player.gold",
     "select * from nothing": "lists the views",
