@@ -66,6 +66,7 @@ SELECT view, id, decoded.version IS NOT NULL, size
 FROM (
     SELECT view, oid AS id, objects.xmin AS version, octet_length(data) AS size
     FROM objects JOIN (VALUES {kinds}) AS kinds (kind, view) USING (kind)
+    OFFSET 0 -- computes `size` here; otherwise the join below would copy each object's data
 ) AS archived
 FULL JOIN ({decoded}) AS decoded USING (view, id)
 WHERE archived.version IS DISTINCT FROM decoded.version

@@ -19,6 +19,7 @@ from connserver.errors import ClusterError, StorageError
 from connserver.plugin.package import pack
 from connserver.protocol.ids import object_id, to_bigint
 from connserver.storage.connection import connect
+from connserver.storage.embedded import USER
 from connserver.storage.ownership import drop_tables
 from connserver.storage.schema import ensure_schema
 from connserver.storage.view_schemas import ViewSchemas, remove_views
@@ -126,6 +127,12 @@ class Archive:
     def columns(self) -> dict[str, dict[str, str]]:
         views = list_views(self.admin).views
         return {view.name: {column.name: column.type for column in view.columns} for view in views}
+
+
+@pytest.fixture
+def postgres(postgres: str) -> str:
+    """Connect as the superuser, from whom a query has the most to gain."""
+    return make_conninfo(postgres, user=USER)
 
 
 @pytest.fixture
