@@ -70,6 +70,7 @@ def nodes(*hosts: str) -> str:
         ),
         ("metrics.listen='127.0.0.1:1'\nconsole.listen='127.0.0.1:1'\n", 2, "is already used for metrics"),
         ("[console]\nlisten='0.0.0.0:9380'\n", 2, "so the console needs TLS there"),
+        ("[storage]\nsql_views=true\nidle_s=60\n", 2, "the SQL views poll the database"),
         (
             OPEN + "[[nodes]]\nname='n1'\nhost='10.0.0.1'\ngossip_port=9000\ngateways=['0.0.0.0:9001']\n",
             6,

@@ -13,6 +13,7 @@ from connserver.config import (
     LocalConfig,
     MetricsConfig,
     NodeConfig,
+    StorageConfig,
 )
 from connserver.supervisor.link import placement_of
 from connserver.supervisor.plan import default_placement, plan
@@ -98,3 +99,8 @@ def test_a_host_has_a_console_while_one_is_requested() -> None:
     assert names(config, "console") == []
     (found,) = plan(config, {}, console="127.0.0.1:9380")[-1:]
     assert (found.name, found.node, found.listen) == ("console", "n2", "127.0.0.1:9380")
+
+
+def test_a_host_runs_one_sql_process_only_with_sql_views() -> None:
+    assert names(cluster(3), "sql") == []
+    assert names(replace(cluster(3), storage=StorageConfig(sql_views=True)), "sql") == ["sql"]
