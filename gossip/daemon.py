@@ -55,6 +55,7 @@ from gossip.node import GossipNode
 from gossip.peers.links import GATEWAY, PeerEvents, PeerLinks
 from gossip.peers.pipes import PeerPipes, connect_peers
 from gossip.placement.node_folder import NodeFolder
+from gossip.port_probe import PortProbe
 from gossip.publisher import GOSSIP_TOPIC
 from gossip.startup import identity_of, read_startup_state
 from gossip.startup_failure import StartupFailure
@@ -167,7 +168,7 @@ class Daemon:
             self,
             self._timers,
         )
-        self._node = GossipNode(startup, self._logs, self._eras, loop.time())
+        self._node = GossipNode(startup, self._logs, self._eras, loop.time(), PortProbe().problem)
         self._node.disk_problems = self._logs.problems
         local = sockets.router(context)
         self._local = Port(loop, local, self._from_local)

@@ -8,6 +8,7 @@ on the socket cannot answer for a worker. Workers' messages about their logs go 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Protocol, assert_never
 
 from connserver.cluster.activity_page import WorkerCrash
@@ -152,11 +153,18 @@ class LocalProcesses:
     def report_crashes(self, records: Iterable[NodeRecord], now: float) -> None:
         """Report the crashes in these node records to primary workers, as far as this node has to."""
         for crash in self.crashes.due(records, self._routes().entries, now):
-            self._submit(Origin(crash.worker), ReportCrash(crash.group, crash), now)
+            self.submit(ReportCrash(crash.group, crash), now, partial(self._crash_answered, crash.worker))
 
     def request_group(self, group: int, now: float) -> None:
         """Ask the primary of a group to hand it over to this node."""
-        self._submit(Origin(0), HandOff(group, to=self._identity.node), now)
+        self.submit(HandOff(group, to=self._identity.node), now)
+
+    def submit(
+        self, request: Request[object], now: float, on_answer: Callable[[str], None] | None = None
+    ) -> None:
+        """Send an admin request of this process. `on_answer` receives its error, or ""."""
+        origin = Origin(0, on_answer=on_answer)
+        self._perform([self._requests.request(origin, request.command.name, request.arguments(), now)])
 
     def tick(self, now: float, late_s: float) -> None:
         """Time has passed; this process was blocked for `late_s`."""
@@ -170,9 +178,6 @@ class LocalProcesses:
 
     def _changed(self, urgency: Urgency) -> None:
         self._urgency = max(self._urgency, urgency)
-
-    def _submit(self, origin: Origin, request: Request[object], now: float) -> None:
-        self._perform([self._requests.request(origin, request.command.name, request.arguments(), now)])
 
     def _answered(self, reply: AdminReply | ForwardReply, node: str, group: int | None, now: float) -> None:
         number, result, error, code = reply.number, reply.result, reply.error, reply.code
@@ -189,15 +194,15 @@ class LocalProcesses:
                     elif origin.identity:
                         reply = AdminReply(origin.number, result, error, code)
                         self._effects.append(SendLocal(origin.identity, reply))
-                    elif not error:
-                        self._crash_committed(origin.number)
+                    elif origin.on_answer:
+                        origin.on_answer(error)
                 case ToWorker():
                     self._send_request(outcome)
                 case _:
                     assert_never(outcome)
 
-    def _crash_committed(self, worker: int) -> None:
-        crash = self.crashes.answered(worker)
+    def _crash_answered(self, worker: int, error: str) -> None:
+        crash = None if error else self.crashes.answered(worker)
         if crash is not None:
             self._changed(Urgency.STATE)
             self._effects.append(ForgetCrash(crash))

@@ -59,6 +59,8 @@ from gossip.membership.membership import (
     RaiseIncarnation,
 )
 from gossip.membership.node_records import NodeRecords
+from gossip.operations.driver import OperationDriver, Probe
+from gossip.operations.step import Observation
 from gossip.peers.admission import Peering
 from gossip.publisher import Publisher
 from gossip.routing.table import READY
@@ -78,6 +80,7 @@ class GossipNode:
         logs: Logs,
         archive: Archive,
         now: float,
+        probe: Probe = lambda endpoint: "",
     ) -> None:
         identity = self.identity = startup.identity
         timing = startup.timing
@@ -92,7 +95,12 @@ class GossipNode:
         self._view = ClusterView(self.membership, self.records, self.peering, self.node_placement)
         self._publisher = Publisher(identity, self.membership, self.node_placement, self.records)
         self.settings = SettingsChange(identity.node, startup.settings, logs)
-        self.admin_answers = AdminAnswers(self._view.cluster_state(()), wall_ms=startup.wall_ms, now=now)
+        self.admin_answers = AdminAnswers(
+            self._view.cluster_state(()),
+            operations=lambda: self._operations.describe(),
+            wall_ms=startup.wall_ms,
+            now=now,
+        )
         self.admin_handlers = Handlers[[float]](
             *self.admin_answers.handlers(),
             *self.settings.handlers(lambda: self.admin_answers.cluster),
@@ -108,6 +116,9 @@ class GossipNode:
             lambda: self.admin_answers.cluster,
             self.admin_handlers,
             startup.crashes,
+        )
+        self._operations: OperationDriver = OperationDriver(
+            self._observe, logs, self.local_processes.submit, probe
         )
         self._logs = logs
         self._wall_ms = startup.wall_ms
@@ -134,6 +145,8 @@ class GossipNode:
         self._reconnect(now)
         self._update_links(now)
         self._update_settings(now)
+        if self._operations.tick(now):
+            self._updates.changed(Urgency.NUMBERS)
         self._update_derived_state(now)
         self._effects += self._publisher.all_routes(self.admin_answers.routes, now)
         if self._publisher.heartbeat_at < now:
@@ -425,6 +438,10 @@ class GossipNode:
 
     # --- derived state --------------------------------------------------------------------------
 
+    def _observe(self) -> Observation:
+        answers = self.admin_answers
+        return Observation(answers.cluster, answers.routes.entries, self.settings.tracker.in_force)
+
     def _finish_event(self, now: float) -> list[NodeEffect]:
         self._effects += self.settings.store()
         self._update_derived_state(now)
@@ -481,6 +498,7 @@ class GossipNode:
             *self._view.alerts(),
             *local_alerts(self.membership, self._workers, reports, self.positions, self.disk_problems, now),
             *self.settings.alerts(self.admin_answers.cluster),
+            *self._operations.alerts(),
         ]
         new, over = self.admin_answers.update_own_alerts(alerts, now)
         for alert in new:
@@ -511,6 +529,8 @@ class GossipNode:
             settings=self.settings.use(),
             even=self.node_placement.placement is not None and self.node_placement.placement.even,
             planned=[*self._view.planned_groups.firsts],
+            task=reports.task,
+            failed_steps=self._operations.failed_steps(),
         )
 
     def _send_heartbeat(self, now: float) -> None:

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
-from connserver.cluster.messages import WorkerReport
+from connserver.cluster.admin_api.players import ERASURE_PHASES, Erasure
+from connserver.cluster.messages import OperationRecord, WorkerReport
 from connserver.protocol.ids import format_oid
+from partition.objects.groups import reserved_groups
 from partition.objects.memory import MemoryLimit
 from partition.promotion import ActivePrimary
 from partition.worker_state import WorkerState
 
 MAX_DAMAGED_OBJECTS = 16
 """Each damaged object in the report becomes an alert."""
+MAX_PROBLEM_CHARS = 400
 
 
 def report(
@@ -59,4 +63,18 @@ def report(
         slow=[{**row} for row in slow],
         filling_mb=limit_mb if memory and memory.is_near and not full_mb else 0,
         groups=state.known_groups if backup else [],
+        reserved=reserved_groups(backup.store) if backup else [],
+        operations=erasure_steps(group, primary.group.session_services.erasures.describe(""))
+        if primary
+        else [],
     )
+
+
+def erasure_steps(group: int, erasures: Sequence[Erasure]) -> list[OperationRecord]:
+    """Describe a group's erasures by the earliest phase among them. `status` names no users."""
+    for step, (phase, text) in enumerate(ERASURE_PHASES.items(), 1):
+        if any(erasure.phase == phase for erasure in erasures):
+            subject = f"{len(erasures)} {'user' if len(erasures) == 1 else 'users'} in group {group}"
+            problem = next((each.problem for each in erasures if each.problem), "")[:MAX_PROBLEM_CHARS]
+            return [OperationRecord("erase", subject, step, len(ERASURE_PHASES), text, problem)]
+    return []

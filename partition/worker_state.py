@@ -15,7 +15,7 @@ from connserver import telemetry
 from connserver.cluster.messages import Image, RouteEntry
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import active_config
-from connserver.errors import PluginLoadError
+from connserver.errors import AwaitingSplit, PluginLoadError
 from connserver.storage.ownership import ArchiveAccess
 from connserver.transport import sockets
 from partition.archive import outcomes as outcomes
@@ -59,6 +59,7 @@ class WorkerState:
         self.backup: Backup | None = None
         self.archiver: Archiver | None = None
         self.problem = ""
+        self._is_awaiting_split = False
         self._take_snapshot: TakeSnapshot | None = None
         """Set while this worker is primary."""
         self._enter_round: Callable[[int], None] = lambda number: None
@@ -92,6 +93,8 @@ class WorkerState:
     @property
     def archive_state(self) -> str:
         """The state of the archive, if there is a problem."""
+        if self._is_awaiting_split and self.backup is None:
+            return "standby"
         return "foreign" if self._loader.is_foreign else "down"
 
     def load(self, era: int, op: int) -> None:
@@ -162,7 +165,7 @@ class WorkerState:
     def _waiting(self, why: str, code: str) -> None:
         if why != self.problem:
             log.warning("worker.waiting", reason=why)
-        self.problem = why
+        self.problem, self._is_awaiting_split = why, code == AwaitingSplit.code
         self._on_waiting(why, code)
 
     def promoted(

@@ -12,6 +12,7 @@ import shlex
 import socket
 import time
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import zmq
@@ -20,7 +21,7 @@ from msgspec.structs import replace
 from connserver.admin.operator_log import OperatorLog
 from connserver.admin.roles import OPERATOR, Operator, login_name
 from connserver.cluster.admin_api.base import Page, Request
-from connserver.cluster.admin_api.status import ListRoutes
+from connserver.cluster.admin_api.status import ListRoutes, describe_operation
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.errors import (
@@ -33,6 +34,7 @@ from connserver.errors import (
 )
 from connserver.protocol.ids import Groups, named_id
 from connserver.storage.lock import LOCK_FILE, holder
+from connserver.supervisor.task_file import read_task, running_task
 from connserver.transport import sockets
 
 if TYPE_CHECKING:
@@ -265,15 +267,26 @@ def listens(endpoint: str) -> bool:
     return True
 
 
+def _task_failure(folder: Path) -> str:
+    """Return a sentence about this host's latest task if it has not finished, which may be why it is down."""
+    if (task := read_task(folder)) is None or task.is_done:
+        return ""
+    outcome = f"has failed: {task.error}" if task.error else "was interrupted"
+    return f". The operation `{task.record.kind}` ({task.record.subject}) {outcome}"
+
+
 def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
     """Explain why no gossip process of this host accepts connections, and what to do."""
-    name = config.cluster.name
+    name, folder = config.cluster.name, locations.cluster_dir
+    if (running := running_task(folder)) is not None:
+        step = describe_operation(running)
+        return f"the cluster {name!r} does not answer on this host yet. In progress: {step}"
     try:
-        supervisor = holder(locations.cluster_dir / LOCK_FILE)
+        supervisor = holder(folder / LOCK_FILE)
     except ClusterError:
         return (
             f"the cluster {name!r} does not run on this host (no process listens in {locations.run_dir()}); "
-            f"start it with `cs-cluster up {shlex.quote(str(config.file))}`"
+            f"start it with `cs-cluster up {shlex.quote(str(config.file))}`{_task_failure(folder)}"
         )
     return (
         f"the cluster {name!r} is starting or stopping: its supervisor (pid {supervisor.pid}) runs, but none "

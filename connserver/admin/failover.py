@@ -8,17 +8,17 @@ from typing import Final
 from msgspec import field
 
 from connserver.admin.client import Admin
+from connserver.admin.following import follow
 from connserver.admin.operations import Effect, Group, Name, Progress, operation
 from connserver.admin.polling import until
 from connserver.admin.roles import OPERATOR
-from connserver.admin.status import current_move, format_view, route_of
+from connserver.admin.status import format_view, route_of
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.admin_api.topology import HandOff, SpreadGroups
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 
-MOVE_POLL_INTERVAL_S: Final = 0.5
 HANDOFF_TIMEOUT_S: Final = 8.0
 """A replica cancels a handoff after two seconds; the rest is for a worker that is still loading."""
 
@@ -143,12 +143,7 @@ def _spread_groups(admin: Admin, progress: Progress) -> list[ReplicaMove]:
     if before.level < FeatureLevel.RECONFIGURATION:  # replicas cannot move until the upgrade is finished
         return []
     admin.call(SpreadGroups())
-    reported = None
-    while move := current_move(after := admin.call(GetStatus())):
-        if move != reported:
-            progress.say(move)
-            reported = move
-        time.sleep(MOVE_POLL_INTERVAL_S)
+    after = follow(admin, lambda each: each.kind == "move", progress.say)
     return [
         ReplicaMove(group=new.id, from_nodes=old.replicas, to_nodes=new.replicas)
         for old, new in zip(before.groups, after.groups, strict=True)

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import socket
-from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, Final
-
-from connserver.errors import ClusterError
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
-
-CONNECT_TIMEOUT_S: Final = 3.0
 
 
 def next_ports(config: ClusterConfig, group: int) -> dict[str, int]:
@@ -29,18 +24,3 @@ def describe_ports(ports: Mapping[str, int]) -> str:
     if len(numbers := {*ports.values()}) == 1:
         return f"{numbers.pop()} of each node"
     return ", ".join(f"{port} of {name}" for name, port in ports.items())
-
-
-def refuse_blocked_ports(config: ClusterConfig, group: int, nodes: Collection[str]) -> None:
-    """Raise ClusterError if this machine cannot connect to the workers of a new group on these nodes."""
-    ports = next_ports(config, group)
-    for name in ports.keys() & nodes:
-        host = config.node(name).host
-        try:
-            socket.create_connection((host, ports[name]), CONNECT_TIMEOUT_S).close()
-        except OSError as error:
-            raise ClusterError(
-                f"this machine cannot connect to {host}, TCP port {ports[name]}, where group {group} of "
-                f"{name} listens: {error.strerror or error}. Allow the port in the firewall, and repeat "
-                "this command"
-            ) from None

@@ -1,12 +1,8 @@
 """Splits a partition group in two while the cluster keeps serving.
 
-1. Group 0 reserves the number of the new group, so that two different splits cannot both take it.
-2. The nodes that get the new group start its logs and workers, which load its objects in advance.
-3. The old group's worker splits its state in one log entry (`partition.group.administration.split`). The new
-   group starts from what PostgreSQL has at that point.
-
-Every step is idempotent, so an interrupted split can be run again; after step 3 it completes by itself.
-Concurrent splits of the same group request the same partition boundaries, and so result in a single split.
+The command only reserves the number of the new group in group 0's log, so that two different splits cannot
+both take it. The cluster does the rest (`gossip.operations.split`), and the command follows it. Concurrent
+splits of the same group request the same partition boundaries, and so result in a single split.
 """
 
 from __future__ import annotations
@@ -18,25 +14,22 @@ from dataclasses import dataclass
 from typing import Final
 
 from connserver.admin.client import Admin
-from connserver.admin.group_ports import next_ports, refuse_blocked_ports
+from connserver.admin.following import follow
+from connserver.admin.group_ports import next_ports
 from connserver.admin.operations import Effect, Group, Progress, operation
-from connserver.admin.polling import until
+from connserver.admin.polling import POLL_INTERVAL_S
 from connserver.admin.roles import OPERATOR
-from connserver.admin.status import route_of
+from connserver.admin.status import live_nodes
 from connserver.cluster.admin_api.base import AdminRecord, Request
-from connserver.cluster.admin_api.status import GetStatus, ListRoutes, ProcessStatus
-from connserver.cluster.admin_api.topology import PrepareGroup, ReserveSplit, SplitGroup
+from connserver.cluster.admin_api.status import GetStatus, Status, describe_operation
+from connserver.cluster.admin_api.topology import SPLIT_STEP, PrepareGroup, ReserveSplit
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import AwaitingSplit, ClusterError, OutcomeUnknown, Retryable
+from connserver.cluster.release import release
+from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.protocol.ids import Groups
 
-PREPARE_TIMEOUT_S: Final = 600.0
-"""Time for the new workers to start, and to load millions of objects."""
-MOVE_TIMEOUT_S: Final = 600.0
-"""Time for a move of the group to other nodes, which must finish first."""
 BUSY_TIMEOUT_S: Final = 30.0
 """How long requests to a busy worker are retried."""
-SERVING_TIMEOUT_S: Final = 60.0
 RETRY_INTERVAL_S: Final = 0.5
 
 
@@ -62,41 +55,63 @@ class Split(AdminRecord):
 def split_group(
     admin: Admin, group: Group, *, approve: Callable[[SplitPlan], None], progress: Progress
 ) -> Split:
-    """Give the upper half of a group's partitions to a new group, and wait until that is served."""
+    """Give the upper half of a group's partitions to a new group, and wait until that is served.
+
+    If the group is being split already, this follows that split.
+    """
+    status = admin.call(GetStatus())
+    pending = next((each for each in status.operations if each.kind == "split"), None)
+    if pending is None:
+        new = _start_split(admin, status, group, approve)
+    elif pending.subject == f"group {group}":
+        progress.say(f"Group {group} is being split already.")
+        new = len(status.groups) - (pending.step > SPLIT_STEP)
+    else:
+        raise ClusterError(f"wait until another split has finished: {describe_operation(pending)}")
+    progress.say(f"Waiting for the workers of group {new} to start")
+    paused_at, has_begun = time.monotonic(), False
+
+    def is_served(status: Status) -> bool:
+        nonlocal paused_at, has_begun
+        steps = [each.step for each in status.operations if each.kind == "split"]
+        has_begun |= len(status.groups) > new or max(steps, default=0) >= SPLIT_STEP
+        if not has_begun:
+            paused_at = time.monotonic()
+        return len(status.groups) > new and all(status.groups[each].state == "ready" for each in (group, new))
+
+    follow(
+        admin,
+        lambda each: (each.kind, each.subject) == ("split", f"group {group}"),
+        progress.say,
+        is_done=is_served,
+        every_s=POLL_INTERVAL_S,
+    )
+    return Split(group=group, new=new, took_ms=round((time.monotonic() - paused_at) * 1000))
+
+
+def _start_split(admin: Admin, status: Status, group: int, approve: Callable[[SplitPlan], None]) -> int:
+    """Ask for approval and reserve the new group, whose number is returned."""
     from gossip.admin.upgrade import refuse_unfinished
 
-    refuse_unfinished(admin.call(GetStatus()).level, FeatureLevel.SPLIT)
+    refuse_unfinished(status.level, FeatureLevel.SPLIT)
+    if all(node.version != release() for node in status.nodes):  # release 4ef248e would not finish the split
+        refuse_unfinished(status.level, FeatureLevel.INPUTS)
     before = admin.groups
     after, new = groups_after_split(before, group), len(before)
+    if absent := [name for name in status.groups[group].replicas if name not in live_nodes(status)]:
+        raise ClusterError(
+            f"a split needs all nodes of group {group}, and {absent[0]} is not running: start or replace it"
+        )
     approve(SplitPlan(group, new, after, next_ports(admin.config, new)))
     if admin.groups != before:  # the operator may have taken long to answer
         raise ClusterError(
             "nothing was changed: another command has divided a group meanwhile; see `cs-cluster status`"
         )
-    firsts = list(after.firsts)
-    _retry(admin, ReserveSplit(group=0, firsts=firsts), BUSY_TIMEOUT_S)
-    _retry(admin, PrepareGroup(firsts=firsts), MOVE_TIMEOUT_S)
-    progress.say(f"Waiting for the workers of group {new} to start")
-    # The new group is already served if a concurrent split has been faster.
-    if not until(lambda: _is_served(admin, new) or _is_prepared(admin, group, new), PREPARE_TIMEOUT_S):
-        raise ClusterError(
-            f"group {new} has no workers yet: see `cs-cluster status`, and repeat this command"
-        )
-    refuse_blocked_ports(admin.config, new, route_of(admin, group).replicas)
-    started_at = time.monotonic()
-    try:
-        _retry(admin, SplitGroup(group=group, firsts=firsts), BUSY_TIMEOUT_S)
-    except OutcomeUnknown as error:
-        raise OutcomeUnknown(
-            f"it is not known whether group {group} was divided. Repeat this command only if `cs-cluster "
-            f"status` has no group {new}: {error}"
-        ) from None
-    if not until(lambda: _is_served(admin, new), SERVING_TIMEOUT_S):
-        raise ClusterError(
-            f"group {group} is divided, but group {new} is not served yet. The rest happens by itself: "
-            "see `cs-cluster status`. Do not repeat this command, which would divide the group once more"
-        )
-    return Split(group=group, new=new, took_ms=round((time.monotonic() - started_at) * 1000))
+    _retry(admin, ReserveSplit(group=0, firsts=list(after.firsts)), BUSY_TIMEOUT_S)
+    # The cluster would do this itself, unless group 0's primary runs 4ef248e, which reports no reservation.
+    with suppress(ClusterError):
+        admin.call(PrepareGroup(firsts=list(after.firsts)))
+    return new
 
 
 def groups_after_split(groups: Groups, group: int) -> Groups:
@@ -120,27 +135,3 @@ def _retry(admin: Admin, request: Request[object], timeout_s: float) -> None:
             if time.monotonic() > deadline:
                 raise
         time.sleep(RETRY_INTERVAL_S)
-
-
-def _is_prepared(admin: Admin, group: int, new: int) -> bool:
-    """Whether as many workers of the new group have loaded its objects as the old group has replicas."""
-    replicas = route_of(admin, group).replicas
-    workers = [
-        process
-        for process in admin.call(GetStatus()).processes
-        if process.role == "worker" and process.name.endswith(f"-{new}")
-    ]
-    return sum(_awaits_split(worker, group) for worker in workers) >= len(replicas)
-
-
-def _awaits_split(worker: ProcessStatus, group: int) -> bool:
-    # Release 4ef248e neither sends nor forwards `reason_code`, so only its sentence identifies the state.
-    return worker.reason_code == AwaitingSplit.code or worker.reason == str(AwaitingSplit(group))
-
-
-def _is_served(admin: Admin, group: int) -> bool:
-    with suppress(ClusterError):
-        return any(
-            route.group == group and route.state == "ready" for route in admin.call(ListRoutes()).routes
-        )
-    return False

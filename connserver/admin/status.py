@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from connserver.admin.client import Admin
 from connserver.admin.polling import until
-from connserver.cluster.admin_api.status import GetStatus, GroupStatus, ListRoutes, Route, Status
+from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route, Status
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
@@ -50,16 +50,6 @@ def format_view(view: int) -> str:
     """Format a view number. The number of reconfigurations precedes it, if there were any."""
     reconfigurations, number = view >> 32, view & 0xFFFFFFFF
     return f"{reconfigurations}.{number}" if reconfigurations else str(number)
-
-
-def describe_move(group: GroupStatus) -> str:
-    """Describe where a moving group goes, and what the move is waiting for."""
-    return f"group {group.id} moves to {' '.join(group.moving_to)}: {group.move}"
-
-
-def current_move(status: Status) -> str | None:
-    """Describe the move that is in progress, if there is one."""
-    return next((describe_move(group) for group in status.groups if group.moving_to), None)
 
 
 def refuse_lost_groups(status: Status, names: Collection[str]) -> None:

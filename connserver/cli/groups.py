@@ -29,8 +29,8 @@ def group_command() -> None:
 def split_command(context: click.Context, group: int, yes: bool, as_json: bool) -> None:
     """Split GROUP in two, each half with its own worker process.
 
-    The cluster stays online; players see a short pause, as in a `failover`. A split cannot be undone. If the
-    command is interrupted, run it again.
+    The cluster stays online; players see a short pause, as in a `failover`. A split cannot be undone.
+    Once confirmed, it finishes even if the command is interrupted; `cs-cluster status` shows its progress.
 
     \b
     Example:

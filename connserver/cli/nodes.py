@@ -6,7 +6,14 @@ from typing import Final
 
 import click
 
-from connserver.admin.nodes.changes import Callbacks, NodePlan, add_node, remove_node, replace_node
+from connserver.admin.nodes.changes import (
+    Callbacks,
+    NodePlan,
+    add_node,
+    cancel_removal,
+    remove_node,
+    replace_node,
+)
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin, load
 from connserver.cli.output import echo
@@ -17,8 +24,7 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 detach_option = click.option(
     "--detach",
     is_flag=True,
-    help="Do not wait for the groups to move. A node that is being removed stays in the cluster "
-    "until you run `node remove` again.",
+    help="Do not wait for the groups to move. The cluster completes the change by itself.",
 )
 
 
@@ -59,21 +65,25 @@ def add(context: click.Context, name: str, address: str, yes: bool, detach: bool
 
 @node_command.command("remove")
 @click.argument("name")
+@click.option("--cancel", is_flag=True, help="Keep a node whose removal has not finished yet.")
 @yes_option
 @detach_option
 @click.pass_context
-def remove(context: click.Context, name: str, yes: bool, detach: bool) -> None:
+def remove(context: click.Context, name: str, cancel: bool, yes: bool, detach: bool) -> None:
     """Drain node NAME and remove it from the cluster.
 
-    All of its groups move to other nodes, and then the node stops. If the command is interrupted, the groups
-    keep moving; run it again to complete the removal.
+    All of its groups move to other nodes, and then the node stops. The removal finishes even if the command
+    is interrupted; `cs-cluster status` shows its progress.
 
     \b
     Example:
       cs-cluster node remove n4
     """
     with admin(context) as cluster:
-        remove_node(cluster, name, detach=detach, callbacks=_callbacks(context, yes=yes))
+        if cancel:
+            cancel_removal(cluster, name, callbacks=_callbacks(context, yes=yes))
+        else:
+            remove_node(cluster, name, detach=detach, callbacks=_callbacks(context, yes=yes))
 
 
 @node_command.command("replace")

@@ -15,18 +15,13 @@ from connserver.admin.users import User, find_user, login_name_of
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import echo, json_option, print_json
-from connserver.cluster.admin_api.players import Erasure
+from connserver.cluster.admin_api.players import ERASURE_PHASES, Erasure
 from connserver.errors import ClusterError
 from connserver.protocol.conversion import to_text
 
 MAX_SUMMARY_CHARS: Final = 200
 MAX_LISTED_ERASURES: Final = 10
 ONLY_LOGIN_NAMES: Final = "A deleted user can be found only by login name, not by account name."
-PHASES: Final = {
-    "rooms": "ending the sessions and removing messages from rooms",
-    "objects": "deleting the user's objects",
-    "history": "removing the user from the history",
-}
 
 
 @click.command("export")
@@ -106,7 +101,7 @@ def _print_phase(erasure: Erasure) -> None:
 
 
 def _describe_phase(erasure: Erasure) -> str:
-    return PHASES[erasure.phase] + (f" (waiting: {erasure.problem})" if erasure.problem else "")
+    return ERASURE_PHASES[erasure.phase] + (f" (waiting: {erasure.problem})" if erasure.problem else "")
 
 
 def _explain_missing(cluster: Admin, user: str) -> str:

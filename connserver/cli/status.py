@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from connserver.admin.client import Admin
-from connserver.admin.status import describe_move, format_view
+from connserver.admin.status import format_view
 from connserver.cli.find import admin
 from connserver.cli.output import Column, console, echo, json_option, print_json, record_table, table, words
 from connserver.cli.screen import as_typed
@@ -22,10 +22,12 @@ from connserver.cluster.admin_api.status import (
     GroupStatus,
     ListRoutes,
     NodeStatus,
+    OperationStatus,
     ProcessStatus,
     ReplicaStatus,
     Route,
     Status,
+    describe_operation,
 )
 from connserver.errors import ClusterError
 from connserver.supervisor.events import LAST_LINE
@@ -52,11 +54,13 @@ REPLICA_STATES: Final = {
 def status_command(context: click.Context, watch: bool, as_json: bool) -> None:
     """Show nodes, processes, gateways, groups, storage and alerts.
 
+    Long operations, such as a split or an upgrade, are listed with their progress while they run.
+
     Each replica of a group has one line, with its role, replication lag and any problem. Figures from
     different nodes can be up to a second old.
 
-    With --json, the top-level keys are cluster, nodes, processes, gateways, groups, storage and alerts.
-    Adding --watch prints one JSON document per line.
+    With --json, the top-level keys are cluster, nodes, processes, gateways, groups, storage, alerts and
+    operations. Adding --watch prints one JSON document per line.
 
     \b
     Examples:
@@ -98,6 +102,7 @@ def _report(status: Status) -> RenderableType:
         words(f"cluster {status.cluster}", style="bold"),
         words(f"storage {storage.state}, {storage.lag_ops} operations not archived yet{storage_error}"),
         *([_alert_line(alert) for alert in status.alerts] or [words("no alerts", style="green")]),
+        *map(_operation_line, status.operations),
         words(),
         _node_table(status.nodes),
         words(),
@@ -107,13 +112,18 @@ def _report(status: Status) -> RenderableType:
         words(),
         _group_table(status.groups),
         *(words(line, style="yellow") for group in status.groups for line in _group_problems(group)),
-        *(words(describe_move(group)) for group in status.groups if group.moving_to),
     )
 
 
 def _alert_line(alert: Alert) -> RenderableType:
     line = f"{alert.severity} since {alert.since}, {alert.about}, {alert.name}: {as_typed(alert.text)}"
     return words(line, style=ALERT_STYLES.get(alert.severity, ""))
+
+
+def _operation_line(operation: OperationStatus) -> RenderableType:
+    cancel = f". To cancel: `{operation.cancel}`" if operation.cancel else ""
+    line = f"in progress: {describe_operation(operation)}{cancel}"
+    return words(as_typed(line), style="yellow" if operation.problem else "cyan")
 
 
 def _node_table(nodes: Sequence[NodeStatus]) -> RenderableType:

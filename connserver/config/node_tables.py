@@ -11,8 +11,8 @@ from connserver.config.positions import Positions
 from connserver.config.schema import ONE_NODE, ClusterSection, NodeConfig
 from connserver.errors import ClusterError
 
-LEAVING: Final = "leaving = true"
-LEAVING_KEY: Final = re.compile(r"""\s*["']?leaving["']?\s*=""")
+LEAVING_KEYS: Final = ("leaving", "removing")
+LEAVING_KEY: Final = re.compile(r"""\s*["']?(leaving|removing)["']?\s*=""")
 
 
 def with_node(text: str, node: NodeConfig) -> str:
@@ -37,13 +37,13 @@ def with_groups(text: str, groups: int) -> str:
     return "".join(lines)
 
 
-def with_leaving(text: str, name: str) -> str:
-    """Set `leaving = true` in this node's table."""
+def with_leaving(text: str, node: NodeConfig) -> str:
+    """Give a node's table the values of `leaving` and `removing` that `node` has."""
     names = names_of(text)
-    begin, end = _table_lines(text, names.index(name))
+    begin, end = _table_lines(text, names.index(node.name))
     lines = text.splitlines(keepends=True)
     other_keys = [line for line in lines[begin + 1 : end] if not LEAVING_KEY.match(line)]
-    lines[begin + 1 : end] = [f"{LEAVING}\n", *other_keys]
+    lines[begin + 1 : end] = [*(f"{key} = true\n" for key in LEAVING_KEYS if getattr(node, key)), *other_keys]
     return _verify("".join(lines), names)
 
 

@@ -145,7 +145,8 @@ class ClusterSection:
 class NodeConfig:
     """One `[[nodes]]` table: a gossip process with its workers and gateways.
 
-    A `leaving` node hands its groups to the other nodes and receives no new ones.
+    A `leaving` node hands its groups to the other nodes and receives no new ones. If it is also
+    `removing`, the cluster then drops it from the active settings.
     """
 
     name: Annotated[str, NAME] = field(metadata=ROLLING)
@@ -153,6 +154,7 @@ class NodeConfig:
     gossip_port: Annotated[int, Range(1, 65_534)] = rolling(9_400)
     gateways: tuple[Endpoint, ...] = rolling(())
     leaving: bool = field(default=False, metadata=FOLLOWED)
+    removing: bool = field(default=False, metadata=FOLLOWED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -87,6 +87,19 @@ def leaving_in(text: str) -> frozenset[str]:
     )
 
 
+def removing_in(text: str) -> tuple[str, ...]:
+    """Return the nodes in serialized settings that leave the cluster once they have no groups."""
+    nodes = json.loads(text)["nodes"] if text else ()
+    return tuple(node["name"] for node in nodes if node.get("leaving") and node.get("removing"))
+
+
+def without_node_in(text: str, name: str) -> str:
+    """Return serialized settings without a node. Keys that only a later release knows are kept."""
+    document = json.loads(text)
+    document["nodes"] = [node for node in document["nodes"] if node["name"] != name]
+    return json.dumps(document, sort_keys=True)
+
+
 def holders_in(text: str) -> frozenset[str]:
     """Return the nodes in serialized settings that may host groups."""
     return frozenset(nodes_in(text)) - leaving_in(text)
@@ -94,7 +107,8 @@ def holders_in(text: str) -> frozenset[str]:
 
 def read_at_start(config: ClusterConfig) -> str:
     """Serialize only the shared settings that take a restart to apply."""
-    return shared_text(replace(config, nodes=tuple(replace(node, leaving=False) for node in config.nodes)))
+    nodes = tuple(replace(node, leaving=False, removing=False) for node in config.nodes)
+    return shared_text(replace(config, nodes=nodes))
 
 
 def digest_of(text: str) -> str:

@@ -20,6 +20,7 @@ from connserver.errors import WireError
 from connserver.runtime.timers import until_next_multiple
 from connserver.supervisor.metrics.process import table_endpoint
 from connserver.supervisor.plan import STORAGE, GroupNodes
+from connserver.supervisor.task_file import running_task
 from connserver.transport import sockets
 from connserver.transport.driver import Flush, Port
 
@@ -70,6 +71,8 @@ class ProcessReporter:
         """Nodes that must restart for changed settings of this host."""
         self._host = socket.gethostname()
         self.low_disk = self.low_memory = ""
+        self._folder = locations.cluster_dir
+        self._task = running_task(self._folder)
         self._context = sockets.context()
         identity = f"supervisor:{os.getpid()}".encode()
         endpoints = [locations.gossip_endpoint(node.name) for node in config.host_nodes]
@@ -85,6 +88,12 @@ class ProcessReporter:
     def changed(self) -> None:
         """The table has changed: send it soon."""
         self._flush.mark()
+
+    def poll_task(self) -> None:
+        """Send the table soon if this host's task has advanced."""
+        before, self._task = self._task, running_task(self._folder)
+        if self._task != before:
+            self.changed()
 
     def close(self) -> None:
         """Close the sockets."""
@@ -103,7 +112,9 @@ class ProcessReporter:
     def _send(self) -> None:
         records = self._records()
         storage, outdated = storage_state(records), [*self.outdated]
-        table = encode(ProcessTable(self._host, records, storage, self.low_disk, self.low_memory, outdated))
+        table = encode(
+            ProcessTable(self._host, records, storage, self.low_disk, self.low_memory, outdated, self._task)
+        )
         for port in self._ports:
             # If a gossip process cannot be reached, it gets the next table.
             port.send([table])

@@ -55,6 +55,7 @@ from connserver.supervisor.plan import (
 )
 from connserver.supervisor.rotation import rotate
 from connserver.supervisor.shortages import low_disk, low_memory
+from connserver.supervisor.task_file import forget_ended_task
 from connserver.supervisor.tree import ProcessTree
 
 if TYPE_CHECKING:
@@ -149,6 +150,7 @@ class Supervisor:
         """Start all processes, and return when all have stopped."""
         self._handle(Start())
         # This work overlaps with the fork server's imports.
+        forget_ended_task(self._locations.cluster_dir)
         self._connect()
         self._configs.write()
         self._rotation_timer = self._loop.call_later(0, self._rotate)
@@ -164,6 +166,8 @@ class Supervisor:
 
     def stop(self, *, at_once: bool = False) -> None:
         """Shut all processes down gracefully. With `at_once`, workers and gateways are killed."""
+        if self._reporter is not None:
+            self._reporter.poll_task()  # so that the other nodes learn if an upgrade is stopping this host
         self._handle(StopRequested(at_once))
 
     def abort(self, error: BaseException) -> None:
@@ -253,6 +257,8 @@ class Supervisor:
         if self._configs.reload() and self._reporter is not None:
             self._reporter.outdated = self._configs.outdated
             self._reporter.changed()
+        if self._reporter is not None:
+            self._reporter.poll_task()
         if self._added.has_changed():
             self._handle(Replanned(self._plan()))
         if self._console.has_changed():

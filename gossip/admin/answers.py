@@ -6,14 +6,14 @@ other.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from math import inf
 
 from connserver.cluster.admin_api.base import Handler
 from connserver.cluster.admin_api.plugins import ListPlugins
 from connserver.cluster.admin_api.status import Alert as AlertStatus
 from connserver.cluster.admin_api.status import FindRoute, GetStatus, GetStatusSummary, ListRoutes, Status
-from connserver.cluster.messages import AlertRecord, Routes
+from connserver.cluster.messages import AlertRecord, OperationRecord, Routes
 from gossip.admin import status
 from gossip.alerts.detection import cluster_alerts
 from gossip.alerts.registry import ActiveAlerts, Alert
@@ -30,8 +30,16 @@ ALERT_INTERVAL_S = 1.0
 class AdminAnswers:
     """The latest cluster state with its routes and alerts. `wall_ms()` is Unix time, which may jump."""
 
-    def __init__(self, cluster: ClusterState, *, wall_ms: Callable[[], int], now: float) -> None:
+    def __init__(
+        self,
+        cluster: ClusterState,
+        *,
+        operations: Callable[[], Sequence[OperationRecord]],
+        wall_ms: Callable[[], int],
+        now: float,
+    ) -> None:
         self.cluster = cluster
+        self._operations = operations
         self.routes = Routes(cluster.digest, cluster.node, 1, table(cluster))
         self._own_alerts, self._cluster_alerts = ActiveAlerts(), ActiveAlerts()
         self._is_cluster_changed = True
@@ -97,7 +105,7 @@ class AdminAnswers:
     def status(self, now: float) -> Status:
         """Return the full status, with up-to-date alerts."""
         self._update_alerts(now)
-        return status.status(self.cluster, self.routes.entries, self._all_alerts(now))
+        return status.status(self.cluster, self.routes.entries, self._all_alerts(now), self._operations())
 
     def _all_alerts(self, now: float) -> list[AlertRecord]:
         alerts = self.own_alert_records(now) + self._cluster_alerts.records(self._wall(now), now)

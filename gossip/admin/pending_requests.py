@@ -7,6 +7,8 @@ monotonic seconds.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from msgspec import Struct
 
 from connserver.cluster.admin_api.base import REPLY_MARGIN_S, Command, RunsOn
@@ -26,12 +28,14 @@ from gossip.admin.object_listing import ObjectListing
 class Origin(Struct, frozen=True):
     """The sender of a request, and the number that it gave the request.
 
-    The sender is the gossip process `peer`, the local process `identity`, or, with neither, this process.
+    The sender is the gossip process `peer`, the local process `identity`, or, with neither, this process,
+    whose `on_answer` then receives the error or "".
     """
 
     number: int
     identity: bytes = b""
     peer: str = ""
+    on_answer: Callable[[str], None] | None = None
 
 
 class AdminAnswer(Struct, frozen=True):

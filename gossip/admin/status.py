@@ -13,6 +13,7 @@ from connserver.cluster.admin_api.status import (
     GroupStatus,
     NodeEndpoint,
     NodeStatus,
+    OperationStatus,
     ProcessStatus,
     Route,
     RoutingTable,
@@ -24,6 +25,7 @@ from connserver.cluster.admin_api.status import (
 from connserver.cluster.messages import (
     AlertRecord,
     GatewayReport,
+    OperationRecord,
     ProcessRecord,
     RouteEntry,
     Routes,
@@ -51,7 +53,12 @@ STORAGE_STATES = {
 """Maps the states that workers and supervisors report to those of `status`. Any other is "down"."""
 
 
-def status(cluster: ClusterState, routes: Sequence[RouteEntry], alerts: Iterable[AlertRecord]) -> Status:
+def status(
+    cluster: ClusterState,
+    routes: Sequence[RouteEntry],
+    alerts: Iterable[AlertRecord],
+    operations: Sequence[OperationRecord] = (),
+) -> Status:
     """Build the full status."""
     return Status(
         cluster=cluster.name,
@@ -61,6 +68,7 @@ def status(cluster: ClusterState, routes: Sequence[RouteEntry], alerts: Iterable
         groups=[_group(cluster, entry) for entry in routes],
         storage=_storage(cluster, routes),
         alerts=merged_alerts(alerts),
+        operations=convert(operations, list[OperationStatus], from_attributes=True),
         answered_by=cluster.node,
         level=cluster.level,
         even=cluster.placement is not None and cluster.placement.even,
@@ -239,7 +247,8 @@ def _supervised_storage(cluster: ClusterState) -> Iterable[tuple[str, str]]:
 def _worker_storage(cluster: ClusterState) -> Iterable[tuple[str, str]]:
     for name in cluster.states:
         for row in _living_workers(cluster, name):
-            yield STORAGE_STATES.get(row.storage, "down"), row.storage_error
+            if not cluster.is_prepared_group(row.group):
+                yield STORAGE_STATES.get(row.storage, "down"), row.storage_error
 
 
 def _living_workers(cluster: ClusterState, node: str) -> list[WorkerRecord]:

@@ -251,7 +251,7 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
 def _storage(cluster: ClusterState) -> Iterable[Alert]:
     worst: dict[str, tuple[str, list[int]]] = {}
     for _, row in _workers(cluster):
-        if row.storage in STORAGE_ALERTS:
+        if row.storage in STORAGE_ALERTS and not cluster.is_prepared_group(row.group):
             text, groups = worst.setdefault(row.storage, (row.storage_error, []))
             worst[row.storage] = (text or row.storage_error, [*groups, row.group])
     for state, (error, groups) in worst.items():

@@ -34,6 +34,7 @@ SEVERITIES: Final = {
     "placement-differs": CRITICAL,
     "settings-differ": WARNING,
     "settings-wait": WARNING,
+    "operation-blocked": WARNING,
     "process-down": CRITICAL,
     "process-waits": WARNING,
     "gateway-silent": CRITICAL,
@@ -68,6 +69,7 @@ AFTER_S: Final = {
     "gateway-refuses": 3.0,  # processes whose supervisor was killed need a moment to exit
     "group-starting": 10.0,
     "settings-wait": 10.0,
+    "operation-blocked": 30.0,
     "storage-lagging": 3.0,  # the archiver of a former primary notices the next one before its worker does
     "group-moving": 300.0,
 }

@@ -108,6 +108,10 @@ class ClusterState:
         """A node's worker for a group, even one that has exited during the node's current incarnation."""
         return self._workers.get((node, group))
 
+    def is_prepared_group(self, group: int) -> bool:
+        """Whether a pending split will create this group. Its workers wait for that, not for PostgreSQL."""
+        return group >= len(self.groups)
+
     @cached_property
     def _workers(self) -> dict[tuple[str, int], WorkerRecord]:
         records = [(node, record) for node in self.states if (record := self.current(node)) is not None]

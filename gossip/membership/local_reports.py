@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from connserver.cluster.messages import GatewayReport, ProcessRecord, ProcessTable
+from connserver.cluster.messages import GatewayReport, OperationRecord, ProcessRecord, ProcessTable
 from connserver.limits import GATEWAYS_PER_NODE, REPORT_TIMEOUT_MS
 from gossip.workers.worker_processes import Urgency
 
@@ -25,6 +25,7 @@ class LocalReports(Struct):
     low_memory: str = ""
     outdated: Collection[str] = ()
     """Nodes that must restart for changed settings of this host."""
+    task: OperationRecord | None = None
     _gateways: dict[str, tuple[float, GatewayReport]] = field(default_factory=dict)
     _silent: dict[str, GatewayReport] = field(default_factory=dict)
     """The last reports of gateways that have fallen silent and may still run."""
@@ -47,7 +48,9 @@ class LocalReports(Struct):
         shortages = report.low_disk, report.low_memory
         is_changed = rows != self.processes or report.storage != self.storage
         is_changed |= shortages != (self.low_disk, self.low_memory)
+        is_changed |= report.task != self.task
         self.low_disk, self.low_memory = shortages
+        self.task = report.task
         self.processes, self.storage, self.outdated = rows, report.storage, report.outdated
         self._supervisor_at = now
         self._silent = {row.name: row for row in self.hung_gateways()}
@@ -69,7 +72,7 @@ class LocalReports(Struct):
         for name in silent:
             self._silent[name] = self._gateways.pop(name)[1]
         if self.supervisor_silent(now) and self.processes:
-            self.processes, self.storage = [], {}
+            self.processes, self.storage, self.task = [], {}, None
             self.low_disk = self.low_memory = ""
             return True
         return bool(silent)

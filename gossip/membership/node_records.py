@@ -72,6 +72,7 @@ def _state(record: NodeRecord) -> object:
         record.receives_from,
         record.settings,
         record.planned,
+        record.task and (record.task.kind, record.task.step),
     )
 
 
@@ -166,7 +167,8 @@ def record_fault(record: NodeRecord, peers: frozenset[str]) -> str:
     if any(group >= MAX_GROUPS for group in (*workers, *replicas, *(row.group for row in record.crashes))):
         return f"a partition group outside 0..{MAX_GROUPS - 1}"
     try:
-        [Groups(tuple(known)) for known in (record.planned, *(row.groups for row in record.workers)) if known]
+        layouts = (firsts for row in record.workers for firsts in (row.groups, row.reserved))
+        [Groups(tuple(known)) for known in (record.planned, *layouts) if known]
     except ValueError as error:
         return str(error)
     if len(set(workers)) != len(workers):

@@ -64,8 +64,8 @@ class WorkerProcess(Struct):
 
     def report(self, message: WorkerReport) -> Urgency:
         """Store a report. Raises ValueError if it is invalid."""
-        if message.groups:
-            Groups(tuple(message.groups))
+        for firsts in filter(None, (message.groups, message.reserved)):
+            Groups(tuple(firsts))
         self.reports += 1
         before = self.record
         values = {name: getattr(message, name) for name in REPORTED_FIELDS}
@@ -190,5 +190,5 @@ def _state(record: WorkerRecord) -> tuple[Any, ...]:
     return (
         record.state, record.storage, record.plugins, record.quarantined, record.failing,
         record.parked_calls > 0, record.held_timers > 0, record.damaged, record.full_mb,
-        record.slow, record.filling_mb, record.groups,
+        record.slow, record.filling_mb, record.groups, record.reserved,
     )  # fmt: skip

@@ -7,7 +7,7 @@ from typing import Final
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups
 from partition.objects.store import Store
-from partition.objects.stored_form import read_fields
+from partition.objects.stored_form import DamagedObject, read_fields
 
 GROUPS: Final = "cs.groups"
 GROUPS_LOCAL: Final = 0x9_0000
@@ -31,3 +31,12 @@ def known_groups(store: Store, initial: Groups) -> Groups:
     """Return the groups that this store knows of, or the cluster's `initial` groups before any split."""
     image = next(store.images(GROUPS), None)
     return initial if image is None else groups_in(image)
+
+
+def reserved_groups(store: Store) -> list[int]:
+    """Return the first partition of each group in the `NEXT` object; empty if it is missing or damaged."""
+    image = next(store.images(NEXT), None)
+    try:
+        return [] if image is None else [*groups_in(image).firsts]
+    except DamagedObject:
+        return []

@@ -112,6 +112,11 @@ class Node:
             timeout=timeout_s,
         )
 
+    def spawn(self, *arguments: str) -> subprocess.Popen[bytes]:
+        """Start `cs-cluster` with these arguments in a process group of its own, as a shell does."""
+        command = self._command(*arguments)
+        return subprocess.Popen(command, stdout=subprocess.DEVNULL, env=self._environ(), process_group=0)
+
     def _command(self, *arguments: str) -> list[str]:
         inside = [*self.inside]
         if self.boot_id:

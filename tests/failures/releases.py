@@ -6,16 +6,21 @@ a new write-ahead log format and a new PostgreSQL schema.
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
+import signal
 from pathlib import Path
 
 import psutil
 
 from connserver.cluster.feature_levels import KNOWN, LOG_FORMATS
 from connserver.storage.schema import VERSION
+from connserver.supervisor.task_file import is_task_running, read_task
 from tests.failures.nodes import ROOT, Node
+from tests.support.cluster import wait_for
 
+UPGRADE_S = 120.0
 PACKAGES = ("connserver", "gateway", "gossip", "partition")
 FURTHER = {
     "connserver/cluster/messages/streams.py": ("Requests", "Outputs", "OutboxBatch"),
@@ -98,3 +103,14 @@ def upgrade(node: Node, environment: dict[str, str]) -> str:
     output = run(node, "upgrade", "--yes")
     follow(node)
     return output
+
+
+def interrupt_upgrade(node: Node, environment: dict[str, str], step: int) -> None:
+    """Start an upgrade, and kill its command at this step. The node must complete the upgrade by itself."""
+    node.environment, folder = environment, node.state / "failures"
+    with node.spawn("upgrade", "--yes") as command:
+        wait_for(f"step {step}", lambda: (task := read_task(folder)) and task.record.step >= step, UPGRADE_S)
+        os.killpg(command.pid, signal.SIGKILL)
+    wait_for("the end of the upgrade", lambda: not is_task_running(folder), UPGRADE_S)
+    follow(node)
+    assert (task := read_task(folder)) and task.is_done, task

@@ -265,6 +265,25 @@ def test_an_interrupted_start_can_be_retried(
         assert refused.returncode == 1 and f"begins with {backup}" in refused.stderr
 
 
+def test_status_shows_a_restore_while_it_loads_and_after_an_interruption(postgres: str, backup: Path) -> None:
+    def status() -> str:
+        with pytest.raises(ClusterError) as caught:
+            Admin(config, Locations(config))
+        return str(caught.value)
+
+    def interrupt(text: str) -> None:
+        if text.endswith("rows"):
+            assert f"In progress: restore {backup.name}, step 1 of 2: loading the backup" in status()
+            raise KeyboardInterrupt
+
+    with new_world(postgres) as (_, config):
+        with pytest.raises(KeyboardInterrupt):
+            load_new_world(config, backup, interrupt)
+        assert status().endswith(f"`restore` ({backup.name}) was interrupted")
+        assert pending_restore(config) is None, "the interruption has cancelled it"
+        assert load_new_world(config, backup)
+
+
 def test_restore_loads_the_world_as_it_was(postgres: str, backup: Path) -> None:
     with new_world(postgres) as (cluster, _):
         answer = cluster.ask("restore", str(backup))

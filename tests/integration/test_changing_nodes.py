@@ -22,7 +22,7 @@ import pytest
 from connserver.admin.cluster_secret import create_secret_file
 from connserver.errors import ConnServerError
 from tests.failures.nodes import Node
-from tests.failures.releases import make_next, run, start, upgrade
+from tests.failures.releases import interrupt_upgrade, make_next, run, start, upgrade
 from tests.integration.players import Players, write_bank
 from tests.support.cluster import wait_for
 from tests.support.network import Network, possible
@@ -164,9 +164,12 @@ def test_membership_changes_under_load_lose_nothing(machines: Machines, tmp_path
         machines.wait_for_placement("n1", "n3", "n4", "n5")
 
         next_release = make_next(tmp_path)
-        for name in ("n1", "n3", "n4", "n5"):
-            upgrade(machines.nodes[name], next_release)
+        for step, name in enumerate(("n1", "n3", "n4"), 1):
+            interrupt_upgrade(machines.nodes[name], next_release, step)
             players.wait_until_served()
+        assert "upgrade cluster, step 1 of 2" in machines.run("status")
+        upgrade(machines.nodes["n5"], next_release)
+        players.wait_until_served()
         machines.run("upgrade", "--finish")
 
         assert json.loads(machines.run("group", "split", "0", "--yes", "--json"))["new"] == GROUPS

@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.admin_api.topology import ReserveSplit
 from connserver.protocol.ids import format_oid, named_id
 from tests.integration.players import Players, write_bank
 from tests.support.cluster import Cluster, new_cluster, wait_for
@@ -25,15 +27,25 @@ history_days = 7
 ANN, ZOE = (format_oid(named_id("user", name)) for name in ("ann", "zoe"))
 
 
+def is_split(cluster: Cluster) -> bool:
+    """Whether the first split has finished. PostgreSQL must not be reported as down meanwhile."""
+    with cluster.admin() as admin:
+        status = admin.call(GetStatus())
+    assert "storage-down" not in [alert.name for alert in status.alerts]
+    return len(status.groups) == 2 and not status.operations
+
+
 def test_nothing_is_lost_or_duplicated_during_splits(tmp_path: Path) -> None:
     with new_cluster(groups=1, plugins=[write_bank(tmp_path)]) as cluster:
         cluster.up()
         players = Players([f"{host}:{port}" for host, port in cluster.gateways], pause_s=0.002)
         with players.playing():
-            for group, new in ((0, 1), (1, 2)):
-                done = cluster.cli("group", "split", str(group), "--yes", "--json")
-                assert done.returncode == 0, done.stderr
-                assert json.loads(done.stdout)["new"] == new
+            with cluster.admin() as admin:  # all that a command has done if it is interrupted at once
+                admin.retrying().call(ReserveSplit(group=0, firsts=[0, 32_768]))
+            wait_for("the split", lambda: is_split(cluster))
+            done = cluster.cli("group", "split", "1", "--yes", "--json")
+            assert done.returncode == 0, done.stderr
+            assert json.loads(done.stdout)["new"] == 2
             cluster.kill_primary(2)
             players.wait_until_served()
         cluster.down()

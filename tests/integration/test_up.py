@@ -59,7 +59,16 @@ def test_three_nodes_start_with_four_groups(cluster: Cluster) -> None:
 def test_status_has_exactly_the_documented_keys(cluster: Cluster) -> None:
     wait_for("a report of every gateway", lambda: len(cluster.status()["gateways"]) == 3)
     status = cluster.ask("status")
-    assert set(status) == {"cluster", "nodes", "processes", "gateways", "groups", "storage", "alerts"}
+    assert set(status) == {
+        "cluster",
+        "nodes",
+        "processes",
+        "gateways",
+        "groups",
+        "storage",
+        "alerts",
+        "operations",
+    }
     assert set(status["storage"]) == {"state", "lag_ops"}
     for part, keys in STATUS_KEYS.items():
         assert status[part]

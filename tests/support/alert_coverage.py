@@ -13,7 +13,9 @@ from typing import Any
 from gossip.alerts.registry import SEVERITIES
 from tests.support import shared
 
-QUICK_SUITE = frozenset({"group-moving", "settings-differ", "settings-wait", "storage-behind"})
+QUICK_SUITE = frozenset(
+    {"group-moving", "operation-blocked", "settings-differ", "settings-wait", "storage-behind"}
+)
 """Alerts that only simulated nodes raise. The slow suite raises all others with real processes."""
 
 

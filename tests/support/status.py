@@ -74,6 +74,7 @@ def cluster_status(**fields: object) -> Status:
         groups=[],
         storage=StorageStatus(state="ok", lag_ops=0, error=""),
         alerts=[],
+        operations=[],
         answered_by="n1",
     )
     return replace(status, **fields)

@@ -23,10 +23,12 @@ from typing import TYPE_CHECKING, Final
 from connserver.admin.client import Admin
 from connserver.admin.host.database import database_of_stopped
 from connserver.admin.host.stored_state import database_problem
+from connserver.admin.host.tasks import HostTask
 from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
+from connserver.cluster.messages import OperationRecord
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
@@ -69,7 +71,7 @@ def restore_backup(
 
     locations = Locations(config)
     backup = open_backup(file, locations.storage_dir, config.cluster.name, show)
-    with database_of_stopped(config, locations) as dsn:
+    with database_of_stopped(config, locations) as dsn, _restore_task(locations, file, steps=1):
         load_as_it_is(dsn, backup)
         warn_of_unreadable_secrets(config, dsn, warn)
         warn_of_unkept_history(config, dsn, warn)
@@ -144,7 +146,12 @@ def load_new_world(
     backup = open_backup(file, locations.storage_dir, name, show)
     if marked_file != file:
         cluster_id = new_cluster_id(secrets.randbits(64))
-    with database_of_stopped(config, locations) as dsn:
+    with database_of_stopped(config, locations) as dsn, _restore_task(locations, file) as task:
+
+        def report(rows: int) -> None:
+            show(f"loading {file.name}: {rows:,} rows")
+            task.step(1, f"loading the backup: {rows:,} rows")
+
         marker = locations.cluster_dir / MARKER_FILE
         previous_marker = marker.read_text() if marked_file else ""
         marker.write_text(f"{cluster_id}\n{file}")
@@ -155,7 +162,7 @@ def load_new_world(
                 name=name,
                 groups=groups,
                 cluster_id=cluster_id,
-                on_progress=lambda rows: show(f"loading {file.name}: {rows:,} rows"),
+                on_progress=report,
             )
         except BaseException:
             if previous_marker:  # it has the id of a world that may be loaded already
@@ -173,6 +180,12 @@ def load_new_world(
             node_folder.keep_level(KNOWN)  # as in every new cluster
             node_folder.keep_placement(placement)
     return True
+
+
+def _restore_task(locations: Locations, file: Path, steps: int = 2) -> HostTask:
+    """Show a restore in `status`: its first step loads the backup, and its second starts the groups."""
+    first = OperationRecord("restore", file.name, 1, steps, "loading the backup")
+    return HostTask(locations.cluster_dir, first)
 
 
 def _is_placed(folder: Path) -> bool:
@@ -203,17 +216,19 @@ def pending_restore(config: ClusterConfig) -> Companion | None:
             f"{file} was not loaded completely: repeat `cs-cluster up --from {file}`, or begin an empty "
             "world after `cs-cluster reset`"
         )
-    return lambda supervisor: _start_groups(config)
+    return lambda supervisor: _start_groups(config, file)
 
 
-async def _start_groups(config: ClusterConfig) -> None:
+async def _start_groups(config: ClusterConfig, file: Path) -> None:
     """Start each group from PostgreSQL, as `cs-cluster recover` does, and then remove the marker."""
     from connserver.config import Locations
 
     locations = Locations(config)
-    while not await asyncio.to_thread(_try_start_groups, config, locations):
-        await asyncio.sleep(POLL_INTERVAL_S)
-    (locations.cluster_dir / MARKER_FILE).unlink()
+    with _restore_task(locations, file) as task:
+        task.step(2, "starting the groups, which needs a majority of their nodes")
+        while not await asyncio.to_thread(_try_start_groups, config, locations):
+            await asyncio.sleep(POLL_INTERVAL_S)
+        (locations.cluster_dir / MARKER_FILE).unlink()
 
 
 def _try_start_groups(config: ClusterConfig, locations: Locations) -> bool:

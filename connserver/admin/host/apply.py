@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from connserver.admin.client import Admin
+from connserver.admin.following import continuing
 from connserver.admin.host.check import validate
 from connserver.admin.host.deletions import deletions
 from connserver.admin.host.ports import refuse_taken_endpoints
@@ -118,5 +119,6 @@ def apply_settings(
     """Carry out a plan, and wait until the nodes have restarted. `file` is only for the audit log."""
     # An undo leaves cluster.toml as it is, so there is no new file content to report.
     number = propose_change(admin, plan.change, plan.before, "" if undo else plan.change.text)
-    follow_change(admin, plan.change, plan.before, number, say)
+    with continuing(say):
+        follow_change(admin, plan.change, plan.before, number, say)
     return plan.result(is_applied=True)

@@ -2,6 +2,8 @@
 
 Processes import some modules long after they start, so the files of a running version must not change. Each
 version is installed in its own directory, and the previous one is kept for a rollback.
+
+The restart is a detached task, so that this host is never left stopped because the command has ended.
 """
 
 from __future__ import annotations
@@ -16,7 +18,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver.admin.client import Admin
-from connserver.admin.host.check import examine
 from connserver.admin.host.database import postgres_programs
 from connserver.admin.host.detached import start_detached
 from connserver.admin.host.down import stop_supervisor
@@ -24,18 +25,21 @@ from connserver.admin.host.readiness import REPLY_TIMEOUT_S
 from connserver.admin.host.rolling import RollingRestart, try_status
 from connserver.admin.host.service import install, system_unit, user_unit
 from connserver.admin.host.settings import on_this_host, refuse_full_stop
+from connserver.admin.host.tasks import HostTask, follow_task, run_detached
 from connserver.admin.operations import Effect, Progress, ignore, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus, Status
 from connserver.cluster.admin_api.topology import FinishUpgrade
 from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import OperationRecord
 from connserver.cluster.release import release
-from connserver.config.differences import differences
+from connserver.config.differences import differences, listed
 from connserver.errors import ClusterError
 from connserver.storage.account import own_account
 from connserver.storage.lock import LOCK_FILE, holder, is_locked
 from connserver.supervisor.node_settings import read_settings
+from connserver.supervisor.task_file import running_task
 
 if TYPE_CHECKING:
     import psutil
@@ -70,7 +74,6 @@ class UpgradePlan:
     """The versions that they run."""
     is_outdated: bool
     """Whether they run another version or installation than this command."""
-    notes: list[str]
     restart: Callable[[], None] | None
     """Restarts this host with this version. None if no restart is planned."""
 
@@ -79,16 +82,22 @@ class UpgradePlan:
         return UpgradeResult(release(), [], other_versions(self.status), self.status.level)
 
 
-def plan_upgrade(
-    admin: Admin, *, finish: bool, show: Callable[[str], None] = ignore, warn: Callable[[str], None] = ignore
-) -> UpgradePlan:
+def follow_running_upgrade(admin: Admin, progress: Progress) -> None:
+    """Wait for the upgrade of this host that an earlier command has started, if it is still running."""
+    folder = admin.locations.cluster_dir
+    if (task := running_task(folder)) is not None and task.kind == "upgrade":
+        progress.say("This host is being upgraded already.")
+        follow_task(folder, progress)
+
+
+def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ignore) -> UpgradePlan:
     """Check that this host can be upgraded, or raise ClusterError. With `finish`, nothing is restarted.
 
     `warn` later receives the messages from reinstalling a systemd service.
     """
+    status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
     running = read_settings(admin.locations.cluster_dir)
     config = on_this_host(admin.config, next(iter(running.values())))
-    status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
     if status.level > KNOWN:
         raise ClusterError(
             f"version {release()} is too old for this cluster: the upgrade to a later one was finished"
@@ -99,9 +108,8 @@ def plan_upgrade(
     versions = sorted({members[node].version for node in nodes})
     supervisor = holder(admin.locations.cluster_dir / LOCK_FILE)
     is_outdated = bool(nodes) and (versions != [release()] or not is_this_program(supervisor))
-    notes, restart = list[str](), None
+    restart = None
     if is_outdated and not finish:
-        notes = examine(admin.config, show)
         for node in nodes:
             if config.digest != running[node].digest:  # the other nodes would refuse this one
                 refuse_full_stop(differences(running[node], config))
@@ -113,7 +121,6 @@ def plan_upgrade(
         nodes=nodes,
         versions=versions,
         is_outdated=is_outdated,
-        notes=notes,
         restart=restart,
     )
 
@@ -131,16 +138,30 @@ def upgrade_host(
         if not plan.config.storage.dsn:
             # Any download happens now, while the previous version still serves.
             postgres_programs(own_account(), admin.locations.storage_dir, progress.show)
-        _restart_host(admin, rolling, plan, plan.restart)
+        first = OperationRecord("upgrade", listed(plan.nodes), 1, 3, "handing its groups to other nodes")
+        run_detached(admin, first, upgrade_task, progress=progress)
         status = try_status(admin) or status
     level = admin.call(FinishUpgrade()).level if finish else status.level
     return UpgradeResult(release(), plan.nodes if plan.restart else [], other_versions(status), level)
 
 
-def _restart_host(
-    admin: Admin, rolling: RollingRestart, plan: UpgradePlan, restart: Callable[[], None]
-) -> None:
+def upgrade_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
+    """Restart this host with this version, in the process of a detached task."""
+    restart_host(admin, plan_upgrade(admin, finish=False, warn=task.say), task)
+
+
+def restart_host(admin: Admin, plan: UpgradePlan, task: HostTask) -> None:
     """Restart this host's nodes together, and wait for them. A failure's message says how to roll back."""
+    if (restart_supervisor := plan.restart) is None:
+        return
+
+    def restart_and_report() -> None:
+        task.step(2, f"restarting with version {release()}")
+        restart_supervisor()
+        task.step(3, "catching up, and taking its groups back")
+
+    rolling = RollingRestart(admin, task.say)
+    restart: Callable[[], None] = restart_and_report
     # The command line must be read while the previous supervisor exists.
     previous_program = Path(plan.supervisor.cmdline()[0]).with_name("cs-cluster")
     if serves_without(plan.status, plan.nodes):

@@ -1,31 +1,28 @@
 """Operations that add, remove and replace nodes.
 
 Each changes the node list and nothing else. The cluster then moves the groups by itself, one at a time
-(`gossip.placement.moves`). Repeating an interrupted operation waits for the change that it has begun.
+(`gossip.placement.moves`), and drops a node that it has drained (`gossip.operations.nodes`). Repeating an
+interrupted operation waits for the change that it has begun.
 """
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Final
 
 from connserver.admin.client import Admin
+from connserver.admin.following import follow
 from connserver.admin.host.prerequisites import few_nodes
 from connserver.admin.nodes.forecast import forecast_from
 from connserver.admin.nodes.node_list import ConfigLoader, NodeEdit, NodeList
 from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
-from connserver.admin.status import current_move, live_nodes
-from connserver.cluster.admin_api.status import GetStatus
+from connserver.admin.status import live_nodes
+from connserver.cluster.admin_api.status import OperationStatus, Status
 from connserver.config import Endpoint, NodeConfig, node_ports, ranges
 from connserver.config.new_node import new_node
 from connserver.errors import ClusterError
 from connserver.util.addresses import is_host
-
-POLL_INTERVAL_S: Final = 0.5
-CONTINUES: Final = "This continues by itself if you end the command"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,10 +52,27 @@ def add_node(admin: Admin, name: str, address: str, *, detach: bool, callbacks: 
 
 @operation("node.remove", OPERATOR, Effect.DISRUPTS, in_console=False)
 def remove_node(admin: Admin, name: str, *, detach: bool, callbacks: Callbacks) -> None:
-    """Drain a node and remove it. With `detach`, a node that has groups is only drained."""
+    """Drain a node and remove it. Unless `detach`, wait until it is removed."""
     change = _NodeChange(admin, callbacks)
     change.remove(name)
     change.run(detach=detach)
+
+
+@operation("node.remove.cancel", OPERATOR, Effect.CHANGES, in_console=False)
+def cancel_removal(admin: Admin, name: str, *, callbacks: Callbacks) -> None:
+    """Keep a node that is being drained. Groups then move back to it."""
+    nodes = NodeList(admin, callbacks.load_config)
+    if not any(node.name == name and node.leaving for node in nodes.active.nodes):
+        raise ClusterError(
+            f"no node {name} is being removed. To bring back a removed node, use `cs-cluster node add`"
+        )
+    kept = [
+        replace(node, leaving=False, removing=False) if node.name == name else node
+        for node in nodes.active.nodes
+    ]
+    edit = nodes.plan(kept, removed=name)
+    callbacks.approve(NodePlan([f"{name} stays in the cluster, and gets its share of the groups again."], []))
+    nodes.apply(edit, callbacks.say)
 
 
 @operation("node.replace", OPERATOR, Effect.DISRUPTS, in_console=False)
@@ -119,7 +133,7 @@ class _NodeChange:
             raise ClusterError(f"{name} runs on this machine: run this command on another one")
         self._removed = name
         if name in self._active and self._needs_draining():
-            self._nodes[name] = replace(self._nodes[name], leaving=True)
+            self._nodes[name] = replace(self._nodes[name], leaving=True, removing=True)
         else:
             self._nodes.pop(name, None)
 
@@ -151,36 +165,49 @@ class _NodeChange:
         if self._added and not self._is_running(self._added):
             self._say(self._start_instructions(self._nodes[self._added]))
         if detach:
-            if self._removed in self._nodes or (self._removed in self._active and self._has_begun()):
+            if self._removed in self._nodes:
                 self._say(
-                    f"{self._removed} stays in the cluster until you run `cs-cluster node remove "
-                    f"{self._removed}`, which waits until it has no groups."
+                    f"{self._removed} leaves the cluster once it has no groups; see `cs-cluster status`."
                 )
             return
-        reported = None
-        while blocker := self._blocker():
-            if blocker != reported:
-                self._say(blocker)
-                reported = blocker
-            time.sleep(POLL_INTERVAL_S)
+        self._follow()
         if self._removed:
             self._finish_removal()
-            self._say(f"{self._removed} was removed. If it runs, it stops latest.")
+            self._say(f"{self._removed} was removed. If it runs, it stops by itself.")
+
+    def _follow(self) -> None:
+        follow(self._admin, self._is_part_of_change, self._say, is_done=self._has_added_node)
+
+    def _is_part_of_change(self, operation: OperationStatus) -> bool:
+        return operation.kind in ("apply", "move") or operation.subject in (self._added, self._removed)
+
+    def _has_added_node(self, status: Status) -> bool:
+        return not self._added or self._added in live_nodes(status)
 
     def _has_begun(self) -> bool:
         """Whether an earlier command has made this change, so that this one only waits for it."""
         if self._added and not (self._added in self._active and self._added in self._written):
             return False
         if self._removed in self._active:
-            return self._active[self._removed].leaving
+            return self._active[self._removed] == self._nodes.get(self._removed)
         return self._removed not in self._written
 
     def _finish_removal(self) -> None:
-        """Take the drained node out of the settings, which others may have changed while its groups moved."""
+        """Take the removed node out of cluster.toml. The settings may have changed while its groups moved."""
         latest = NodeList(self._admin, self._callbacks.load_config)
-        if any(node.name == self._removed for node in (*latest.active.nodes, *latest.file.nodes)):
-            remaining = [node for node in latest.active.nodes if node.name != self._removed]
-            latest.apply(latest.plan(remaining, removed=self._removed), self._say)
+        # With several nodes on this host, the one that answered may not have known of the removal yet.
+        while any(
+            node.name == self._removed and node.leaving and node.removing for node in latest.active.nodes
+        ):
+            self._follow()
+            latest = NodeList(self._admin, self._callbacks.load_config)
+        if any(node.name == self._removed for node in latest.active.nodes):
+            raise ClusterError(
+                f"{self._removed} stays in the cluster: its removal was cancelled, or other settings have "
+                "replaced it. To remove it, run this command again"
+            )
+        if any(node.name == self._removed for node in latest.file.nodes):
+            latest.apply(latest.plan(latest.active.nodes, removed=self._removed), self._say)
 
     def _needs_draining(self) -> bool:
         """Whether the removed node runs and has groups, which it keeps until other nodes have them."""
@@ -203,20 +230,6 @@ class _NodeChange:
             f"{node.host}, and run `cs-cluster up {file} --detach` there. The other machines must reach its "
             f"TCP ports {ranges(node_ports(config, node.name, self._groups))}."
         )
-
-    def _blocker(self) -> str | None:
-        """Return what the change is still waiting for, if anything."""
-        try:
-            self._admin.disconnect()
-            status = self._admin.call(GetStatus())
-        except ClusterError as error:  # this host's gossip process may be restarting
-            return str(error)
-        if self._added and self._added not in live_nodes(status):
-            return f"Waiting for {self._added} to start. {CONTINUES}."
-        if move := current_move(status):
-            return move
-        remaining = [group.id for group in status.groups if self._removed in group.replicas]
-        return f"{self._removed} still has group {remaining[0]}" if remaining else None
 
 
 def _unapplied_note(edit: NodeEdit) -> str | None:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
 from connserver.admin.client import Admin
+from connserver.admin.following import continuing
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import storage_problem
 from connserver.admin.host.settings import (
@@ -112,7 +113,8 @@ class NodeList:
         except BaseException:
             save(path, self._content)
             raise
-        follow_change(self._admin, edit.change, self._snapshot, number, say)
+        with continuing(say):
+            follow_change(self._admin, edit.change, self._snapshot, number, say)
 
     def _snapshot_with_placement(self) -> Snapshot:
         """Read a snapshot. A node that has just started does not know the placement yet."""
@@ -141,8 +143,8 @@ class NodeList:
                 del written[added]
             if node.name not in written:
                 text = with_node(with_groups(text, self.file.cluster.partition_groups), node)
-            if node.leaving and (node.name == removed or node.name not in written):
-                text = with_leaving(text, node.name)
+            if node.name == removed or (node.leaving and node.name not in written):
+                text = with_leaving(text, node)
         if removed in names_of(text) and all(node.name != removed for node in config.nodes):
             text = without_node(text, removed)
         return text

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from functools import partial
 
 import click
 
+from connserver.admin.client import Admin
+from connserver.admin.host.check import examine
 from connserver.admin.host.upgrade import (
     UpgradePlan,
+    follow_running_upgrade,
     is_this_program,
     plan_upgrade,
     serves_without,
     upgrade_host,
 )
 from connserver.cli.confirmation import confirm
-from connserver.cli.find import admin
+from connserver.cli.find import load
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.release import release
+from connserver.config import Locations
 from connserver.config.differences import listed
 
 
@@ -39,7 +42,8 @@ def upgrade_command(context: click.Context, yes: bool, only_print: bool, finish:
     Install the new version in a separate directory and run its `cs-cluster upgrade` on one machine at a time.
     The other machines keep serving, and players stay logged in. If this machine holds a majority of a group's
     replicas, as in a single-node cluster, players see a pause of a few seconds. The processes keep the
-    environment variables that `cs-cluster up` gave them.
+    environment variables that `cs-cluster up` gave them. Once confirmed, the restart finishes even if the
+    command is interrupted.
 
     The two versions can run side by side. To roll back, run the previous version's `cs-cluster upgrade` in
     the same way. New features are enabled by --finish, which is rejected while any node or gateway still runs
@@ -51,12 +55,16 @@ def upgrade_command(context: click.Context, yes: bool, only_print: bool, finish:
       /opt/connserver-0.2/bin/cs-cluster upgrade
       /opt/connserver-0.2/bin/cs-cluster upgrade --finish
     """
-    with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
-        plan = plan_upgrade(cluster, finish=finish, show=progress.show, warn=partial(echo, err=True))
+    config = load(context)
+    with Admin(config, Locations(config), lazy=True) as cluster, TerminalProgress(quiet=as_json) as progress:
+        if not only_print:
+            follow_running_upgrade(cluster, progress)
+        plan = plan_upgrade(cluster, finish=finish)
         if plan.restart:
+            notes = examine(config, progress.show)
             progress.say(describe_plan(plan))
-        for note in plan.notes:
-            echo(note, err=True)
+            for note in notes:
+                echo(note, err=True)
         if only_print:
             result = plan.preview()
         else:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta, field
 
@@ -81,6 +81,14 @@ class EraseUser(Request[Empty]):
     group: int
     user: RequiredUserName
     operator: UserName = ""
+
+
+ERASURE_PHASES: Final = {
+    "rooms": "ending the sessions and removing messages from rooms",
+    "objects": "deleting the user's objects",
+    "history": "removing the user from the history",
+}
+"""What an erasure does in each phase, in order."""
 
 
 class Erasure(AdminRecord):

@@ -16,6 +16,7 @@ from connserver.cluster.admin_api.base import (
     RunsOn,
 )
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import OperationRecord
 from connserver.protocol.records import fallback
 
 # --- status ---
@@ -151,6 +152,25 @@ class Alert(AdminRecord):
     name: str = fallback("")
 
 
+class OperationStatus(AdminRecord):
+    """A long operation in progress; see `OperationRecord`."""
+
+    kind: str
+    subject: str
+    step: int
+    steps: int
+    text: str
+    problem: str
+    cancel: str
+
+
+def describe_operation(operation: OperationStatus | OperationRecord) -> str:
+    """Describe an operation's current step in one line."""
+    step = f", step {operation.step} of {operation.steps}" if operation.steps > 1 else ""
+    problem = f" (waiting: {operation.problem})" if operation.problem else ""
+    return f"{operation.kind} {operation.subject}{step}: {operation.text}{problem}"
+
+
 class StatusSummary(AdminRecord):
     """What `cs-cluster status --json` prints."""
 
@@ -161,9 +181,10 @@ class StatusSummary(AdminRecord):
     groups: Sequence[GroupSummary]
     storage: StorageSummary
     alerts: Sequence[Alert]
+    operations: Sequence[OperationStatus] = fallback(())
 
 
-class Status(StatusSummary):
+class Status(StatusSummary, kw_only=True):
     """The full status of the cluster, as one gossip process knows it."""
 
     nodes: Sequence[NodeStatus]

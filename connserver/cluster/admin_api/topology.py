@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec import field
 
 from connserver.cluster.admin_api.base import (
@@ -41,6 +43,9 @@ class SpreadGroups(Request[Empty]):
 
 
 # --- splitting a group; `firsts` is the first partition of each group after the split ---
+
+SPLIT_STEP: Final = 3
+"""The step of the operation "split" in which players begin to wait."""
 
 
 class PrepareGroup(Request[Empty]):

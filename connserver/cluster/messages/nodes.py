@@ -7,6 +7,7 @@ from typing import Annotated, Any, TypeAlias
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.messages.routes import (
     GatewayReport,
+    OperationRecord,
     ProcessRecord,
     Rows,
     StatusRow,
@@ -121,6 +122,8 @@ class WorkerRecord(Row):
     * `full_mb`, `filling_mb`: the memory limit if it is reached or nearly reached, respectively; otherwise 0.
     * `slow`: methods that run less often than declared because the worker is overloaded.
     * `groups`: the groups that the worker knows, as in `StreamOpened`.
+    * `reserved`: in group 0, the first partition of each group after the latest split that was started.
+    * `operations`: the long operations that it performs as the primary.
     """
 
     group: Number
@@ -142,6 +145,8 @@ class WorkerRecord(Row):
     slow: Rows[StatusRow] = field(default_factory=list)
     filling_mb: Number = 0
     groups: Rows[Number] = field(default_factory=list)
+    reserved: Rows[Number] = field(default_factory=list)
+    operations: Rows[OperationRecord] = field(default_factory=list)
 
 
 class AlertRecord(Row):
@@ -185,6 +190,8 @@ class NodeRecord(Row):
     * `release`, `level`: its version, and the highest feature level that it supports.
     * `even`: whether groups must be balanced across the nodes, as far as it knows.
     * `planned`: the first partition of each group, including the group that the next split creates.
+    * `task`: the operation that runs on its host.
+    * `failed_steps`: the steps of operations that it has tried to perform, each with its error.
     """
 
     node: str
@@ -205,6 +212,8 @@ class NodeRecord(Row):
     settings: SettingsUse | None = None
     even: bool = False
     planned: Rows[Number] = field(default_factory=list)
+    task: OperationRecord | None = None
+    failed_steps: Rows[OperationRecord] = field(default_factory=list)
 
 
 class GetRecords(Row, tag=61):

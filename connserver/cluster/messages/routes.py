@@ -118,11 +118,31 @@ class ProcessRecord(Row):
     reason_code: Text = ""
 
 
+class OperationRecord(Row):
+    """The current step of a long operation (see `gossip.operations`).
+
+    * `kind`, `subject`: identify the operation, such as "split" and "group 0".
+    * `step`, `steps`: the number of the current step, counted from 1, and of the last one.
+    * `text`: what the step does, and how far it is.
+    * `problem`: what blocks it, or "".
+    * `cancel`: the command that cancels the operation, or "" if it can only finish.
+    """
+
+    kind: Text
+    subject: Text
+    step: Number
+    steps: Number
+    text: str
+    problem: str = ""
+    cancel: Text = ""
+
+
 class ProcessTable(Row, tag=43):
     """Sent by a host's supervisor to its nodes' gossip processes, on every change and every two seconds.
 
     * `low_disk`, `low_memory`: a description of the shortage with its remedy, or "".
     * `outdated`: the nodes that must restart to apply changed host settings.
+    * `task`: the operation that runs on the host, such as an upgrade.
     """
 
     host: str
@@ -131,6 +151,7 @@ class ProcessTable(Row, tag=43):
     low_disk: Text = ""
     low_memory: Text = ""
     outdated: Rows[Text] = field(default_factory=list)
+    task: OperationRecord | None = None
 
 
 class RestartNode(Row, tag=45):

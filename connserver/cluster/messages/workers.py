@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from connserver.cluster.messages.routes import Rows, StatusRow
+from connserver.cluster.messages.routes import OperationRecord, Rows, StatusRow
 from connserver.protocol.records import Meta, Number, Row, fallback
 
 NO_STATE = -1
@@ -90,6 +90,8 @@ class WorkerReport(Row, tag=32):
     slow: Rows[StatusRow] = fallback([])
     filling_mb: Number = fallback(0)
     groups: Rows[Number] = fallback([])
+    reserved: Rows[Number] = fallback([])
+    operations: Rows[OperationRecord] = fallback([])
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

@@ -18,6 +18,7 @@ const member = (name, ready = true) => ({ node: name, status: "normal", ready, l
 const group = (id, primary, state = "ready") => ({ id, primary, state, changes_per_s: 5, members: ["n1", "n2"].map((name) => member(name)) });
 const status = (leaders, more = {}) => ({
   nodes: [node("n1"), node("n2")],
+  operations: [],
   processes: [{ name: "w-n1-0", state: "ready", restarts: 0, reason: "" }],
   gateways: [{ node: "n1", endpoint: "127.0.0.1:9000", clients: 3, messages_per_s: 10 }],
   groups: leaders.map((leader, id) => group(id, leader, leader ? "ready" : "unavailable")),
@@ -84,9 +85,14 @@ test("what happens to nodes, processes and gateways", () => {
 
 test("changes in progress", () => {
   assert.deepEqual(inProgress(status(["n1"])), []);
-  const result = inProgress(status(["n1"], { nodes: [node("n1", { version: "1.1" }), node("n2", { turn: "asks", waits: "n1 is not complete" })] }));
-  assert.deepEqual(result.map(({ title }) => title), ["An upgrade is in progress", "Applying new settings to 1 node"]);
-  assert.deepEqual(result[1].lines, ["n2 is waiting to restart: n1 is not complete"]);
+  const operations = [
+    { kind: "move", subject: "group 1", step: 1, steps: 1, text: "to n2", problem: "", cancel: "" },
+    { kind: "apply", subject: "settings", step: 2, steps: 3, text: "n2 is restarting", problem: "n1 is dead", cancel: "undo" },
+  ];
+  assert.deepEqual(inProgress(status(["n1"], { operations })), [
+    { title: "Move group 1", lines: ["to n2"] },
+    { title: "Apply settings, step 2 of 3", lines: ["n2 is restarting", "waiting: n1 is dead", "to cancel, run undo"] },
+  ]);
 });
 
 test("plugins with several versions", () => {

@@ -12,10 +12,11 @@ from typing import Any
 import pytest
 
 from connserver.admin.host import upgrade
+from connserver.admin.host.tasks import HostTask
 from connserver.cli.host.upgrade import describe_plan, next_step
-from connserver.cli.output import TerminalProgress
 from connserver.cluster.admin_api.status import Status
 from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import OperationRecord
 from connserver.cluster.release import release
 from connserver.config import ClusterConfig, LocalConfig, StorageConfig
 from connserver.errors import ClusterError
@@ -64,7 +65,6 @@ def plan(supervisor: Any, config: ClusterConfig | None = None) -> upgrade.Upgrad
         nodes=["n1"],
         versions=["1"],
         is_outdated=True,
-        notes=[],
         restart=lambda: None,
     )
 
@@ -133,8 +133,9 @@ def test_a_failure_says_how_to_roll_back(tmp_path: Path) -> None:
     local, storage = LocalConfig(state_dir=tmp_path, node="n1"), StorageConfig(dsn="host=unused")
     admin = FakeAdmin(ClusterConfig(local=local, storage=storage))
     failing = replace(plan(Supervisor(), admin.config), restart=restart)
-    with pytest.raises(ClusterError) as caught:
-        upgrade.upgrade_host(admin, plan=failing, progress=TerminalProgress())
+    first = OperationRecord("upgrade", "n1", 1, 3, "")
+    with pytest.raises(ClusterError) as caught, HostTask(tmp_path, first) as task:
+        upgrade.restart_host(admin, failing, task)
     assert "run `/opt/old/bin/cs-cluster --cluster" in str(caught.value)
     assert str(caught.value).endswith(f"--state-dir {tmp_path} --node n1 up --detach`")
 

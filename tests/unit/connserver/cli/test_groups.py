@@ -9,16 +9,21 @@ from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner, Result
+from msgspec.structs import replace
 
 from connserver.admin import groups as operations
 from connserver.admin.groups import groups_after_split
 from connserver.cli import groups as commands
-from connserver.cluster.admin_api.status import RoutingTable
+from connserver.cluster.admin_api.status import OperationStatus, RoutingTable, Status
+from connserver.cluster.admin_api.topology import SPLIT_STEP
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import AwaitingSplit, ClusterError, OutcomeUnknown
+from connserver.cluster.release import release
+from connserver.errors import ClusterError, OutcomeUnknown
 from connserver.protocol.ids import Groups, even_groups
 from tests.support.admin import FakeAdmin
-from tests.support.status import cluster_status, process_status, route
+from tests.support.status import cluster_status, group_status, node_status, route
+
+HALVES = Groups((0, 32_768))
 
 
 def test_the_new_group_gets_the_upper_half() -> None:
@@ -35,48 +40,63 @@ def test_a_group_that_cannot_be_split_is_refused() -> None:
 
 
 class Cluster(FakeAdmin):
-    """A cluster on one node. `before` maps a command to what happens before its first execution.
+    """A cluster on one node, whose split advances by one step with each `status`, until it is `blocked`.
 
-    `states` has the state of each group that is not ready.
+    `before` maps a command to what happens before its first execution.
     """
 
     def __init__(self) -> None:
         super().__init__()
-        self.layout = even_groups(1)
+        self.layout = self.reserved = even_groups(1)
         self.before: dict[str, Callable[[], object]] = {}
-        self.states: dict[int, str] = {}
-        self.splits = 0
-        self.new_worker = process_status("w-n1-1", reason="reworded", reason_code=AwaitingSplit.code)
+        self.step = self.splits = 0
+        self.source = 0
+        self.blocked = ""
+        self.node = node_status("n1", version=release())
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
         self.before.pop(command, lambda: None)()
         if command == "status":
-            return cluster_status(
-                level=FeatureLevel.SPLIT, processes=[] if self.splits else [self.new_worker]
-            )
+            return self._advance()
         if command == "routes":
-            routes = [
-                route(group, first_partition=first, state=self.states.get(group, "ready"), replicas=["n1"])
-                for group, first in enumerate(self.layout.firsts)
-            ]
+            routes = [route(group, first_partition=first) for group, first in enumerate(self.layout.firsts)]
             return RoutingTable(routes, version=1)
-        if command == "worker.divide":
-            self.split(Groups(tuple(arguments["firsts"])))
-            return {"group": 1}
+        if command == "worker.reserve":
+            self.reserve(Groups(tuple(arguments["firsts"])))
         return {}
 
-    def split(self, groups: Groups) -> None:
-        """Split as a worker does, which ignores a split that has already happened."""
-        if groups != self.layout:
-            self.layout = groups
-            self.splits += 1
+    def reserve(self, groups: Groups) -> None:
+        """Reserve as group 0 does, which ignores a repetition."""
+        if groups != self.reserved:
+            self.reserved, self.step = groups, 1
+
+    def split(self) -> None:
+        """Complete the reserved split."""
+        self.splits += self.layout != self.reserved
+        self.layout = self.reserved
+
+    def _advance(self) -> Status:
+        if self.step > SPLIT_STEP:
+            self.split()
+        operation = OperationStatus(
+            "split", f"group {self.source}", self.step, 4, "working", self.blocked, ""
+        )
+        status = cluster_status(
+            level=FeatureLevel.SPLIT,
+            nodes=[self.node],
+            groups=[group_status(group, ["n1"]) for group in self.layout],
+            operations=[operation] if self.step else [],
+        )
+        if self.step and not self.blocked:
+            self.step = (self.step + 1) % 5
+        return status
 
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster = Cluster()
     monkeypatch.setattr(commands, "admin", lambda context: cluster)
-    for name in ("PREPARE_TIMEOUT_S", "BUSY_TIMEOUT_S", "SERVING_TIMEOUT_S", "RETRY_INTERVAL_S"):
+    for name in ("BUSY_TIMEOUT_S", "RETRY_INTERVAL_S", "POLL_INTERVAL_S"):
         monkeypatch.setattr(operations, name, 0.0)
     return cluster
 
@@ -85,38 +105,61 @@ def split(*options: str) -> Result:
     return CliRunner().invoke(commands.group_command, ["split", "0", *options])
 
 
-@pytest.mark.parametrize("step", ["worker.reserve", "groups.prepare", "worker.divide"])
+def test_the_command_reports_each_step(cluster: Cluster) -> None:
+    lines = split("--yes").output.splitlines()
+    assert lines[-5:-1] == [f"split group 0, step {step} of 4: working" for step in (1, 2, 3, 4)]
+    assert lines[-1].startswith("Group 0 is divided. Group 1 was served after") and cluster.splits == 1
+
+
+@pytest.mark.parametrize("step", ["worker.reserve", "groups.prepare"])
 def test_two_concurrent_commands_make_one_split(cluster: Cluster, step: str) -> None:
-    cluster.before[step] = lambda: cluster.split(Groups((0, 32_768)))
+    cluster.before[step] = lambda: cluster.reserve(HALVES)
     assert json.loads(split("--yes", "--json").output)["new"] == 1 and cluster.splits == 1
 
 
 def test_a_command_that_was_confirmed_too_late_splits_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(commands, "confirm", lambda question, yes: cluster.split(Groups((0, 32_768))))
+    monkeypatch.setattr(commands, "confirm", lambda question, yes: (cluster.reserve(HALVES), cluster.split()))
     assert "another command has divided a group meanwhile" in str(split().exception) and cluster.splits == 1
 
 
-def test_the_split_waits_until_the_new_worker_is_prepared(cluster: Cluster) -> None:
-    cluster.new_worker = process_status("w-n1-1", reason="PostgreSQL is down")
-    assert "group 1 has no workers yet" in str(split("--yes").exception) and cluster.splits == 0
+@pytest.mark.parametrize("step", [1, 2, 3, 4])
+def test_a_repeated_command_follows_the_split_in_progress(cluster: Cluster, step: int) -> None:
+    cluster.reserved, cluster.step = HALVES, step
+    assert json.loads(split("--json").output)["new"] == 1 and cluster.splits == 1
 
 
-def test_a_prepared_worker_of_the_previous_release_is_recognized(cluster: Cluster) -> None:
-    reason = "its objects are loaded, and it waits until group 0 is divided"
-    cluster.new_worker = process_status("w-n1-1", reason=reason)
-    assert split("--yes").exit_code == 0 and cluster.splits == 1
+def test_one_group_is_split_at_a_time(cluster: Cluster) -> None:
+    cluster.step, cluster.source = 2, 5
+    assert "another split has finished: split group 5, step 2 of 4" in str(split("--yes").exception)
 
 
-def test_after_the_split_the_command_must_not_be_repeated(cluster: Cluster) -> None:
-    cluster.states[1] = "starting"
-    assert "The rest happens by itself" in str(split("--yes").exception) and cluster.splits == 1
+def test_an_interrupted_command_says_that_the_split_continues(cluster: Cluster) -> None:
+    cluster.before["groups.prepare"] = lambda: cluster.before.update(
+        status=Mock(side_effect=KeyboardInterrupt)
+    )
+    assert "The operation continues without this command" in split("--yes").output
 
 
-def test_a_split_without_a_reply_is_retried(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster.before["worker.divide"] = Mock(side_effect=OutcomeUnknown("no reply"))
-    assert "Repeat this command only if `cs-cluster status` has no group 1" in str(split("--yes").exception)
+def test_the_command_gives_up_on_a_blocked_split(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("connserver.admin.following.BLOCKED_TIMEOUT_S", 0.0)
+    cluster.blocked = "PostgreSQL is down"
+    assert "(waiting: PostgreSQL is down). The operation continues" in str(split("--yes").exception)
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [({"state": "dead"}, "n1 is not running"), ({"version": "0.1.0+old"}, "when the upgrade is finished")],
+)
+def test_a_split_that_the_cluster_could_not_finish_does_not_start(
+    cluster: Cluster, change: dict[str, str], words: str
+) -> None:
+    cluster.node = replace(cluster.node, **change)
+    assert words in str(split("--yes").exception) and not cluster.step
+
+
+def test_a_reservation_without_a_reply_is_retried(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(operations, "BUSY_TIMEOUT_S", 60.0)
-    cluster.before["worker.divide"] = Mock(side_effect=OutcomeUnknown("no reply"))
+    cluster.before["worker.reserve"] = Mock(side_effect=OutcomeUnknown("no reply"))
     assert split("--yes").exit_code == 0 and cluster.splits == 1

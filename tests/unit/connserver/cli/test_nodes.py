@@ -15,10 +15,11 @@ from click.testing import CliRunner, Result
 
 from connserver.cli import group, nodes
 from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.status import OperationStatus
 from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.config.active_settings import InForce, NodeSettings, store_settings
-from connserver.config.shared import changes, digest_of, shared_text
+from connserver.config.shared import changes, digest_of, nodes_in, removing_in, shared_text, without_node_in
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import write_settings
 from tests.support.status import cluster_status, group_status, node_status
@@ -73,9 +74,7 @@ class World:
         if command == "settings.propose":
             if self.refusal:
                 raise ClusterError(self.refusal)
-            self.text = arguments["text"]
-            self.applied.append({row.pop("name"): row for row in json.loads(self.text)["nodes"]})
-            self.after_apply()
+            self._activate(arguments["text"])
         if command.startswith("settings"):
             digest = digest_of(self.text)
             use = {"running": digest, "file": digest, "is_edited": False, "turn": "", "waits": ""}
@@ -85,10 +84,23 @@ class World:
             cluster_status(
                 level=self.level,
                 even=True,
+                operations=self._removals(),
                 nodes=[node_status(name, state) for name, state in self.states.items()],
                 groups=[group_status(number, self.replicas) for number in range(2)],
             )
         )
+
+    def _activate(self, text: str) -> None:
+        self.text = text
+        self.applied.append({row.pop("name"): row for row in json.loads(text)["nodes"]})
+        self.after_apply()
+
+    def _removals(self) -> list[OperationStatus]:
+        """Drop the drained nodes, as the coordinator does, and list those that still have groups."""
+        for name in {*removing_in(self.text)} - {*self.replicas}:
+            self._activate(without_node_in(self.text, name))
+        names = {*removing_in(self.text)} | {*self.replicas} - {*nodes_in(self.text)}
+        return [OperationStatus("remove", name, 1, 2, "draining", "", "") for name in names]
 
     def enable_history_elsewhere(self) -> None:
         """Another machine applies a change, so that this one's file is outdated."""
@@ -116,7 +128,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
     world = World(tmp_path)
     monkeypatch.setattr("connserver.admin.client._Connection", Mock())
     monkeypatch.setattr("connserver.admin.client.Admin.send", world.send)
-    monkeypatch.setattr("connserver.admin.nodes.changes.POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr("connserver.admin.following.POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr("connserver.admin.nodes.node_list.follow_change", Mock())
     monkeypatch.setattr("connserver.admin.nodes.node_list.storage_problem", lambda config: ("", ""))
     return world
@@ -144,13 +156,34 @@ def test_a_living_node_keeps_its_groups_until_others_have_them(world: World) -> 
 
 @pytest.mark.parametrize("state", ["alive", "dead"])
 @pytest.mark.parametrize("words", [("remove", "n2"), ("replace", "n2", "n5", "10.77.0.15")])
-def test_a_command_that_does_not_wait_says_if_the_node_must_still_be_removed(
+def test_a_command_that_does_not_wait_says_if_the_node_is_still_being_removed(
     world: World, words: tuple[str, ...], state: str
 ) -> None:
     world.states["n2"] = state
     done = world.run(*words, "--yes", "--detach")
     assert done.exit_code == 0, done.exception
-    assert ("`cs-cluster node remove n2`" in done.output) == ("n2" in world.applied[-1]) == (state == "alive")
+    assert (
+        ("n2 leaves the cluster once" in done.output)
+        == ("n2" in removing_in(world.text))
+        == (state == "alive")
+    )
+
+
+def test_a_removal_can_be_cancelled_while_the_node_has_groups(world: World) -> None:
+    before = world.file.read_text(), world.text
+    assert "no node n3 is being removed" in str(world.run("remove", "n3", "--cancel", "--yes").exception)
+    assert world.run("remove", "n3", "--yes", "--detach").exit_code == 0
+    assert world.run("remove", "n3", "--cancel", "--yes").exit_code == 0
+    assert (world.file.read_text(), world.text) == before
+
+
+def test_a_command_whose_removal_was_cancelled_does_not_remove_the_node(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before = world.text
+    monkeypatch.setattr("time.sleep", lambda seconds: setattr(world, "text", before))
+    assert "n3 stays in the cluster" in str(world.run("remove", "n3", "--yes").exception)
+    assert world.text == before
 
 
 def test_a_dead_node_is_replaced_at_once(world: World) -> None:

@@ -59,9 +59,13 @@ def test_new_machines_find_the_number_of_groups_in_the_file() -> None:
 
 
 def test_a_node_is_marked_as_leaving() -> None:
-    assert with_leaving(TEXT, "n2") == TEXT.replace("[[nodes]]\nhost", "[[nodes]]\nleaving = true\nhost")
+    leaving = NodeConfig(name="n2", leaving=True)
+    removing = with_leaving(TEXT, NodeConfig(name="n2", leaving=True, removing=True))
+    assert "leaving = true\nremoving = true\n" in removing
+    assert with_leaving(removing, NodeConfig(name="n2")) == TEXT
+    assert with_leaving(TEXT, leaving) == TEXT.replace("[[nodes]]\nhost", "[[nodes]]\nleaving = true\nhost")
     explicit = TEXT.replace('name = "n2"\n', 'name = "n2"\nleaving = false\n')
-    assert with_leaving(explicit, "n2") == with_leaving(TEXT, "n2")
+    assert with_leaving(explicit, leaving) == with_leaving(TEXT, leaving)
 
 
 @pytest.mark.parametrize("text", ["", '[cluster]\nname = "x"', '[cluster]\nname = "x"\n\n'])

@@ -55,7 +55,16 @@ def member(node: str, **different: object) -> dict[str, object]:
 
 def test_status_has_exactly_the_keys_that_scripts_rely_on(mesh: Mesh) -> None:
     status = mesh.result("n2", "status")
-    assert list(status) == ["cluster", "nodes", "processes", "gateways", "groups", "storage", "alerts"]
+    assert list(status) == [
+        "cluster",
+        "nodes",
+        "processes",
+        "gateways",
+        "groups",
+        "storage",
+        "alerts",
+        "operations",
+    ]
     assert status["cluster"] == "demo" and status["alerts"] == []
     assert status["nodes"][0] == {"name": "n1", "state": "alive", "incarnation": 1}
     assert status["processes"][0] == {

@@ -1,0 +1,71 @@
+"""Follows the long operations that the cluster performs by itself (see `gossip.operations`).
+
+Invariant: following changes nothing, so a command can end at any moment once it has started its operation.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from connserver.admin.client import Admin
+from connserver.cluster.admin_api.status import GetStatus, OperationStatus, Status, describe_operation
+from connserver.errors import ClusterError
+
+POLL_INTERVAL_S: Final = 0.2
+REPLY_TIMEOUT_S: Final = 2.0
+"""Short, because the gossip process that is asked may be restarting."""
+BLOCKED_TIMEOUT_S: Final = 60.0
+"""How long a command waits for an operation that is blocked by one problem."""
+CONTINUES: Final = "The operation continues without this command; `cs-cluster status` shows its progress"
+
+
+@contextmanager
+def continuing(say: Callable[[str], None]) -> Iterator[None]:
+    """Tell an operator who presses Ctrl-C that the operation continues."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        with suppress(OSError):  # the reader of a pipe gets the signal too
+            say(f"{CONTINUES}.")
+        raise
+
+
+def follow(
+    admin: Admin,
+    select: Callable[[OperationStatus], bool],
+    say: Callable[[str], None],
+    *,
+    is_done: Callable[[Status], bool] = lambda status: True,
+    every_s: float | None = None,
+) -> Status:
+    """Report the selected operations until none is left and `is_done`. Returns the status at that time.
+
+    `is_done` is called with every status. Raises ClusterError if a problem lasts for BLOCKED_TIMEOUT_S.
+    """
+    reported, blocker, since = list[str](), "", time.monotonic()
+    with continuing(say):
+        while True:
+            try:
+                status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
+            except ClusterError as error:
+                admin.disconnect()  # this host's gossip process may be restarting
+                problem = str(error)
+            else:
+                operations = [each for each in status.operations if select(each)]
+                if is_done(status) and not operations:
+                    return status
+                lines = [describe_operation(each) for each in operations]
+                for line in lines:
+                    if line not in reported:
+                        say(line)
+                reported = lines or reported
+                problem = next((describe_operation(each) for each in operations if each.problem), "")
+                problem = problem if operations else "the cluster does not list the operation"
+            if problem != blocker:
+                blocker, since = problem, time.monotonic()
+            if problem and time.monotonic() - since >= BLOCKED_TIMEOUT_S:
+                raise ClusterError(f"{problem}. {CONTINUES}")
+            time.sleep(POLL_INTERVAL_S if every_s is None else every_s)

@@ -1,0 +1,162 @@
+"""Runs the long operations that need one process on this host, and follows them.
+
+`HostTask` makes such work visible in `status` (see `connserver.supervisor.task_file`). `run_detached` also
+moves it into a session of its own, so that neither Ctrl-C nor a closed terminal interrupts it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from types import TracebackType
+from typing import Final, Self, TypeAlias
+
+from connserver.admin.client import Admin
+from connserver.admin.following import continuing
+from connserver.admin.operations import Progress
+from connserver.admin.polling import until
+from connserver.cluster.admin_api.status import describe_operation
+from connserver.cluster.messages import OperationRecord
+from connserver.errors import ClusterError
+from connserver.protocol.records import replace
+from connserver.supervisor.task_file import (
+    LOCK_FILE,
+    TaskState,
+    is_task_running,
+    read_task,
+    running_task,
+    write_task,
+)
+
+LOCK_TIMEOUT_S: Final = 0.5
+"""Readers hold the lock for an instant to test it, which must not count as another task."""
+POLL_INTERVAL_S: Final = 0.05
+
+Work: TypeAlias = Callable[[Admin, "HostTask", Sequence[str]], None]
+"""A module-level function that performs a task, given its arguments."""
+
+
+class HostTask:
+    """The task that this process performs, as a context manager. It is also the `Progress` of that work.
+
+    `first` is its first step. Raises ClusterError if the host has another task, unless `lock` is the
+    descriptor of the lock, inherited from the process that has taken it.
+    """
+
+    def __init__(self, folder: Path, first: OperationRecord, lock: int | None = None) -> None:
+        self._folder = folder
+        self.lock = _take_lock(folder) if lock is None else lock
+        self._state = TaskState(first)
+        write_task(folder, self._state)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._state.is_done = error is None
+        self._state.error = str(error) if isinstance(error, Exception) else ""
+        write_task(self._folder, self._state)
+        os.close(self.lock)
+
+    def step(self, number: int, text: str) -> None:
+        """Report the current step, or its progress, in `status`."""
+        if (record := replace(self._state.record, step=number, text=text)) != self._state.record:
+            self._state.record = record
+            write_task(self._folder, self._state)
+
+    def say(self, line: str) -> None:
+        """Report a line to the commands that follow the task."""
+        self._state.lines.append(line)
+        write_task(self._folder, self._state)
+
+    def show(self, text: str) -> None:
+        """Report how far the current step is to the commands that follow the task."""
+        self._state.shown = text
+        write_task(self._folder, self._state)
+
+
+def _take_lock(folder: Path) -> int:
+    descriptor = os.open(folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+    if os.geteuid() == 0:  # the supervisor of a service runs as the folder's owner, and must test the lock
+        owner = folder.stat()
+        os.fchown(descriptor, owner.st_uid, owner.st_gid)
+
+    def try_lock() -> bool:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        return True
+
+    if not until(try_lock, LOCK_TIMEOUT_S):
+        os.close(descriptor)
+        other = running_task(folder)
+        which = f" ({describe_operation(other)})" if other else ""
+        raise ClusterError(f"another operation is running on this machine{which}; wait until it has ended")
+    return descriptor
+
+
+def run_detached(
+    admin: Admin, first: OperationRecord, work: Work, arguments: Sequence[str] = (), *, progress: Progress
+) -> None:
+    """Perform `work` in a background process, and follow it. Raises ClusterError if it fails.
+
+    Other accounts can see the `arguments`, so they must not be secret. The environment is inherited.
+    """
+    folder, local = admin.locations.cluster_dir, admin.config.local
+    # The lock is taken here and inherited, so that no command finds the task missing while it starts.
+    lock = HostTask(folder, first).lock
+    words = [str(lock), work.__module__, work.__name__, str(admin.config.file), str(local.state_dir)]
+    try:
+        with admin.locations.log_file("supervisor").open("ab") as log:
+            process = subprocess.Popen(
+                [
+                    sys.executable,
+                    "-P",
+                    "-m",
+                    "connserver.admin.host.task_process",
+                    *words,
+                    local.node or "",
+                    *arguments,
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                pass_fds=(lock,),
+                start_new_session=True,
+            )
+    finally:
+        os.close(lock)
+    try:
+        follow_task(folder, progress)
+    except ClusterError:
+        process.wait()
+        raise
+    process.wait()
+
+
+def follow_task(folder: Path, progress: Progress) -> None:
+    """Report this host's task until it has ended. Raises ClusterError unless it has succeeded."""
+    reported, is_running, state = 0, True, None
+    with continuing(progress.say):
+        while is_running:
+            time.sleep(POLL_INTERVAL_S)
+            is_running = is_task_running(folder)  # first, so that the last state read is the final one
+            if (state := read_task(folder)) is not None:
+                for line in state.lines[reported:]:
+                    progress.say(line)
+                reported = len(state.lines)
+                progress.show(state.shown)
+    if state is None or not state.is_done:
+        raise ClusterError(
+            (state.error if state else "")
+            or "the process that performed the operation has exited without a result; see `cs-cluster "
+            "status` and `cs-cluster logs`, and run this command again"
+        )

@@ -1,0 +1,70 @@
+"""The steps of adding, removing and replacing nodes, and of the moves that follow. No I/O.
+
+The intent is the node list in the active settings. Groups move by themselves (`gossip.placement.moves`), so
+the only action is to drop a node with `removing = true` from that list once it has no groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+
+from connserver.cluster.admin_api.topology import ProposeSettings
+from connserver.cluster.messages import OperationRecord
+from connserver.config.shared import nodes_in, removing_in, without_node_in
+from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.operations.rollouts import restarting_nodes
+from gossip.operations.step import Observation, Step
+from gossip.placement.moves import all_moves
+from gossip.routing.table import READY, move_condition
+
+
+def node_steps(seen: Observation) -> Iterator[Step]:
+    """Yield a step for each node that has yet to start for the first time, and each that is being removed."""
+    cluster, settings = seen.cluster, seen.settings
+    if cluster.placement is None or not settings.number:
+        return
+    named, removing = nodes_in(settings.text), removing_in(settings.text)
+    placed = dict.fromkeys(chain.from_iterable(cluster.placement.groups))
+    for name in named:
+        if not cluster.incarnations.get(name) and name not in placed and name not in removing:
+            text = f"waiting for {name} to start"
+            yield Step(OperationRecord("add", name, 1, 1, text, cancel=f"cs-cluster node remove {name}"))
+    has_successor = bool(settings.former) and not {*named} <= {*nodes_in(settings.former)}
+    for name in (*removing, *(name for name in placed if name not in named)):
+        yield _removal(seen, "replace" if has_successor else "remove", name, is_named=name in named)
+
+
+def _removal(seen: Observation, kind: str, name: str, *, is_named: bool) -> Step:
+    cluster, settings = seen.cluster, seen.settings
+    assert cluster.placement is not None
+    cancel = f"cs-cluster node remove {name} --cancel" if is_named else ""
+    if count := len(cluster.placement.groups_of(name)):
+        text = f"{count} {'group has' if count == 1 else 'groups have'} yet to move to other nodes"
+        return Step(OperationRecord(kind, name, 1, 2, text, cancel=cancel))
+    record = OperationRecord(kind, name, 2, 2, f"taking {name} out of the node list", cancel=cancel)
+    # Served groups prove that the placement is current. A minority could supersede a change of the majority.
+    others = [node for node in nodes_in(settings.text) if node != name]
+    has_majority = 2 * sum(cluster.states.get(node) == "alive" for node in others) > len(others)
+    is_settled = all(route.state == READY for route in seen.routes) and not restarting_nodes(seen)
+    if not (has_majority and is_settled):
+        return Step(record)
+    return Step(record, ProposeSettings(text=without_node_in(settings.text, name), number=settings.number))
+
+
+def move_steps(seen: Observation) -> Iterator[Step]:
+    """Yield a step for the group that is moving, if any."""
+    for route in seen.routes:
+        if route.moving_to:
+            text = f"to {' '.join(route.moving_to)}: {move_condition(seen.cluster, route)}"
+            if later := max(0, _count_moves(seen.cluster) - 1):
+                text += f"; {later} more to follow"
+            yield Step(OperationRecord("move", f"group {route.group}", 1, 1, text))
+
+
+def _count_moves(cluster: ClusterState) -> int:
+    assert cluster.placement is not None
+    holders = [name for name in cluster.states if name not in cluster.leaving]
+    able = [name for name in holders if cluster.states[name] in LIVING]
+    placed = cluster.placement.groups[: len(cluster.groups)]
+    return sum(1 for _ in all_moves(placed, holders, able, even=cluster.placement.even))

@@ -1,0 +1,35 @@
+"""The steps that other processes perform and report themselves. No I/O.
+
+A primary worker reports its erasures. A supervisor reports the task that runs on its host, such as an upgrade
+or a restore (`connserver.supervisor.task_file`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from connserver.protocol.records import replace
+from gossip.membership.cluster_state import LIVING
+from gossip.operations.step import Observation, Step
+
+
+def worker_steps(seen: Observation) -> Iterator[Step]:
+    """Yield the operations of each group's primary."""
+    for route in seen.routes:
+        worker = seen.cluster.worker(route.node, route.group)
+        yield from map(Step, worker.operations if worker else ())
+
+
+def task_steps(seen: Observation) -> Iterator[Step]:
+    """Yield the task of each host once. A node that has stopped keeps the last one that it reported."""
+    cluster, steps = seen.cluster, dict[tuple[str, str], Step]()
+    for name, state in cluster.states.items():
+        record = cluster.records.get(name)
+        if record is not None and (task := record.task) is not None:
+            if state not in LIVING:
+                problem = (
+                    f"node {name} is {state}; if that lasts, run `cs-cluster up --detach` on its machine"
+                )
+                task = replace(task, problem=problem)
+            steps.setdefault((task.kind, task.subject), Step(task))
+    yield from steps.values()

@@ -1,0 +1,66 @@
+"""The steps of the operations that restart one node after the other: `apply` and `upgrade`. No I/O.
+
+Neither needs an action. Nodes restart for new settings by themselves (`gossip.settings.rollout`), and the
+operator upgrades each machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from connserver.cluster.messages import OperationRecord, SettingsUse
+from connserver.config.differences import listed
+from connserver.config.shared import nodes_in
+from gossip.operations.step import Observation, Step
+from gossip.settings.rollout import AWAY, RestartPhase
+
+PHASES = {
+    RestartPhase.RESTARTING.value: "is restarting",
+    RestartPhase.RETURNING.value: "is rejoining",
+    RestartPhase.FAILED.value: "could not start with the new settings",
+}
+
+
+def restarting_nodes(seen: Observation) -> dict[str, SettingsUse]:
+    """The nodes that have yet to complete their restart with the active settings."""
+    cluster, settings = seen.cluster, seen.settings
+    nodes = {}
+    for name in nodes_in(settings.text):
+        record = cluster.records.get(name)
+        use = record.settings if record else None
+        # A node that is down gets the settings when it starts, unless it went down for them.
+        is_outdated = use is not None and use.running != settings.digest and cluster.states[name] == "alive"
+        if use is not None and (is_outdated or use.turn in AWAY):
+            nodes[name] = use
+    return nodes
+
+
+def apply_steps(seen: Observation) -> Iterator[Step]:
+    """Yield a step while nodes restart with new settings."""
+    if not (nodes := restarting_nodes(seen)):
+        return
+    total = sum(name in seen.cluster.records for name in nodes_in(seen.settings.text))
+    active = [f"{name} {PHASES[use.turn]}" for name, use in nodes.items() if use.turn in PHASES]
+    text = active[0] if active else f"waiting to restart {listed([*nodes])}"
+    # While one node restarts, the others wait for it, which is no problem.
+    is_busy = any(use.turn in AWAY and seen.cluster.states[name] != "dead" for name, use in nodes.items())
+    problem = "" if is_busy else next((use.waits for use in nodes.values() if use.waits), "")
+    cancel = "cs-cluster apply --undo" if seen.settings.former else ""
+    yield Step(OperationRecord("apply", "settings", total - len(nodes) + 1, total, text, problem, cancel))
+
+
+def upgrade_steps(seen: Observation) -> Iterator[Step]:
+    """Yield a step while nodes run different versions, or their newest features are not enabled."""
+    cluster = seen.cluster
+    records = [cluster.records[name] for name in cluster.states if name in cluster.records]
+    versions: dict[str, list[str]] = {}
+    for record in records:
+        if record.release:
+            versions.setdefault(record.release, []).append(record.node)
+    if len(versions) > 1:
+        text = "; ".join(f"version {version} on {listed(names)}" for version, names in versions.items())
+        text += ". Run `cs-cluster upgrade` of the version that you want on the other machines"
+        yield Step(OperationRecord("upgrade", "cluster", 1, 2, text))
+    elif versions and cluster.placement is not None and min(row.level for row in records) > cluster.level:
+        text = f"all nodes run version {next(iter(versions))}. Run `cs-cluster upgrade --finish`"
+        yield Step(OperationRecord("upgrade", "cluster", 2, 2, text))

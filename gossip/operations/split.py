@@ -1,0 +1,133 @@
+"""The steps of a group split. No I/O.
+
+The intent is the reservation in group 0's log (`Splitter.reserve`), which its workers report.
+
+1. The nodes of the old group start logs and workers for the new one, once no group is moving.
+2. Those workers load the new group's objects in advance.
+3. The old group's worker splits its state in one log entry (`partition.group.administration.split`).
+4. The new group starts from what PostgreSQL has at that point.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from connserver.cluster.admin_api.topology import SPLIT_STEP, PrepareGroup, ReserveSplit, SplitGroup
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import GroupPosition, OperationRecord, RouteEntry
+from connserver.errors import AwaitingSplit
+from connserver.protocol.ids import SPLIT_ERA, Groups, object_id, split_base_op
+from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.operations.step import Observation, StartLog, Step
+from gossip.placement.placement import ABLE
+from gossip.routing.table import NEW, READY
+from gossip.workers.worker_processes import worker_name
+
+STEPS = 4
+ARCHIVE_PROBLEMS = ("down", "foreign", "lagging")
+"""Storage states in which a split would leave the new group's players waiting for PostgreSQL."""
+
+
+def split_steps(seen: Observation) -> Iterator[Step]:
+    """Yield the current step of the split in progress, if there is one."""
+    cluster = seen.cluster
+    if cluster.placement is None:
+        return
+    reserved = _reservation(seen)
+    records = (cluster.current(name) for name, state in cluster.states.items() if state in LIVING)
+    planned = max((record.planned for record in records if record), key=len, default=[])
+    pending = [
+        firsts for firsts in (reserved, planned) if firsts and (*firsts[:-1],) == cluster.groups.firsts
+    ]
+    if pending:
+        is_lost = reserved is not None and len(reserved) < len(pending[0])
+        yield _pending_step(seen, pending[0], is_lost=is_lost, is_planned=len(planned) >= len(pending[0]))
+    elif cluster.placement.divided and _has_never_served(cluster, route := seen.routes[-1]):
+        yield Step(_record(cluster.groups, 4, f"starting group {route.group}", route.reason))
+
+
+def _reservation(seen: Observation) -> list[int] | None:
+    """The groups after the latest split that group 0 has reserved, or None if its primary does not say."""
+    route = seen.routes[0]
+    record, worker = seen.cluster.current(route.node), seen.cluster.worker(route.node, 0)
+    if route.state != READY or record is None or worker is None or record.level < FeatureLevel.INPUTS:
+        return None
+    return worker.reserved
+
+
+def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_planned: bool) -> Step:
+    cluster, groups, new = seen.cluster, Groups(tuple(firsts)), len(firsts) - 1
+    assert cluster.placement is not None
+    if is_lost or not is_planned or new >= len(cluster.placement.groups):
+        if not is_lost and cluster.move is not None:
+            return Step(_record(groups, 1, f"waiting until group {cluster.move[0]} has moved"))
+        # A primary reports a reservation before it commits, so a failover can lose one that nodes act on.
+        action = ReserveSplit(group=0, firsts=firsts) if is_lost else PrepareGroup(firsts=firsts)
+        return Step(_record(groups, 1, f"placing group {new}"), action)
+    source, replicas = seen.routes[_source(groups)], cluster.placement.replicas(new)
+    live = [name for name in replicas if cluster.states.get(name) in LIVING]
+    loading = [name for name in live if not _is_prepared(cluster, name, new, source.group)]
+    text = f"loading group {new}: {len(live) - len(loading)} of {len(replicas)} workers are ready"
+    logs = {name: row for name in live if (row := _position(cluster, name, new))}
+    has_log = 2 * sum(row.status in ABLE and row.era >= SPLIT_ERA for row in logs.values()) > len(replicas)
+    if not has_log and (absent := [name for name in replicas if name not in live]):
+        if listed := [name for name in absent if name in cluster.states]:
+            problem = f"node {listed[0]} is {cluster.states[listed[0]]}; start it, or replace it"
+            return Step(_record(groups, 2, text, problem))
+        is_unformed = all(row.status in NEW and row.era < SPLIT_ERA for row in logs.values())
+        # A first start needs all replicas, and a removed node never answers. While the old group serves these
+        # partitions, the new one has no data that a majority could lose.
+        if is_unformed and 2 * len(logs) > len(replicas) and source.state == READY:
+            first = next(iter(logs))
+            return Step(_record(groups, 2, text), StartLog(new, logs[first].view), node=first)
+    if loading or not has_log:
+        return Step(_record(groups, 2, text, _loading_problem(cluster, loading, new)))
+    problem = _source_problem(cluster, source)
+    endpoints = [worker.endpoint for name in live if (worker := cluster.worker(name, new))]
+    return Step(
+        _record(groups, SPLIT_STEP, f"giving the partitions from {firsts[-1]} on to group {new}", problem),
+        None if problem else SplitGroup(group=source.group, firsts=firsts),
+        endpoints=[endpoint for endpoint in endpoints if endpoint.startswith("tcp://")],
+    )
+
+
+def _record(groups: Groups, step: int, text: str, problem: str = "") -> OperationRecord:
+    return OperationRecord("split", f"group {_source(groups)}", step, STEPS, text, problem)
+
+
+def _source(groups: Groups) -> int:
+    """The group from which the last of these groups is split."""
+    return Groups(groups.firsts[:-1]).of(object_id(groups.firsts[-1], 0))
+
+
+def _position(cluster: ClusterState, node: str, group: int) -> GroupPosition | None:
+    record = cluster.current(node)
+    return next((row for row in record.positions if row.group == group), None) if record else None
+
+
+def _is_prepared(cluster: ClusterState, node: str, new: int, source: int) -> bool:
+    process = cluster.process(node, worker_name(node, new))
+    # Release 4ef248e neither sends nor forwards `reason_code`, so only its sentence identifies the state.
+    return (
+        process is not None
+        and cluster.worker(node, new) is not None
+        and (process.reason_code == AwaitingSplit.code or process.reason == str(AwaitingSplit(source)))
+    )
+
+
+def _loading_problem(cluster: ClusterState, nodes: list[str], group: int) -> str:
+    processes = (cluster.process(node, worker_name(node, group)) for node in nodes)
+    return next((f"{row.name}: {row.reason}" for row in processes if row and row.reason), "")
+
+
+def _source_problem(cluster: ClusterState, route: RouteEntry) -> str:
+    worker = cluster.worker(route.node, route.group)
+    if route.state != READY or worker is None:
+        return f"group {route.group} is {route.state}"
+    return f"PostgreSQL is {worker.storage}" if worker.storage in ARCHIVE_PROBLEMS else ""
+
+
+def _has_never_served(cluster: ClusterState, route: RouteEntry) -> bool:
+    """Whether a group that a split has created is not served, and has committed nothing yet."""
+    era, commit = cluster.commits.get(route.group, (0, 0))
+    return route.state != READY and (era, commit) == (SPLIT_ERA, split_base_op(route.group))
