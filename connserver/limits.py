@@ -220,6 +220,8 @@ CALLBACK_SENDS_BYTES = 8 << 20
 entry, and messages to users are in it twice."""
 CALLBACK_EFFECTS = 4_096
 """Messages, calls, timers and background jobs that one callback may create."""
+STEP_CREDIT_S = 0.5
+"""A member can make up for this many seconds of missed inputs to a method with `step_hz`."""
 METHOD_BURST_S = 0.25
 """Burst capacity of a method's rate limit, in seconds of its `rate_hz`. Networks deliver in bursts."""
 BUCKET_SWEEP_THRESHOLD = 65_536

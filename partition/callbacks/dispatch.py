@@ -21,7 +21,7 @@ from connserver.cluster.admin_api.objects import ObjectPage, StoredObject
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, InvalidName
-from connserver.limits import SLOW_CALLBACK_MS
+from connserver.limits import SLOW_CALLBACK_MS, STEP_CREDIT_S
 from connserver.plugin.http import Envelope, HttpRequest
 from connserver.plugin.results import Result
 from connserver.plugin.rooms import Member
@@ -176,7 +176,10 @@ class Dispatcher:
             return error
         if method.rate_hz:
             session = caller.session if method.fast else 0
-            error = self._rates.take(caller.user, method.name, method.rate_hz, now, fair_to=session)
+            credit_s = STEP_CREDIT_S if method.step_hz else 0.0
+            error = self._rates.take(
+                caller.user, method.name, method.rate_hz, now, fair_to=session, credit_s=credit_s
+            )
             if error is not None:
                 return error
         return self.veto(method.guard, caller, now) if method.guard else None

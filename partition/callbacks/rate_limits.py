@@ -11,17 +11,17 @@ class MethodRates(Buckets[tuple[int, str]]):
     """The calls in a worker, by the id of a user or session and the method."""
 
     def take(
-        self, sender: int, method: str, rate_hz: float, now: float, *, fair_to: int = 0
+        self, sender: int, method: str, rate_hz: float, now: float, *, fair_to: int = 0, credit_s: float = 0.0
     ) -> ClientError | None:
         """Count one call or, if it exceeds the rate, return the error `rate_limited` without counting it.
 
         `fair_to` is the calling session if a user's sessions should take turns. Of two sessions that both
         send at the full rate, the same one would otherwise always win, so a session that has missed its turn
-        may borrow the next call.
+        may borrow the next call. `credit_s` allows a longer burst, by that many seconds of calls.
         """
         key = (sender, method)
         spacing = 1.0 / rate_hz
-        allowance = max(METHOD_BURST_S, spacing)
+        allowance = max(METHOD_BURST_S, spacing) + credit_s
         level = self.level(key, allowance + spacing * bool(fair_to), now) + spacing
         if fair_to and not self.level((fair_to, method), 2 * spacing, now):
             allowance += spacing

@@ -25,12 +25,9 @@ from partition.group.turn import TurnBuilder
 OVERDUE_S: Final = 2 * MAX_INPUT_DELAY_S
 """Inputs wait this long only if the worker is overloaded."""
 
-MAX_BUFFERED_INPUTS: Final = 2 * MAX_INPUTS_PER_MEMBER
-"""The size of a jitter buffer, which also holds the burst after a stall of the network."""
-
 
 class InputRuns:
-    """The waiting inputs of a group's rooms. `dropped`: how many were dropped under overload."""
+    """The waiting inputs of a group's rooms. `dropped`: how many were dropped instead of run."""
 
     def __init__(
         self, rooms: RoomRegistry, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder
@@ -84,7 +81,7 @@ class InputRuns:
         elif buffer is None or not buffer.inputs:
             return False
         buffer.add(BufferedInput(step, viewer.binding, number))
-        if len(buffer.inputs) > MAX_BUFFERED_INPUTS:
+        while buffer.is_overfull:
             self.dropped += 1
             self._enqueue(room, [buffer.pop()._replace(step=None)])
         return True
@@ -92,7 +89,9 @@ class InputRuns:
     def release(self, room: Room) -> None:
         """Queue a room's buffered inputs that are due, just before its tick."""
         for buffer in room.jitter_buffers.values():
-            self._enqueue(room, buffer.take_due(self._turn.now))
+            due, dropped = buffer.take_due(self._turn.now)
+            self.dropped += dropped
+            self._enqueue(room, due)
 
     def _enqueue(self, room: Room, inputs: Iterable[BufferedInput]) -> None:
         for step, sender, number in inputs:

@@ -10,14 +10,14 @@ import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, every, method, shared, transient
 from connserver.errors import PluginLoadError
-from partition.group.inputs.runs import MAX_BUFFERED_INPUTS
+from partition.group.inputs.jitter_buffer import MIN_CAPACITY
 from partition.testing import TestWorld
 
 
 class Track:
     """Ann on a track, and the number of her steps that each tick has seen."""
 
-    def __init__(self, tick_hz: int = 30, step_hz: int = 30) -> None:
+    def __init__(self, tick_hz: int = 30, step_hz: int = 30, rate_hz: int = 0) -> None:
         plugin, seen = Plugin("game", "1"), []
 
         @plugin.room("track", send_hz=tick_hz)
@@ -25,7 +25,7 @@ class Track:
             steps: dict[str, int] = shared({"ann": 0}, fast=True)
             fired_at: list[int] = transient([])
 
-            @method("track.step", fast=True, step_hz=step_hz)
+            @method("track.step", fast=True, step_hz=step_hz, rate_hz=rate_hz)
             def step(self, ctx: Context, member: Member) -> None:
                 assert member.online
                 self.steps["ann"] += 1
@@ -85,6 +85,41 @@ def test_the_backlog_of_a_stall_is_worked_off_without_a_loss() -> None:
     assert track.seen[60] >= 60 - 4
 
 
+def stalled(step_hz: int, stall_s: float, seconds: int) -> list[float]:
+    """The arrival times of steps that are held from the first second on, and then arrive together."""
+    times = ((n + 0.5) / step_hz for n in range(seconds * step_hz))
+    return [1 + stall_s if 1 <= time < 1 + stall_s else time for time in times]
+
+
+@pytest.mark.parametrize(("tick_hz", "step_hz", "rate_hz"), [(60, 120, 0), (20, 120, 120), (30, 30, 30)])
+def test_half_a_second_is_made_up_for_at_any_rate(tick_hz: int, step_hz: int, rate_hz: int) -> None:
+    track = Track(tick_hz, step_hz, rate_hz)
+    track.play(stalled(step_hz, 0.49, 4), 4)
+    assert track.seen[-1] == track.sent
+
+
+@pytest.mark.parametrize(("tick_hz", "step_hz"), [(30, 30), (20, 120), (60, 10)])
+@pytest.mark.parametrize("stall_s", [0.7, 2])
+def test_a_long_stall_leaves_no_delay(tick_hz: int, step_hz: int, stall_s: float) -> None:
+    track = Track(tick_hz, step_hz)
+    track.play(stalled(step_hz, stall_s, 6), 6)
+    assert track.sent - track.ann.ack("track") <= 1
+    assert track.seen[-1] == pytest.approx((6 - stall_s + 0.5) * step_hz, abs=0.11 * step_hz)
+
+
+def test_a_time_of_sending_double_leaves_no_delay_and_loses_no_other_input() -> None:
+    track = Track()
+    track.play([(n + 0.5) / 60 for n in range(50)], 25 / 30)
+    track.ann.input("track.fire", room="track")
+    track.play([(n + 0.5) / 30 for n in range(120)], 4)
+    assert track.sent - track.ann.ack("track") <= 1
+    assert track.seen[-1] <= 145 * 1.01
+    group = track.world._cluster.groups[0]
+    assert group.input_runs.dropped == track.ann.ack("track") - track.seen[-1] - 1
+    (room,) = track.world.all("track").values()
+    assert len(room["fired_at"]) == 1
+
+
 def test_sending_more_gains_nothing_even_with_calls_or_a_second_tab() -> None:
     track = Track()
     tab = track.world.login("ann")
@@ -94,7 +129,7 @@ def test_sending_more_gains_nothing_even_with_calls_or_a_second_tab() -> None:
             client.input("track.step", room="track")
             client.call("track.step", room="track")
         (room,) = track.world._cluster.groups[0].rooms.all()
-        assert all(len(buffer.inputs) <= MAX_BUFFERED_INPUTS for buffer in room.jitter_buffers.values())
+        assert all(len(buffer.inputs) <= MIN_CAPACITY for buffer in room.jitter_buffers.values())
         track.world.advance(1 / 30)
     assert 148 <= track.seen[-1] <= 153
     track.world.advance(2)
