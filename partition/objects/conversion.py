@@ -34,10 +34,10 @@ class TransientValues(Struct, frozen=True):
     kind: Kind | None = None
 
     def need_conversion(self, kind: Kind) -> bool:
-        """Whether a migration applies, or a field has moved between stored and transient."""
+        """Whether a migration applies, or a field is discarded or moves between stored and transient."""
         return (
             self.schema not in (0, kind.schema)
-            or not self.values.keys().isdisjoint(kind.stored)
+            or (bool(kind.plugin) and not self.values.keys() <= set(kind.transients))
             or (self.kind is not None and not set(self.kind.stored).isdisjoint(kind.transients))
         )
 

@@ -428,10 +428,14 @@ class Store:
         for name in kind.transients:
             if name in values:
                 try:
-                    live.__dict__[name] = kind.fields[name].adapted(copied(values[name]))[0]
+                    live.__dict__[name], discarded_keys = kind.fields[name].adapted(copied(values[name]))
                     live._baselines.pop(name, None)
+                    if not discarded_keys:
+                        continue
                 except MISFIT_ERRORS as error:
                     misfits[name] = str(error)
+                # Otherwise the snapshot would bring the lost values back after a rollback and a crash.
+                self.transients_changed(oid, {name: None})
         return misfits
 
     def live(self, oid: int) -> Object | None:

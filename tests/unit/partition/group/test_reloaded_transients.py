@@ -231,3 +231,37 @@ def test_a_migration_that_fails_on_live_values_is_refused() -> None:
     plugin = spinning(lambda fields: {"goals": sum(puck["y"] for puck in fields["pucks"].values())})
     with pytest.raises(PluginLoadError, match="KeyError: 'y'"):
         warnings_for(match(), plugin)
+
+
+class OtherPuck(TypedDict):
+    y: float
+
+
+class BarePuck(TypedDict, total=False):
+    y: float
+
+
+class OptionalPuck(TypedDict, total=False):
+    x: float
+
+
+@pytest.mark.parametrize("count", [2, 400])
+@pytest.mark.parametrize("storage", ["fast", "transient"])
+@pytest.mark.parametrize("loss", ["only field", "field", "misfit", "key"])
+def test_discarded_values_do_not_return_after_a_crash(loss: str, storage: str, count: int) -> None:
+    world = match(storage, count)
+    versions = {
+        "only field": rink("stored", "discs"),
+        "field": rink(storage, "discs"),
+        "misfit": rink(storage, entry=OtherPuck),
+        "key": rink(storage, entry=BarePuck),
+    }
+    world.use([versions[loss]])
+    assert bool(world.incidents) == (loss == "misfit")
+    world.incidents.clear()
+    world.use([rink(storage, entry=OptionalPuck)])
+    expected = {key: {} for key in pucks(count)} if loss == "key" else {}
+    assert state(world)["pucks"] == expected
+    world.advance(1)
+    world.restart(1)
+    assert state(world)["pucks"] == expected
