@@ -54,7 +54,8 @@ REQUIRED: Any = object()
 MISFIT_ERRORS = (ValueError, TypeError, AttributeError)
 """What `Field.from_stored` and `Field.adapted` raise for a value that does not fit the field."""
 
-Migration = Callable[[dict[str, Any]], dict[str, Any]]
+RawFields = dict[str, Any]
+Migration = Callable[[RawFields], RawFields]
 
 _pack = reusable_packer()
 
@@ -330,11 +331,10 @@ class Kind(Struct, eq=False):
         Raises PluginLoadError if a migration fails.
         """
         named = fields.pop(NAME, "")
-        defaults = {name: self.fields[name].make_default for name in self.transients}
         for to, step in steps:
             where = f"plugin {self.plugin}: migrate({self.name!r}, to={to})"
             try:
-                fields = step(MigrationFields(fields, transients, defaults))
+                fields = self._run_migration(step, fields, transients)
             except Exception as error:
                 raise PluginLoadError(
                     f"{where} failed on {format_oid(oid)}: {type(error).__name__}: {error}"
@@ -344,6 +344,31 @@ class Kind(Struct, eq=False):
             fields = dict(fields)
             transients.update({name: fields.pop(name) for name in fields.keys() & transients.keys()})
         return {**fields, NAME: named} if named else fields
+
+    def _run_migration(self, step: Migration, fields: RawFields, transients: RawFields) -> RawFields:
+        """Run one migration. If it fails for lack of a stored field, run it again with the field's default.
+
+        An image lacks a field that was transient until now. The default is not there from the start, because
+        a migration may test whether a field exists.
+        """
+        defaults = {name: self.fields[name].make_default for name in self.transients}
+        absent = [name for name in self.stored if name not in fields and name not in transients]
+        if not absent:
+            return step(MigrationFields(fields, transients, defaults))
+        original_transients = copied(transients)
+        try:
+            return step(MigrationFields(copied(fields), transients, defaults))
+        except KeyError as error:
+            missing = {
+                name: value
+                for name, value in self.defaults().items()
+                if name in absent and error.args == (name,)
+            }
+            if not missing:
+                raise
+        transients.clear()
+        transients.update(original_transients)
+        return self._run_migration(step, fields | missing, transients)
 
 
 class Kinds(Struct, eq=False):

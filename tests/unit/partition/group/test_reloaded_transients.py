@@ -159,6 +159,34 @@ def test_a_migration_converts_fast_fields_once(when: str, count: int) -> None:
     assert state(world)["pucks"] == pucks(count, spin=1)
 
 
+@pytest.mark.parametrize(("before", "after"), list(permutations(STORAGE, 2)))
+def test_a_migration_reads_a_field_that_moves(before: str, after: str) -> None:
+    def migrate(fields: Fields) -> Fields:
+        fields["goals"] += 1
+        return add_spin(fields)
+
+    world, plugin = match(before), rink(after, entry=SpinningPuck, schema=2)
+    plugin.migrate("rink", to=2)(migrate)
+    assert warnings_for(world, plugin) == []
+    world.use([plugin])
+    assert state(world) == {"pucks": pucks(2, spin=1), "goals": 4}
+    world.restart(1)
+    assert state(world) == {"pucks": pucks(2, spin=1), "goals": 4}
+
+
+def test_a_migration_can_still_tell_that_a_stored_field_is_absent() -> None:
+    def migrate(fields: Fields) -> Fields:
+        try:
+            return {"discs": fields["discs"]}
+        except KeyError:
+            return {"discs": fields["pucks"]}
+
+    world, plugin = match("stored"), rink("stored", "discs", schema=2)
+    plugin.migrate("rink", to=2)(migrate)
+    world.use([plugin])
+    assert state(world)["discs"] == pucks(2)
+
+
 @pytest.mark.parametrize(
     ("migration", "goals", "kept"),
     [
