@@ -79,7 +79,8 @@ def checked_follow(kind: Kind, field: str, key: str, radius: float) -> Follow:
             f"ctx.follow: {kind.cls.__name__} has no field {field!r} with positions; declare it with "
             'shared({}, fast=True, at=("x", "y"))'
         )
-    return declared.name, str(outgoing(key)), declared.shared.at, _checked_radius("ctx.follow", radius)
+    radius = _checked_radius("ctx.follow", radius)
+    return declared.name, str(outgoing(key)), declared.shared.at, radius, kind.schema
 
 
 def checked_smoothing(

@@ -61,8 +61,8 @@ class RoomClose(Struct, frozen=True, kw_only=True):
     room: str
 
 
-Follow: TypeAlias = tuple[str, str, tuple[str, str], float]
-"""What a view follows: (field, key of the entry, names of its coordinates, radius)."""
+Follow: TypeAlias = tuple[str, str, tuple[str, str], float, int]
+"""What a view follows: (field, key of the entry, names of its coordinates, radius, schema of these names)."""
 
 
 class SetView(Struct, frozen=True, kw_only=True):

@@ -138,6 +138,7 @@ class Group:
         self._registries = (
             self.session_services.missed_outputs, core.sessions, self.session_services.roles, core.rooms,
             self.room_services.search, core.rounds, core.outbox, core.transients, self.splitter,
+            self.sync.followed_fields,
         )  # fmt: skip
         """The objects that index stored state. They load first, because the other objects consult them."""
 
@@ -216,6 +217,7 @@ class Group:
         self.run_inputs()  # their arguments were bound to the old code
         self.dispatcher.use(plugins)
         self.transients.convert()
+        self.sync.followed_fields.load()
         self.send_interval_s = 1 / plugins.max_send_hz
         self.inputs.refresh()
         self.sync.shared.plugins_changed(former)

@@ -7,6 +7,7 @@ has its name afterwards, whether that is stored or not. A reload and its dry run
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgpack
@@ -16,8 +17,9 @@ from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.protocol.objects import copied
 from connserver.protocol.packing import reusable_packer
-from partition.objects.kinds import MISFIT_ERRORS, Kind
-from partition.objects.stored_form import read_fields
+from partition.objects.kinds import MISFIT_ERRORS, Kind, RawFields
+from partition.objects.migration_fields import MigrationFields
+from partition.objects.stored_form import DamagedObject, read_fields
 
 _pack = reusable_packer()
 
@@ -98,6 +100,26 @@ def convert(kind: Kind, image: Image, transients: TransientValues) -> Conversion
         except ValueError as error:  # too large to be stored
             result.misfits.update(dict.fromkeys(to_store, str(error)))
     return result
+
+
+def current_name(kind: Kind, image: Image, name: str, schema: int) -> str:
+    """Return the name in this kind of a map that was called `name` in `schema`.
+
+    Each migration gets an empty map under that name, and the result shows where it has moved the map.
+    """
+    upward = schema < kind.schema
+    migrations = kind.up if upward else kind.down
+    with suppress(DamagedObject):
+        fields = read_fields(image)
+        for to in range(schema + 1, kind.schema + 1) if upward else range(schema - 1, kind.schema - 1, -1):
+            if to in migrations:
+                with suppress(Exception):  # `convert` reports a migration that also fails on the real values
+                    probe: RawFields = {}
+                    defaults = {each: kind.fields[each].make_default for each in kind.transients}
+                    fields = dict(migrations[to](MigrationFields(fields | {name: probe}, {}, defaults)))
+                    name = next((new for new, value in fields.items() if value is probe), name)
+                    fields.pop(name, None)
+    return name
 
 
 def _migrate(kind: Kind, image: Image, transients: TransientValues) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from partition.group.core import Core
 from partition.group.sessions.initial_state_rates import InitialStateRates
 from partition.group.sessions.user_states import UserStates
+from partition.group.sync.following import FollowedFields
 from partition.group.sync.publishing import Publishing, TickUpdates
 from partition.group.sync.room_states import RoomStates
 from partition.group.sync.room_values import RoomValues
@@ -19,6 +20,7 @@ class StateSync:
         rooms, outcomes, router, turn = core.rooms, core.outcomes, core.router, core.turn
         self.room_values = RoomValues(rooms, outcomes, router, turn)
         self.views = Views(core.sessions, rooms, outcomes, router)
+        self.followed_fields = FollowedFields(rooms, core.dispatcher, turn)
         self.room_states = RoomStates(rooms, core.dispatcher, turn)
         self.user_states = UserStates(core.sessions, core.dispatcher, turn)
         self.initial_state_rates = InitialStateRates(router, turn)
