@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from difflib import get_close_matches
-from math import inf
+from math import ceil
 from typing import Any, Final
 
 from connserver.limits import MAX_SEND_HZ
@@ -147,10 +147,17 @@ def _check_step_rates(name: str, methods: _Methods, ticks: _Ticks) -> None:
             f"room {name}: only one method can have `step_hz`, but {stepped_names} do; merge them"
         )
     for declared, function in stepped:
-        if declared.step_hz * min((tick.period_s for tick, _ in ticks), default=inf) > MAX_STEPS_PER_TICK:
+        if not ticks:
             source_of(function).refuse(
                 f"method {declared.name}: `step_hz` needs a tick that runs the steps; add a method with "
                 f"@every(hz={declared.step_hz:g})"
+            )
+        period_s = min(tick.period_s for tick, _ in ticks)
+        if declared.step_hz * period_s > MAX_STEPS_PER_TICK:
+            source_of(function).refuse(
+                f"method {declared.name}: a tick at {1 / period_s:g} Hz is too slow for "
+                f"step_hz={declared.step_hz:g}, because the limit is {MAX_STEPS_PER_TICK:g} steps per tick; "
+                f"use at least @every(hz={ceil(declared.step_hz / MAX_STEPS_PER_TICK)}), or lower `step_hz`"
             )
 
 

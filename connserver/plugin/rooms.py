@@ -246,7 +246,8 @@ def method(
       can be lost in a crash or under overload. The reply to a call of a fast method only confirms receipt.
     * `step_hz`: for a fast method of which each input is one fixed step, as client-side prediction needs, the
       rate at which clients send it. A jitter buffer then spreads each member's inputs evenly over the ticks,
-      and keeps anyone from moving faster by sending more. A room can have one such method, and needs a tick.
+      and keeps anyone from moving faster by sending more. It is at most 120. A room can have one such
+      method, and needs a tick of at least `step_hz` / 6.5 Hz.
 
     Example:
 

@@ -171,7 +171,7 @@ def declare(*options: dict[str, Any], tick_hz: float = 0) -> None:
         ([{"step_hz": 30}], 30, "needs fast=True"),
         ([{"fast": True, "step_hz": -1}], 30, "must be above 0"),
         ([{"fast": True, "step_hz": 30}], 0, r"@every\(hz=30\)"),
-        ([{"fast": True, "step_hz": 30}], 1, r"@every\(hz=30\)"),
+        ([{"fast": True, "step_hz": 30}], 1, r"at 1 Hz is too slow .* at least @every\(hz=5\)"),
         ([{"fast": True, "step_hz": 30}] * 2, 30, "only one method"),
     ],
 )
