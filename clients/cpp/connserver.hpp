@@ -1335,6 +1335,10 @@ class Shared {
       if (const Value& from = at(path, path.size() - 1); from.is_map())
         const_cast<Value&>(from).as_map().erase(path.back());
     if (message["set"].is_map()) merge(shared_, message["set"]);
+    // A whole state removes the fields that it lacks, unless it is empty because the plugin is detached.
+    if (const auto& fields = message["set"].map(); message["all"].truth() && !fields.empty())
+      for (auto field = shared_.as_map().begin(); field != shared_.as_map().end();)
+        field = fields.count(field->first) ? std::next(field) : shared_.as_map().erase(field);
     for (const Value& edit : message["splice"].list())
       if (const Value& target = at(path_of(edit[0])); target.is_list())
         splice(const_cast<Value&>(target).as_list(), edit);

@@ -832,6 +832,8 @@ class Shares {
     for (const [[field, key]] of splice) this.#remember(before, field, shared[field], key);
     for (const path of gone) delete (at(shared, path.slice(0, -1)) ?? {})[path.at(-1)];
     if (set) merge(shared, set);
+    // A whole state removes the fields that it lacks, unless it is empty because the plugin is detached.
+    if (all && Object.keys(set ?? NONE).length) for (const field in shared) if (!Object.hasOwn(set, field)) delete shared[field];
     for (const [path, from, dropped, added] of splice) at(shared, path)?.splice?.(from, dropped, ...added);
     for (const smoother of this.#smoothers.values()) smoother.begin(update);
     const calls = [];

@@ -125,6 +125,10 @@ class Shares(Generic[S]):
         entries = self._affected_entries(change) if observed else []
         before = {entry: _copy(self._value_at(*entry)) for entry in entries if entry[0] in observed}
         shared_changes.apply(self._shared, change)
+        # A whole state removes the fields that it lacks, unless it is empty because the plugin is detached.
+        if is_whole and isinstance(fields := change.get("set"), dict) and fields:
+            for name in self._shared.keys() - fields.keys():
+                del self._shared[name]
         changed = [(*entry, old) for entry, old in before.items() if self._value_at(*entry) != old]
         for smoother in self._smoothers.values():
             smoother.begin(timing)

@@ -219,3 +219,14 @@ test("the clock is sampled at once after the device has slept", () => {
   Date.now = wallClock;
   assert.equal(polls, true);
 });
+
+test("a whole state removes the fields that it lacks, and keeps the identity of the others", async context => {
+  const peer = await connect();
+  context.after(peer.close);
+  peer.shared({ all: true, set: { pawns: { a: 1 }, rocks: { b: 2 } } });
+  const { rocks } = peer.room.shared;
+  peer.shared({ all: true, set: { snails: { a: 1 }, rocks: {} } });
+  assert.equal(JSON.stringify(peer.room.shared), '{"rocks":{},"snails":{"a":1}}');
+  peer.shared({ all: true, set: {} });
+  assert.equal(peer.room.shared.rocks, rocks);
+});

@@ -97,6 +97,12 @@ func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
 		if holder is Dictionary:
 			holder.erase(names[-1])
 	_merge(shared, updated)
+	# A whole state removes the fields that it lacks, unless it is empty because the plugin is
+	# detached.
+	if is_whole and updated:
+		for field: Variant in shared.keys():
+			if field not in updated:
+				shared.erase(field)
 	for splice: Array in splices:
 		var list: Variant = _at(shared, splice[0])
 		if list is Array:

@@ -157,3 +157,13 @@ def test_the_round_trip_time_recovers_soon_after_a_busy_start() -> None:
             clock.sample(now - (0.4 if now < 2 else 0.05), 1000 + now, now)
         assert now < 5 or clock.rtt == pytest.approx(0.05)
     assert polls < 25
+
+
+def test_a_whole_state_removes_the_fields_that_it_lacks() -> None:
+    shares: Shares = Shares()
+    shares._change({"all": True, "set": {"pawns": {"a": 1}, "rocks": {"b": 2}}})
+    rocks = shares.shared["rocks"]
+    shares._change({"all": True, "set": {"snails": {"a": 1}, "rocks": {}}})
+    assert shares.shared == {"snails": {"a": 1}, "rocks": {}}
+    shares._change({"all": True, "set": {}})
+    assert shares.shared["rocks"] is rocks
