@@ -47,6 +47,7 @@ SECTIONS: Final = {
         "logs": ("connserver.cli.logs", "Show process logs, or the traceback of an incident."),
         "routes": ("connserver.cli.status", "Show the primary and backups of each partition group."),
         "route": ("connserver.cli.status", "Show which node serves an object, partition, room or user."),
+        "zones": ("connserver.cli.zones", "Show the zones of worlds, with their groups and load."),
         "send": ("connserver.cli.talk", "Send one message to a gateway and print the reply."),
         "client": ("connserver.cli.talk", "Run an interactive client in the terminal."),
     },

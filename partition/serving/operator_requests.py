@@ -29,7 +29,7 @@ from partition.group.rooms.room_requests import page_of
 from partition.group.sessions.roles import checked_roles
 from partition.objects.masking import Masking
 from partition.objects.text_search import TextSearch
-from partition.serving import secret_requests
+from partition.serving import secret_requests, world_requests
 from partition.serving.primary import Primary
 
 
@@ -338,6 +338,7 @@ GROUP_HANDLERS: Final = Handlers[[Group, float]](
     topology.ReserveSplit.handled_by(_reserve_split),
     status.GetWorkerUsage.handled_by(_get_usage),
     *secret_requests.HANDLERS,
+    *world_requests.HANDLERS,
 )
 """The handlers that need only the group and the current time."""
 

@@ -18,6 +18,7 @@ import { Notice, ConfirmDialog } from "./question.js";
 import { Room, Rooms } from "./rooms.js";
 import { Sql } from "./sql.js";
 import { Undo } from "./undo.js";
+import { Worlds } from "./worlds.js";
 
 const POLL_MS = 1000;
 const REQUEST_TIMEOUT_MS = 8000;
@@ -28,6 +29,7 @@ const PAGES = {
   players: ["Players", Players, Player, "user.list"],
   reports: ["Reports", Reports, null, "user.reports"],
   rooms: ["Rooms", Rooms, Room, "room.list"],
+  worlds: ["Worlds", Worlds, null, "zone.list"],
   objects: ["Objects", Objects, ObjectView, "object.list"],
   sql: ["SQL", Sql, null, "sql.query"],
   plugins: ["Plugins", Plugins, null, "plugin.list"],

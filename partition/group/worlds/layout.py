@@ -12,12 +12,16 @@ from __future__ import annotations
 from functools import lru_cache
 from itertools import count
 from math import inf
+from typing import TypeAlias
 
 from msgspec import Struct
 
-from connserver.protocol.ids import PARTITIONS, named_id, partition_of
+from connserver.protocol.ids import PARTITIONS, Groups, named_id, partition_of
 from connserver.world.declarations import HANDOVER_MARGIN, WorldDeclaration
 from connserver.world.places import split_place
+
+Square: TypeAlias = tuple[int, int]
+"""The column and row of a zone."""
 
 
 class Region(Struct, frozen=True):
@@ -28,6 +32,7 @@ class Region(Struct, frozen=True):
     name: str
     place: str
     address: int
+    square: Square = (0, 0)
     left: float = -inf
     top: float = -inf
     right: float = inf
@@ -84,20 +89,33 @@ def neighbors_of(world: WorldDeclaration, region: Region) -> list[Region]:
     """Return the up to eight adjacent regions."""
     if is_instance(region.name):
         return []
-    column, _, row = region.name.rpartition(":")[2].partition(".")[0].partition(",")
+    column, row = region.square
     size, steps = world.zone_size, (-1, 0, 1)
     around = (
-        region_at(world, region.place, (int(column) + dx) * size, (int(row) + dy) * size)
+        region_at(world, region.place, (column + dx) * size, (row + dy) * size)
         for dy in steps
         for dx in steps
     )
     return [other for other in dict.fromkeys(around) if other is not None and other != region]
 
 
+def zones_of_group(world: WorldDeclaration, map_name: str, groups: Groups, group: int) -> list[Square]:
+    """Return the zones of a map that a group owns. Only those at the ends of its range need their names."""
+    (columns, rows), (first, last) = world.zone_grid(map_name), groups.partitions(group)
+    owned = []
+    for square in _ranks(columns, rows):
+        partitions = _partitions(columns, rows, square)
+        if first <= partitions[0] and partitions[-1] <= last:
+            owned.append(square)
+        elif first <= partitions[-1] and partitions[0] <= last:
+            region = _region(world.name, map_name, world.zone_size, columns, rows, *square)
+            owned += [square] if groups.of(region.address) == group else []
+    return owned
+
+
 @lru_cache(maxsize=16_384)
 def _region(world: str, map_name: str, size: int, columns: int, rows: int, column: int, row: int) -> Region:
-    zones, rank = columns * rows, _rank(columns, rows, column, row)
-    partitions = range(-(-rank * PARTITIONS // zones), -(-(rank + 1) * PARTITIONS // zones))
+    partitions = _partitions(columns, rows, (column, row))
     names = (f"{world}:{map_name}:{column},{row}.{suffix}" for suffix in count())
     name = next(name for name in names if partition_of(zone_address(name)) in partitions)
     # The outer zones have no outer border, so every point belongs to a zone.
@@ -105,6 +123,7 @@ def _region(world: str, map_name: str, size: int, columns: int, rows: int, colum
         name,
         map_name,
         zone_address(name),
+        (column, row),
         left=column * size if column else -inf,
         top=row * size if row else -inf,
         right=(column + 1) * size if column < columns - 1 else inf,
@@ -112,15 +131,24 @@ def _region(world: str, map_name: str, size: int, columns: int, rows: int, colum
     )
 
 
-def _rank(columns: int, rows: int, column: int, row: int) -> int:
-    """Return a zone's position in the order that results from halving the map along its longer side."""
-    zones, first = [(x, y) for x in range(columns) for y in range(rows)], 0
-    while len(zones) > 1:
-        width, height = (max(axis) - min(axis) for axis in zip(*zones, strict=True))
-        zones.sort(key=None if width >= height else lambda zone: zone[::-1])
-        half = len(zones) // 2
-        if (column, row) in zones[:half]:
-            zones = zones[:half]
-        else:
-            zones, first = zones[half:], first + half
-    return first
+def _partitions(columns: int, rows: int, square: Square) -> range:
+    zones, rank = columns * rows, _ranks(columns, rows)[square]
+    return range(-(-rank * PARTITIONS // zones), -(-(rank + 1) * PARTITIONS // zones))
+
+
+@lru_cache(maxsize=64)
+def _ranks(columns: int, rows: int) -> dict[Square, int]:
+    squares = [(column, row) for column in range(columns) for row in range(rows)]
+    return {square: rank for rank, square in enumerate(_bisected(squares))}
+
+
+def _bisected(squares: list[Square]) -> list[Square]:
+    """Order squares by halving them along their longer side, again and again."""
+    if len(squares) == 1:
+        return squares
+    width, height = (max(axis) - min(axis) for axis in zip(*squares, strict=True))
+    ordered, half = (
+        sorted(squares, key=None if width >= height else lambda square: square[::-1]),
+        len(squares) // 2,
+    )
+    return _bisected(ordered[:half]) + _bisected(ordered[half:])

@@ -258,6 +258,7 @@ class WorldTicks:
     def _sweep(self) -> Iterator[Zone | None]:
         for zone in list(self._zones.loaded.values()):
             now = self._turn.now
+            zone.load, zone.busy_s = zone.busy_s / SWEEP_INTERVAL_S, 0.0
             if zone.players:
                 self._park_lingering(zone)
             elif now >= zone.awake_until:

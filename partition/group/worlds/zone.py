@@ -54,7 +54,9 @@ class Zone:
         self.used_at = now
         self.awake_until = 0.0
         self.busy_s = 0.0
-        """The total time that its ticks and inputs have taken."""
+        """The time that its ticks and inputs have taken since `load` was computed."""
+        self.load = 0.0
+        """The fraction of one core that it has taken in the last second."""
 
         self.entries: dict[str, Entry] = {}
         self.cells: dict[int, dict[str, Entry]] = {}

@@ -44,6 +44,7 @@ def test_a_typical_operator_workflow(tab: Tab, running: Cluster) -> None:
         voice.good("chat.join", room="lobby", id=1)
         for page, expected_text in (
             ("Rooms", "chat:lobby"),
+            ("Worlds", "No attached plugin has a world."),
             ("Objects", "user"),
             ("Plugins", "Reload…"),
             ("Failures", "No incidents."),

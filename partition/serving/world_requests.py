@@ -1,0 +1,94 @@
+"""The handlers behind `cs-cluster zones` and the console's map of a world."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from heapq import nlargest
+from itertools import islice
+from math import ceil
+from typing import Final
+
+from connserver.cluster.admin_api.base import Handler
+from connserver.cluster.admin_api.worlds import (
+    GetMapOutline,
+    ListZones,
+    MapOutline,
+    MapRow,
+    ZoneList,
+    ZoneRow,
+)
+from connserver.errors import ClientError
+from connserver.limits import ADMIN_ROWS
+from connserver.world import TileMap
+from connserver.world.declarations import WorldDeclaration
+from connserver.world.places import split_place
+from partition.group.group import Group
+from partition.group.worlds.layout import zones_of_group
+from partition.group.worlds.zone import Zone
+
+OUTLINE_SAMPLES: Final = 128
+"""The size of an outline on its longer side. Computing it takes a few milliseconds."""
+
+MAX_POSITIONS: Final = 2_000
+"""How many players' positions one answer has at most."""
+
+
+def _list_zones(request: ListZones, group: Group, now: float) -> ZoneList:
+    maps = [
+        MapRow(world.name, name, tiles.width, tiles.height, world.declared.zone_size)
+        for world in group.plugins.worlds.values()
+        for name, tiles in world.declared.maps.items()
+    ]
+    loaded = list(group.worlds.zones.loaded.values())
+    if not request.map:
+        busiest = nlargest(ADMIN_ROWS, loaded, key=lambda zone: (len(zone.players), zone.load))
+        return ZoneList(maps, [_describe(zone, group, now, 0) for zone in busiest])
+    world = _find(group, request.world, request.map)
+    loaded = [zone for zone in loaded if zone.world.name == world.name and zone.region.place == request.map]
+    rows = {
+        square: ZoneRow(world.name, request.map, "", *square)
+        for square in zones_of_group(world, request.map, group.router.groups, group.group)
+    }
+    for zone in loaded:
+        rows[zone.region.square] = _describe(zone, group, now, MAX_POSITIONS // len(loaded))
+    return ZoneList(maps, list(rows.values()))
+
+
+def _describe(zone: Zone, group: Group, now: float, max_positions: int) -> ZoneRow:
+    own = sum(1 for entry in zone.entries.values() if entry.body)
+    positions = (player.entry.route.position(now) for player in islice(zone.players.values(), max_positions))
+    return ZoneRow(
+        zone.world.name,
+        *split_place(zone.region.place),
+        *zone.region.square,
+        is_awake=zone.name in group.worlds.zones.awake,
+        players=len(zone.players),
+        entities=own - len(zone.players),
+        ghosts=len(zone.entries) - own,
+        load=round(zone.load, 4),
+        positions=[(round(x, 1), round(y, 1)) for x, y in positions],
+    )
+
+
+def _get_outline(request: GetMapOutline, group: Group, now: float) -> MapOutline:
+    return _outline(_find(group, request.world, request.map).maps[request.map])
+
+
+@lru_cache(maxsize=16)
+def _outline(tiles: TileMap) -> MapOutline:
+    step = ceil(max(tiles.width, tiles.height) / OUTLINE_SAMPLES)
+    xs, ys = range(0, tiles.width, step), range(0, tiles.height, step)
+    return MapOutline(["".join(["." if tiles.is_free(x, y) else "#" for x in xs]) for y in ys])
+
+
+def _find(group: Group, name: str, map_name: str) -> WorldDeclaration:
+    world = group.plugins.worlds.get(name)
+    if world is None or map_name not in world.declared.maps:
+        raise ClientError("not_found", f"no attached plugin has a world {name!r} with a map {map_name!r}")
+    return world.declared
+
+
+HANDLERS: Final[tuple[Handler[[Group, float]], ...]] = (
+    ListZones.handled_by(_list_zones),
+    GetMapOutline.handled_by(_get_outline),
+)
