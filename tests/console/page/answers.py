@@ -48,6 +48,7 @@ def status(leaders: Iterable[str] = ("n1", "n2", "n3", "n1"), clients: int = 334
         ],
         "storage": {"state": "ok", "lag_ops": 12, "error": ""},
         "alerts": [],
+        "operations": [],
     }
 
 
