@@ -139,7 +139,9 @@ def _list_internal_methods(
 
 def _declared_kinds(group: Group) -> dict[str, objects.DeclaredKind]:
     return {
-        name: objects.DeclaredKind(schema=kind.schema, defaults=kind.defaults(), undo=kind.undo)
+        name: objects.DeclaredKind(
+            schema=kind.schema, defaults=kind.defaults(), undo=kind.undo, transients=list(kind.transients)
+        )
         for name, kind in group.plugins.kinds.by_name.items()
     }
 

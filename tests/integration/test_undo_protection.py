@@ -10,7 +10,7 @@ from uuid import UUID
 
 import pytest
 
-from connserver import Context, HttpRequest, Object, Plugin, sensitive
+from connserver import Context, HttpRequest, Object, Plugin, sensitive, transient
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.plan import Options, Plan
 from connserver.admin.history.records import change_list, object_at, summarize
@@ -409,3 +409,34 @@ def test_an_erased_guild_member_neither_shields_a_cheat_nor_returns(postgres: st
 
         assert shop.undo() == ["involves data that was erased"] * is_expelled
         assert list(world.all("guild").values()) == [{"members": [], "bank": 0}]
+
+
+race = Plugin("race", version="1")
+
+
+@race.kind("runner")
+class Runner(Object):
+    laps: int = 0
+    speed: int = transient(0)
+
+
+@race.kind("track")
+class Track(Object):
+    wind: int = transient(0)
+
+
+@race.method("race.lap")
+def lap(ctx: Context, me: Runner) -> None:
+    me.laps += 1
+    me.speed += 1
+
+
+def test_the_plan_names_the_transient_fields_that_it_cannot_restore(postgres: str) -> None:
+    with operated(postgres, [race]) as (world, undos):
+        ann = world.login("ann")
+        since = moment(world)
+        ann.call("race.lap")
+        plan = undos.plan("ann", since)
+        (note,) = [note for note in plan.notes if "transient" in note]
+        assert "runner (speed)" in note
+        assert undos.plan_action(plan.undone[0][0].action).notes == [note]

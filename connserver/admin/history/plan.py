@@ -325,7 +325,18 @@ class _Planner:
                 self._plan.objects.append(
                     ObjectUndo(tracked.image, tracked.present, tracked.state, rules, names)
                 )
+        self._plan.notes += self._transient_notes()
         return self._plan
+
+    def _transient_notes(self) -> list[str]:
+        """Name the fields that the undone actions may also have changed, but that have no history."""
+        kinds = {row.kind for rows in self._plan.undone for row in rows}
+        return [
+            f"Undo does not restore the transient and fast fields of {name} ({', '.join(kind.transients)}), "
+            "because they have no history. What these actions changed in them stays."
+            for name, kind in sorted(self._declarations.kinds.items())
+            if name in kinds and kind.transients
+        ]
 
     def _repeating_timers(self, target: _Tracked, changed: set[int]) -> set[int]:
         """Find the timers that can just go on: they set themselves again, and only counters are restored.

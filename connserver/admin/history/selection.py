@@ -43,7 +43,7 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
             (action for action in actions if action not in selection.ignored), others
         )
         plan = selection.plan(changes, others)
-    plan.notes = notes
+    plan.notes = notes + plan.notes
     return plan
 
 

@@ -155,6 +155,8 @@ class DeclaredKind(AdminRecord):
     schema: int
     defaults: GameFields
     undo: str = fallback("reverse")
+    transients: list[str] = fallback([])
+    """The names of its transient and fast fields."""
 
 
 class KindDetails(AdminRecord):
