@@ -245,7 +245,9 @@ def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Sync
 
 
 def _reject_resets(name: str, resets: list[ResetField]) -> None:
-    """Cancel the reload, because saving a file must not wreck a running match."""
+    """Cancel the reload, because saving a file must not wreck a running match by mistake."""
+    if all(reset.is_removed for reset in resets):
+        return
     problems = ". ".join(reset.text for reset in resets)
     raise ClusterError(f"{problems}. To accept the loss, run `cs-cluster plugin reload {name} --yes`")
 

@@ -7,14 +7,17 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 
-class ResetField(Struct, frozen=True):
+class ResetField(Struct, frozen=True, omit_defaults=True):
     """A field whose current values would be lost. `text` states the reason and the remedy."""
 
     kind: str
     field: str
     text: str
+    is_removed: bool = False
+    """Whether the new version just lacks the field, and nothing suggests a mistake."""
 
 
 def distinct(resets: Iterable[ResetField]) -> list[ResetField]:
     """Merge the reports of several objects or partition groups, so that each field is listed once."""
-    return list({(reset.kind, reset.field): reset for reset in resets}.values())
+    by_urgency = sorted(resets, key=lambda reset: not reset.is_removed)  # the last report of a field wins
+    return list({(reset.kind, reset.field): reset for reset in by_urgency}.values())

@@ -67,9 +67,16 @@ def resets_of_sample(kind: Kind, sample: LiveSample) -> Iterator[ResetField]:
     if conversion.failure:
         raise PluginLoadError(conversion.failure)
     for name, reason in conversion.misfits.items():
-        yield _misfit(kind, name, sample.schema, reason)
-    for old_name, new_name in _probable_renames(kind, conversion):
-        yield _undeclared_rename(kind, old_name, new_name, sample.schema)
+        if conversion.is_too_large and name in kind.stored:
+            yield _too_large(kind, name, reason)
+        else:
+            yield _misfit(kind, name, sample.schema, reason)
+    renames = dict(_probable_renames(kind, conversion))
+    for name, value in conversion.undeclared.items():
+        if name in renames:
+            yield _undeclared_rename(kind, name, renames[name], sample.schema)
+        elif value:
+            yield _removed(kind, name)
 
 
 def _probable_renames(kind: Kind, conversion: Conversion) -> Iterator[tuple[str, str]]:
@@ -91,6 +98,23 @@ def _misfit(kind: Kind, name: str, old_schema: int, reason: str) -> ResetField:
         f"to={schema})"
     )
     return ResetField(kind.name, name, text)
+
+
+def _too_large(kind: Kind, name: str, reason: str) -> ResetField:
+    text = (
+        f"kind {kind.name}: the current values of {name} are too large to be stored ({reason}), so a reload "
+        "resets the field to its default. To keep them, leave the field transient, or first remove entries "
+        "or spread them over several objects"
+    )
+    return ResetField(kind.name, name, text)
+
+
+def _removed(kind: Kind, name: str) -> ResetField:
+    text = (
+        f"kind {kind.name}: {name} is no longer declared, so a reload discards its current values, and a "
+        "rollback does not restore them. To keep them, keep the field declared"
+    )
+    return ResetField(kind.name, name, text, is_removed=True)
 
 
 def _undeclared_rename(kind: Kind, old_name: str, new_name: str, old_schema: int) -> ResetField:

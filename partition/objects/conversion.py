@@ -53,6 +53,8 @@ class Conversion(Struct):
     """The object's new image, if a value has moved into or out of it."""
     misfits: dict[str, str] = field(default_factory=dict)
     """The fields that lose their value, with the reason."""
+    is_too_large: bool = False
+    """Whether the fields that become stored are among the `misfits` because of the size of the image."""
     undeclared: dict[str, Any] = field(default_factory=dict)
     """The values for which the kind has no field."""
     failure: str = ""
@@ -99,6 +101,7 @@ def convert(kind: Kind, image: Image, transients: TransientValues) -> Conversion
             result.image = Image(image.oid, kind.name, kind.schema, kind.pack(kind.load(converted)))
         except ValueError as error:  # too large to be stored
             result.misfits.update(dict.fromkeys(to_store, str(error)))
+            result.is_too_large = True
     return result
 
 

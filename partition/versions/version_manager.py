@@ -117,7 +117,9 @@ class PlannedChange(Struct, frozen=True):
             digest=after.chosen.digest if after else "",
             invisible=[convert(field.row(), InvisibleFieldRow) for field in self.invisible],
             shorter_kept_s=list(self.shorter_kept_s),
-            resets=[ResetFieldRow(reset.kind, reset.field, reset.text) for reset in self.resets],
+            resets=[
+                ResetFieldRow(reset.kind, reset.field, reset.text, reset.is_removed) for reset in self.resets
+            ],
         )
 
 

@@ -108,6 +108,7 @@ class ResetFieldRow(AdminRecord):
     kind: str
     field: str
     text: str
+    is_removed: bool = fallback(False)
 
 
 class PluginPlan(AdminRecord):

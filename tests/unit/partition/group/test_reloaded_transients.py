@@ -10,7 +10,10 @@ import msgpack
 import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, method, shared, transient
-from connserver.errors import PluginLoadError
+from connserver.devtools.reloader import _reject_resets
+from connserver.errors import ClusterError, PluginLoadError
+from connserver.limits import OBJECT_BYTES
+from connserver.plugin.reset_fields import ResetField, distinct
 from partition.callbacks.assembly import assemble
 from partition.callbacks.stored_data import find_resets, stored_data
 from partition.objects.conversion import TransientValues
@@ -253,6 +256,28 @@ def test_a_rename_without_a_migration_is_announced() -> None:
     (text,) = warnings_for(match(), rink(name="discs"))
     assert 'renamed={"pucks": "discs"}' in text
     assert warnings_for(match(count=0), rink(name="discs")) == []
+
+
+@pytest.mark.parametrize("storage", ["fast", "transient"])
+def test_a_removed_field_is_announced_unless_it_is_empty_or_dropped(storage: str) -> None:
+    plugin = rink(name="names", entry=str, schema=2)
+    plugin.migrate("rink", to=2, dropped=["pucks"])
+    assert warnings_for(match(storage), plugin) == []
+    assert warnings_for(match(storage, count=0), rink(name="names", entry=str)) == []
+    (text,) = warnings_for(match(storage), rink(name="names", entry=str))
+    assert "pucks is no longer declared, so a reload discards" in text and "renamed" not in text
+
+
+def test_dev_accepts_only_the_loss_of_removed_fields() -> None:
+    removed = ResetField("rink", "pucks", "pucks is gone", is_removed=True)
+    _reject_resets("hockey", [removed])
+    with pytest.raises(ClusterError, match="renamed"):
+        _reject_resets("hockey", distinct([ResetField("rink", "pucks", "pucks was renamed"), removed]))
+
+
+def test_a_field_that_is_too_large_to_be_stored_is_announced_with_the_limit() -> None:
+    (text,) = warnings_for(match("transient", count=55_000), rink("stored"))
+    assert "too large" in text and str(OBJECT_BYTES) in text and "NotRequired" not in text
 
 
 def test_a_migration_that_fails_on_live_values_is_refused() -> None:
