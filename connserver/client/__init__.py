@@ -4,7 +4,7 @@
 clients/javascript/src. `blocking` is a raw client for the command line, which shows messages unprocessed.
 
 `Client` is the I/O shell around a state machine: `machine` manages connections, `session` holds the state
-that outlives a connection, and each `room` holds the client's copy of one room.
+that outlives a connection, and each `room` holds the client's copy of one room. `worlds` builds on rooms.
 """
 
 from __future__ import annotations
@@ -29,6 +29,10 @@ from connserver.client.events import (
     SharedChange,
 )
 from connserver.client.room import Room
+from connserver.client.worlds.entity import Entity
+from connserver.client.worlds.sync import EntitySnapshot, SyncWorld
+from connserver.client.worlds.tiles import WorldMap
+from connserver.client.worlds.world import World
 from connserver.errors import (
     ClientError,
     Refused,
@@ -39,6 +43,7 @@ from connserver.errors import (
     SessionReplaced,
     Unreachable,
 )
+from connserver.protocol.world_state import WorldEvent
 
 if TYPE_CHECKING:
     from connserver.client.shell import Client
@@ -50,6 +55,8 @@ __all__ = [
     "ClientError",
     "ClientEvent",
     "DirectEvent",
+    "Entity",
+    "EntitySnapshot",
     "Event",
     "EventsLost",
     "LoggedInAgain",
@@ -70,7 +77,11 @@ __all__ = [
     "SharedChange",
     "State",
     "SyncClient",
+    "SyncWorld",
     "Unreachable",
+    "World",
+    "WorldEvent",
+    "WorldMap",
 ]
 
 

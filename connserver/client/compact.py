@@ -7,6 +7,7 @@ import time
 from typing import Any, Final
 
 import msgpack
+import msgspec
 
 from connserver.errors import ClientError
 from connserver.protocol.conversion import to_text
@@ -18,11 +19,26 @@ FLOAT32_LIMIT: Final = 65_536
 """An update that contains a float of this magnitude has 64-bit floats."""
 
 _FLOAT32: Final = struct.Struct("f")
+_decode_msgpack: Final = msgspec.msgpack.Decoder().decode
 
 
 def is_compact(frame: bytes) -> bool:
     """Whether a frame is a compact update: a short MessagePack list, which no JSON text starts like."""
     return b"\x90" <= frame[:1] <= b"\x9f"
+
+
+def is_world_frame(frame: bytes) -> bool:
+    """Whether a frame on a JSON connection is a world's frame: a short MessagePack map."""
+    return b"\x80" <= frame[:1] <= b"\x8f"
+
+
+def decode_world_frame(frame: bytes) -> Message:
+    """Return the message as JSON would have delivered it; ClientError if the frame is invalid."""
+    try:
+        message: Message = msgspec.to_builtins(_decode_msgpack(frame), str_keys=True)
+    except (msgspec.DecodeError, ValueError, TypeError, RecursionError) as error:
+        raise ClientError("bad_message", f"invalid frame of a world: {error!r}") from None
+    return message
 
 
 class CompactDecoder:

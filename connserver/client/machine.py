@@ -37,7 +37,7 @@ from connserver.limits import (
     Limits,
 )
 from connserver.protocol.close_codes import CloseCode
-from connserver.protocol.model import Message
+from connserver.protocol.model import Message, Value
 
 CLIENT: Final = f"connserver-python/{__version__} any-keys"
 """Sent in `hello`. `any-keys` tells the gateway that this client accepts any string as a map key; earlier
@@ -145,12 +145,16 @@ class Machine:
         """Send an input or drop it; returns its number."""
         # When updates are late, `smooth` shows the newest state rather than the one at the render time.
         input_number, frame = room._inputs.begin(method, args, min(room.render_time, room.time))
+        return input_number, [] if frame is None else self.send_once(frame, now)
+
+    def send_once(self, frame: Message | list[Value], now: float) -> list[ClientEffect]:
+        """Send an input, or a request that is not repeated on another connection."""
         if isinstance(frame, list):
             self._input_at = now
             self._out.append(SendInput(frame))
-        elif frame is not None:
+        else:
             self._send(frame)
-        return input_number, self._take_effects()
+        return self._take_effects()
 
     def poll_clock(self, now: float) -> list[ClientEffect]:
         """Request a clock sample if one is due. Called only on clock reads, so idle clients send nothing."""

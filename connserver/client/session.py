@@ -277,12 +277,16 @@ class Session:
                 call.retry_until = 0.0
         self._complete_joins(leave.found)
 
+    def is_leaving(self, name: str) -> bool:
+        """Whether a leave is unanswered. Until then, events belong to the membership that is being left."""
+        return any(call.leaves and call.goes_to(name) for call in self.calls)
+
     def _room_event(self, name: str, message: Message) -> None:
         room = self.rooms.get(name)
         joins: list[Call] = []
         if room is None or not room._is_member:
-            if any(call.leaves and call.goes_to(name) for call in self.calls):
-                return  # a late event of the membership that is being left
+            if self.is_leaving(name):
+                return
             if room is None and len(self.rooms) >= CLIENT_ROOMS:
                 return
             room = self.room(name)

@@ -38,6 +38,9 @@ from connserver.client.session import Session
 from connserver.client.shares import S, Shares
 from connserver.client.streams import Stream
 from connserver.client.transports import Transport, WebSocketTransport, open_transport, reason_of
+from connserver.client.worlds.link import Link
+from connserver.client.worlds.registry import Worlds
+from connserver.client.worlds.world import World
 from connserver.errors import ClientError, SessionOver, Unreachable
 from connserver.limits import (
     CLIENT_EVENTS,
@@ -135,6 +138,8 @@ class Client(Shares[S]):
             silence_s=silence_s,
             compact=websockets if compact and self._encoding is Encoding.JSON else (),
         )
+        link = Link(self.now, lambda: self._machine.clock.rtt, self._check_input, self._send_once)
+        self._worlds = Worlds(self._session, link, self._add_task)
         self._on_state = on_state
         self._answers: dict[int, asyncio.Future[Answered]] = {}
         self._joins_called = self._joins_started = 0
@@ -234,7 +239,8 @@ class Client(Shares[S]):
         synchronized for as long as you read it.
         """
         now = self._now()
-        self._perform(self._machine.poll_clock(now))
+        if effects := self._machine.poll_clock(now):
+            self._perform(effects)
         return self._machine.clock.read(now)
 
     @property
@@ -279,11 +285,20 @@ class Client(Shares[S]):
             if answer.cancelled():
                 self._perform(self._machine.cancel(ticket, self._now()))
 
-    def _input(self, room: Room[Any], method: str, fields: Message) -> int:
-        size = self._validate({**fields, "msg": method, "room": room.name})  # the call form is the longer one
+    def _check_input(self, room: str, method: str, fields: Message) -> None:
+        size = self._validate({**fields, "msg": method, "room": room})  # the call form is the longer one
         if size > MAX_INPUT_BYTES:
             reason = f"input {method} has {size} bytes; the limit is {MAX_INPUT_BYTES}: send it with `call`"
             raise ClientError("too_large", reason)
+
+    def _send_once(self, frame: Message | list[Value]) -> bool:
+        is_ready = self._machine.state is State.READY
+        if is_ready:
+            self._perform(self._machine.send_once(frame, self._now()))
+        return is_ready
+
+    def _input(self, room: Room[Any], method: str, fields: Message) -> int:
+        self._check_input(room.name, method, fields)
         number, effects = self._machine.input(room, method, fields, self._now())
         self._perform(effects)
         return number
@@ -323,6 +338,8 @@ class Client(Shares[S]):
         try:
             while True:
                 room = (await self._request("room.join", fields)).room
+                if room is not None and name in self._worlds.unrequested:
+                    raise ClientError("bad_argument", f"{name} is a world: use `world`, not `join`")
                 if room is not None and room._claim():
                     return room
         finally:
@@ -330,6 +347,13 @@ class Client(Shares[S]):
             if not self._joining[name]:
                 del self._joining[name]
                 self._perform(self._machine.joins_ended(name, self._now()))
+
+    async def world(self, name: str, *, chunks: bool = True) -> World[Any]:
+        """Join a world, and return it when the avatar and its surroundings have arrived.
+
+        With `chunks=False`, as for bots, the map's tiles are not loaded.
+        """
+        return await self._worlds.join(composed(name), self.join, chunks=chunks)
 
     def room(self, name: str) -> Room[Any]:
         """Return a room that the client is already in, for example because a plugin added the user to it.
@@ -394,6 +418,7 @@ class Client(Shares[S]):
                         else:
                             answer.set_result(effect)
                 case Connect():
+                    self._worlds.restart()
                     self._connecting = asyncio.create_task(self._open(effect))
                     self._add_task(self._connecting)
                 case Disconnect():
@@ -463,7 +488,7 @@ class Client(Shares[S]):
 
     def _received(self, attempt: int, message: Message) -> None:
         """Pass a received message to the machine. Subclasses can override this to observe the traffic."""
-        self._perform(self._machine.received(attempt, message, self._now()))
+        self._perform(self._machine.received(attempt, self._worlds.filter(message), self._now()))
 
     def _add_task(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)

@@ -11,6 +11,7 @@ from typing import Any, Self, TypeVar
 
 from connserver.client.effects import State
 from connserver.client.shell import Client
+from connserver.client.worlds.sync import SyncWorld
 from connserver.protocol.model import Message, Value
 
 T = TypeVar("T")
@@ -39,6 +40,7 @@ class SyncClient:
         self._thread: threading.Thread | None = None
         self._client: Client | None = None
         self._opening: asyncio.Lock
+        self._worlds: dict[str, SyncWorld] = {}
 
     def call(self, method: str, /, **fields: Value) -> Message:
         """Call a method and return the fields of its result.
@@ -48,6 +50,10 @@ class SyncClient:
         reply arrives in time. After a timeout, the method may have run or may still run.
         """
         return self._wait(self._call(method, fields), f"{method}: no answer")
+
+    def world(self, name: str, *, chunks: bool = True) -> SyncWorld:
+        """Join a world, like `Client.world`. It raises as `call` does."""
+        return self._wait(self._world(name, chunks=chunks), f"world {name}: no answer")
 
     def close(self) -> None:
         """Log out and close the connection. The next call reconnects."""
@@ -86,11 +92,20 @@ class SyncClient:
                 self._thread.start()
             return self._loop
 
-    async def _call(self, method: str, fields: Message) -> Message:
+    async def _open_client(self) -> Client:
         async with self._opening:
             if self._client is None or self._client.state is State.OVER:
                 self._client = await Client(*self._gateways, **self._options).open(self._timeout_s)
-        return await self._client.call(method, **fields)
+            return self._client
+
+    async def _call(self, method: str, fields: Message) -> Message:
+        return await (await self._open_client()).call(method, **fields)
+
+    async def _world(self, name: str, *, chunks: bool) -> SyncWorld:
+        world = await (await self._open_client()).world(name, chunks=chunks)
+        if name not in self._worlds or self._worlds[name]._world is not world:
+            self._worlds[name] = SyncWorld(world, self._wait)
+        return self._worlds[name]
 
     async def _close_client(self) -> None:
         client, self._client = self._client, None

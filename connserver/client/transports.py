@@ -18,7 +18,7 @@ from websockets.exceptions import ConnectionClosed, WebSocketException
 from websockets.typing import Subprotocol
 
 from connserver.client.addresses import Address
-from connserver.client.compact import CompactDecoder, is_compact
+from connserver.client.compact import CompactDecoder, decode_world_frame, is_compact, is_world_frame
 from connserver.client.reading import REPLY_LIMITS
 from connserver.errors import ClientError
 from connserver.limits import CLIENT_LOGOUT_S, CLIENT_MESSAGE_BYTES
@@ -238,6 +238,8 @@ class WebSocketTransport:
                 raw = data.encode() if isinstance(data, str) else data
                 if is_compact(raw):
                     message = compact.decode(raw)
+                elif self._encoding is Encoding.JSON and is_world_frame(raw):
+                    message = decode_world_frame(raw)
                 else:
                     message = decode(self._encoding, raw, REPLY_LIMITS, require_msg=False)
                     compact.observe(message)

@@ -8,7 +8,7 @@ so they agree, and a walking entity causes no updates.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import floor, sqrt
+from math import atan2, floor, sqrt
 from typing import Final
 
 import msgpack
@@ -60,6 +60,13 @@ class Route:
                 if now < end:
                     return x - velocity_x * (end - now), y - velocity_y * (end - now)
         return self.origin
+
+    def direction(self, now: float) -> float | None:
+        """Return the direction of the current or last leg in radians, or None if there are no legs."""
+        if not self._legs:
+            return None
+        *_, velocity_x, velocity_y = next((leg for leg in self._legs if now < leg[0]), self._legs[-1])
+        return atan2(velocity_y, velocity_x)
 
 
 class _Routes(dict[bytes, Route]):

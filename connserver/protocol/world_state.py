@@ -12,14 +12,51 @@ from connserver.protocol.model import Message
 from connserver.protocol.routes import PRECISION, Route
 
 
-@dataclass(slots=True, eq=False)
 class SeenEntity:
-    """An entity as a client sees it. `entity["hp"]` is short for `entity.fields["hp"]`."""
+    """An entity as a client sees it. `entity["hp"]` is short for `entity.fields["hp"]`.
 
-    id: str
-    kind: str
-    route: Route
-    fields: dict[str, Any]
+    Its row is decoded only when it is read, because a bot ignores most of what it sees.
+    """
+
+    __slots__ = ("_fields", "_names", "_own", "_route", "_row", "id", "kind")
+
+    def __init__(self, key: str, kind: dict[str, Any], row: list[Any]) -> None:
+        self.id = key
+        self.kind: str = kind["name"]
+        self._names: list[str] = kind["fields"]
+        self._row = row
+        self._own: dict[str, Any] = {}
+        self._route: Route | None = None
+        self._fields: dict[str, Any] | None = None
+
+    @property
+    def route(self) -> Route:
+        """The same object for as long as the route does not change."""
+        if self._route is None:
+            self._route = Route(self._row[1], b"")
+        return self._route
+
+    @property
+    def fields(self) -> dict[str, Any]:
+        """The public fields, and the avatar's private ones."""
+        if self._fields is None:
+            self._fields = dict(zip(self._names, self._row[2:], strict=True), **self._own)
+        return self._fields
+
+    def set_row(self, names: list[str], row: list[Any]) -> bool:
+        """Take a row with these fields, and return whether it differs."""
+        if row == self._row and names == self._names:
+            return False
+        if self._route is not None and row[1] != self._row[1]:
+            self._route = None
+        self._names, self._row, self._fields = names, row, None
+        return True
+
+    def set_own(self, own: dict[str, Any]) -> bool:
+        """Take the private fields, and return whether they differ."""
+        has_changed = own != self._own
+        self._own, self._fields = own, None
+        return has_changed
 
     def __getitem__(self, name: str) -> Any:
         return self.fields[name]
@@ -27,7 +64,15 @@ class SeenEntity:
 
 @dataclass(frozen=True, slots=True)
 class WorldEvent:
-    """An event that the entity with the ID `entity` has emitted at (`x`, `y`)."""
+    """An event that the entity with the ID `entity` has emitted at (`x`, `y`).
+
+    Example:
+
+        realm = await me.world("realm")
+        events: list[WorldEvent] = []
+        realm.on("event", events.append)
+        print([event.fields["text"] for event in events if event.name == "said"])
+    """
 
     name: str
     entity: str
@@ -84,27 +129,20 @@ class WorldState:
             rows[self.avatar] = values["self"]
         self.ack = frame.get("ack", self.ack)
         changes.left = [self.entities.pop(key) for key in gone if key in self.entities and key != self.avatar]
+        kinds = self.description["kinds"]
         for key, row in rows.items():
-            self._set_row(key, row, changes)
+            if (entity := self.entities.get(key)) is None:
+                entity = self.entities[key] = SeenEntity(key, kinds[row[0]], row)
+                changes.entered.append(entity)
+            elif entity.set_row(kinds[row[0]]["fields"], row):
+                changes.changed.append(entity)
         if "own" in values:
             avatar = self.entities[self.avatar]
-            avatar.fields.update(zip(self.description["own"], values["own"], strict=True))
-            if self.avatar not in rows:
+            has_changed = avatar.set_own(dict(zip(self.description["own"], values["own"], strict=True)))
+            if has_changed and avatar not in changes.changed and avatar not in changes.entered:
                 changes.changed.append(avatar)
         changes.events = [
             WorldEvent(name, key, x / PRECISION, y / PRECISION, fields)
             for name, key, x, y, fields in frame.get("events", ())
         ]
         return changes
-
-    def _set_row(self, key: str, row: list[Any], changes: WorldChanges) -> None:
-        kind, route = self.description["kinds"][row[0]], Route(row[1], b"")
-        fields = dict(zip(kind["fields"], row[2:], strict=True))
-        entity = self.entities.get(key)
-        if entity is None:
-            entity = self.entities[key] = SeenEntity(key, kind["name"], route, fields)
-            changes.entered.append(entity)
-        else:
-            entity.route = route
-            entity.fields.update(fields)
-            changes.changed.append(entity)

@@ -33,6 +33,9 @@ then, replaced values still count.
 VALUE_BYTES: Final = 128
 """Memory for a kept value besides its packed size."""
 
+MAX_KEPT_EVENTS: Final = 256
+"""How many of a zone's latest events are kept for a blocked client."""
+
 _JSON, _MSGPACK = Encoding.JSON, Encoding.MSGPACK
 _decode = Decoder().decode
 
@@ -173,7 +176,10 @@ class LatestChanges:
         self.drop_outdated(broadcast)
         head, change, size = broadcast.change
         missed = self._missed.setdefault(_key_of(head), _MissedChanges())
+        earlier, later = missed.head.get("events"), head.get("events")
         missed.head |= head
+        if isinstance(earlier, list) and isinstance(later, list):
+            missed.head["events"] = (earlier + later)[-MAX_KEPT_EVENTS:]
         if ack:
             missed.head["ack"] = ack
         missed.add(change)

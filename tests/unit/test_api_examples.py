@@ -7,6 +7,7 @@ import asyncio
 import hmac
 import importlib.util
 import inspect
+import json
 import runpy
 import sys
 from collections.abc import Callable
@@ -20,7 +21,6 @@ import pytest
 import connserver.client as clients
 from connserver import Plugin, Ref
 from connserver.client import Client, ClientError, Loss, shell
-from connserver.protocol.model import Message
 from partition.testing import TestWorld
 from tests.support import fake_gateway
 
@@ -161,12 +161,19 @@ def arguments(function: Callable[..., Any], user: str, given: int = 2) -> dict[s
 
 # --- clients ---
 
+WORLD_VECTORS = json.loads((ROOT / "tests/clients/world_vectors.json").read_text())
+WORLD_FRAME = WORLD_VECTORS["worlds"][0]["steps"][0]["receive"]
+
 
 class Gateway(fake_gateway.Gateway):
-    """Sends each message for a room back, and then closes the room."""
+    """Sends each message for a room back, and then closes the room. "realm" is a world."""
 
-    def send(self, message: Message) -> None:
+    def send(self, message: Any) -> None:
+        if isinstance(message, list):
+            return
         super().send(message)
+        if message["msg"] == "room.join" and message["room"] == "realm":
+            self.say(WORLD_FRAME)
         if message["msg"] == "room.send":
             event = {**message, "msg": "room.message", "seq": 4, "from": "ann"}
             left = {"msg": "room.left", "room": message["room"], "reason": "closed"}

@@ -8,6 +8,8 @@ from pathlib import Path
 
 from connserver import limits
 from connserver.client import clock, inputs, smoothing, timeline
+from connserver.client.worlds import inputs as avatar_inputs
+from connserver.client.worlds import tiles, trajectory, world
 from connserver.cluster.messages.inputs import InputFrame
 from connserver.errors import ERROR_CODES, NOT_NOW
 from connserver.protocol.close_codes import CloseCode
@@ -61,6 +63,9 @@ def test_netcode_constants_of_the_python_client() -> None:
         if not name.startswith(("pending_", "stall_", "blend_", "catch_up_", "drift_")):
             assert defined[name.upper()] == value, name
     assert SPECIFICATION["limits"]["input_bytes"] == inputs.MAX_INPUT_BYTES
+    defined = vars(world) | vars(trajectory) | vars(avatar_inputs) | vars(tiles)
+    for name, value in SPECIFICATION["world"].items():
+        assert name == "steer_s" or defined[name.upper()] == value, name
 
 
 def test_netcode_constants_of_the_javascript_client_and_the_specification() -> None:

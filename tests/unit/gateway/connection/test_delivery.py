@@ -69,6 +69,14 @@ def test_a_slow_client_gets_the_latest_of_each_volatile_value() -> None:
     assert latest.take() == []
 
 
+def test_a_slow_client_gets_the_latest_events_of_a_world() -> None:
+    latest = LatestChanges()
+    for number in range(300):
+        keep(latest, {"msg": "room.shared", "room": "realm:a", "events": [["said", number]]})
+        keep(latest, {"msg": "room.shared", "room": "realm:a"})
+    assert [frame["events"] for frame in latest.take()] == [[["said", number] for number in range(44, 300)]]
+
+
 def test_the_kept_values_are_not_shared_between_clients() -> None:
     broadcast = Broadcast(pack(state("a", 1.0, ("ann", "pos", 1))))
     first, second = LatestChanges(), LatestChanges()

@@ -1,0 +1,113 @@
+"""The inputs of an avatar; see docs/netcode.md, "Avatar inputs"."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from typing import Final, NamedTuple
+
+from connserver.client.shares import local_time
+from connserver.client.worlds.link import Link
+from connserver.protocol.model import Message
+
+STEER: Final = "avatar.steer"
+WALK: Final = "avatar.walk"
+PENDING_S: Final = 2.0
+STEER_REPEAT_S: Final = 1.0
+DIAGONAL_RATIO: Final = 0.4142
+
+
+class _Input(NamedTuple):
+    number: int
+    method: str
+    args: Message
+    time: float
+    sent_at: float
+
+
+class AvatarInputs:
+    """Numbers inputs, repeats them in the avatar's next zone, and keeps a held direction alive."""
+
+    def __init__(self, link: Link) -> None:
+        self.held = (0, 0)
+        self._link = link
+        self._zone = ""
+        self._number = 0
+        self._pending: list[_Input] = []
+        self._needs_resend = self._needs_steer = False
+        self._steered_at = 0.0
+
+    @property
+    def needs_upkeep(self) -> bool:
+        """Whether `flush` can have something to do before the next frame."""
+        is_due = self._needs_resend or self._needs_steer or self.held != (0, 0)
+        return is_due or any(each.method == STEER for each in self._pending)
+
+    def send(self, method: str, args: Message, time: float) -> int:
+        """Return the input's number, or 0 if it was dropped. `time`: a server time."""
+        self.flush()
+        return self._send(method, args, time)
+
+    def _send(self, method: str, args: Message, time: float) -> int:
+        is_flat = not any(isinstance(value, (dict, list)) for value in args.values())
+        new = _Input(
+            self._number + 1, method, args if is_flat else deepcopy(args), round(time, 3), local_time()
+        )
+        if not self._write(new):
+            return 0
+        self._pending.append(new)
+        self._number = new.number
+        return new.number
+
+    def _write(self, each: _Input) -> bool:
+        return bool(self._zone) and self._link.send(
+            [self._zone, each.number, each.method, each.args, each.time]
+        )
+
+    def hold(self, x: float, y: float) -> None:
+        """Hold the nearest of the eight directions."""
+        held = _sign(x, y), _sign(y, x)
+        if held != self.held:
+            self.held, self._needs_steer = held, True
+
+    def release(self) -> None:
+        """Forget the held direction without stopping the avatar."""
+        self.held, self._needs_steer = (0, 0), False
+
+    def steer_again(self) -> None:
+        """Note that the avatar's route may no longer follow the held direction."""
+        self._needs_steer |= self.held != (0, 0)
+
+    def forget(self) -> None:
+        """Forget the inputs of an earlier session, whose acknowledgements have ended with it."""
+        self._pending = []
+
+    def acknowledge(self, ack: int) -> None:
+        self._number = max(self._number, ack)
+        if self._pending and self._pending[0].number <= ack:
+            self._pending = [each for each in self._pending if each.number > ack]
+
+    def redirect(self, zone: str) -> None:
+        """Send inputs to a zone that may lack the pending ones. "" drops inputs."""
+        self._zone, self._needs_resend = zone, bool(zone)
+        self.steer_again()
+
+    def flush(self) -> None:
+        """Forget the inputs that must have been lost, and send what is due."""
+        now = local_time()
+        last = next((each for each in reversed(self._pending) if each.method in (STEER, WALK)), None)
+        self._pending = [each for each in self._pending if now - each.sent_at <= PENDING_S]
+        if last is not None and last.method == STEER:
+            # While it is unacknowledged, as in a failover, repeating it would only add movement to take back.
+            self._needs_steer |= now - last.sent_at > PENDING_S
+        elif now - self._steered_at >= STEER_REPEAT_S:
+            self.steer_again()
+        if self._needs_resend:
+            self._needs_resend = not all(map(self._write, self._pending))
+        if self._needs_steer and self._send(
+            STEER, {"dx": self.held[0], "dy": self.held[1]}, self._link.now()
+        ):
+            self._needs_steer, self._steered_at = False, now
+
+
+def _sign(along: float, across: float) -> int:
+    return (1 if along > 0 else -1) if abs(along) > DIAGONAL_RATIO * abs(across) else 0

@@ -1,0 +1,143 @@
+"""The map of a world, and the chunks of it that are loaded; see docs/netcode.md, "Chunks"."""
+
+from __future__ import annotations
+
+from array import array
+from collections import OrderedDict
+from collections.abc import Mapping
+from dataclasses import dataclass
+from itertools import product
+from math import dist
+from typing import Any, Final
+
+from connserver.client.shares import local_time
+from connserver.client.worlds.link import Link
+from connserver.protocol.model import Message
+
+CHUNK_TILES: Final = 32
+CHUNK_REACH_TILES: Final = 32
+MAX_CHUNK_REACH_TILES: Final = 128
+MAX_CHUNKS: Final = 256
+CHUNKS_IN_FLIGHT: Final = 4
+CHUNK_RETRY_S: Final = 1.0
+
+ChunkKey = tuple[str, int, int]
+"""The digest of a map, and the column and row of a chunk."""
+
+
+@dataclass(frozen=True, slots=True)
+class Chunk:
+    """`solid` has a bit mask for each row, and `layers` the tile IDs of each layer, row by row."""
+
+    solid: list[int]
+    layers: list[array[int]]
+
+
+class WorldMap:
+    """The map that the avatar is on, from `World.map`. The chunks around the avatar load automatically.
+
+    * `name`, `instance`: the names of the map and of its instance, which is "" for the shared copy.
+    * `width`, `height`: the size in tiles.
+    * `tile_size`, `layers`, `tilesets`, `digest`: as in [What clients get](maps.md#what-clients-get).
+
+    Example:
+
+        realm = await me.world("realm")
+        print(realm.map.name, realm.map.is_free(realm.me.x + 1, realm.me.y))
+    """
+
+    def __init__(self, description: Mapping[str, Any], chunks: Mapping[ChunkKey, Chunk]) -> None:
+        self.name: str = description["name"]
+        self.instance: str = description["instance"]
+        self.digest: str = description["digest"]
+        self.width: int = description["width"]
+        self.height: int = description["height"]
+        self.tile_size: list[int] = description["tile_size"]
+        self.layers: list[str] = description["layers"]
+        self.tilesets: list[Message] = description["tilesets"]
+        self._chunks = chunks
+
+    def is_free(self, x: float, y: float) -> bool | None:
+        """Return whether a point is walkable, or None until its chunk has loaded."""
+        if not self._contains(x, y):
+            return False
+        chunk, column, row = self._locate(x, y)
+        return None if chunk is None else not chunk.solid[row] >> column & 1
+
+    def tile(self, layer: str | int, x: float, y: float) -> int | None:
+        """Return the tile ID at a point: 0 for no tile, and None until its chunk has loaded.
+
+        `layer` is a name or an index into `layers`. The ID includes Tiled's flip flags.
+        """
+        if layer not in (self.layers if isinstance(layer, str) else range(len(self.layers))):
+            raise ValueError(
+                f"the map {self.name} has no layer {layer}; its layers are {', '.join(self.layers)}"
+            )
+        if not self._contains(x, y):
+            return 0
+        chunk, column, row = self._locate(x, y)
+        index = self.layers.index(layer) if isinstance(layer, str) else layer
+        return None if chunk is None else chunk.layers[index][row * CHUNK_TILES + column]
+
+    def _contains(self, x: float, y: float) -> bool:
+        return 0 <= x < self.width and 0 <= y < self.height
+
+    def _locate(self, x: float, y: float) -> tuple[Chunk | None, int, int]:
+        (cx, column), (cy, row) = divmod(int(x), CHUNK_TILES), divmod(int(y), CHUNK_TILES)
+        return self._chunks.get((self.digest, cx, cy)), column, row
+
+
+class ChunkLoader:
+    """Loads the chunks around the avatar, and keeps the most recently needed ones."""
+
+    def __init__(self, world: str, link: Link) -> None:
+        self.chunks: OrderedDict[ChunkKey, Chunk] = OrderedDict()
+        self.loading: dict[str, ChunkKey] = {}
+        """By the id of the request."""
+        self._world = world
+        self._link = link
+        self._requests = 0
+        self._retry_at = 0.0
+
+    def load_around(self, tiles: WorldMap, x: float, y: float, sight: float) -> None:
+        reach = min(max(CHUNK_REACH_TILES, 2 * sight), MAX_CHUNK_REACH_TILES)
+        missing = []
+        for cx, cy in product(_span(x, reach, tiles.width), _span(y, reach, tiles.height)):
+            if (key := (tiles.digest, cx, cy)) in self.chunks:
+                self.chunks.move_to_end(key)
+            elif key not in self.loading.values():
+                missing.append(key)
+        if local_time() < self._retry_at:
+            return
+        missing.sort(key=lambda key: dist(key[1:], (x / CHUNK_TILES - 0.5, y / CHUNK_TILES - 0.5)))
+        for key in missing[: CHUNKS_IN_FLIGHT - len(self.loading)]:
+            self._requests += 1
+            request_id = f"chunk {self._requests}"  # the server keeps no reply for an id that is a string
+            request: Message = {"map": tiles.name, "x": key[1], "y": key[2], "id": request_id}
+            if self._link.send({"msg": f"{self._world}.chunk", **request}):
+                self.loading[request_id] = key
+
+    def answered(self, reply: Mapping[str, Any]) -> ChunkKey | None:
+        """Handle the reply to a request, and return the chunk that has loaded."""
+        key = self.loading.pop(reply["id"], None)
+        # During a reload, the group that answers can have another version of the map than the avatar's zone.
+        if key is None or reply.get("digest") != key[0]:
+            self._retry_at = local_time() + CHUNK_RETRY_S
+            return None
+        self.chunks[key] = Chunk(reply["solid"], [_expand_runs(runs) for runs in reply["layers"]])
+        if len(self.chunks) > MAX_CHUNKS:
+            self.chunks.popitem(last=False)
+        return key
+
+
+def _span(center: float, reach: float, size: int) -> range:
+    return range(
+        int(max(0, center - reach)) // CHUNK_TILES, int(min(size - 1, center + reach)) // CHUNK_TILES + 1
+    )
+
+
+def _expand_runs(runs: list[int]) -> array[int]:
+    ids = array("I")
+    for tile, count in zip(runs[::2], runs[1::2], strict=True):
+        ids.extend([tile] * min(count, CHUNK_TILES**2 - len(ids)))
+    return ids

@@ -1,0 +1,252 @@
+"""The client's copy of one world, and the application's interface to it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, Generic
+
+from connserver.client.events import RoomLost
+from connserver.client.inputs import Inputs
+from connserver.client.room import Room
+from connserver.client.shares import S, local_time
+from connserver.client.timeline import ease
+from connserver.client.worlds.entity import Entity
+from connserver.client.worlds.inputs import WALK, AvatarInputs
+from connserver.client.worlds.link import Link
+from connserver.client.worlds.tiles import CHUNK_TILES, ChunkLoader, WorldMap
+from connserver.client.worlds.trajectory import is_teleport
+from connserver.errors import SessionExpired, SessionKicked, SessionOver, SessionReplaced
+from connserver.protocol.model import Message, Value
+from connserver.protocol.world_state import WorldChanges, WorldState
+
+DELAY_TICKS: Final = 2
+MAX_STEER_DELAY_S: Final = 0.3
+UPKEEP_S: Final = 0.25
+EVENT_TYPES: Final = ("map", "chunk", "enter", "change", "leave", "event", "left")
+_END_REASONS: Final = {SessionExpired: "expired", SessionKicked: "kicked", SessionReplaced: "replaced"}
+
+
+class World(Generic[S]):
+    """The client's view of a [world](worlds.md), returned by `Client.world`.
+
+    It survives border crossings, reconnects, failovers and `login_again`. Movement is not predicted.
+
+    * `name`: the world's name.
+    * `me`: the player's avatar, an `Entity` that is also in `entities`.
+    * `map`: the `WorldMap` that the avatar is on.
+    * `gone`: "" while the client is in the world, and then why it is not: `left` by `leave`, `replaced` by
+      another session of the user, `removed` by the game, `lost` if it could not be rejoined after a new
+      login, or `closed`, `expired` or `kicked` if the session has ended.
+
+    Example:
+
+        realm = await me.world("realm")
+        realm.on("event", lambda event: print(event.name, event.fields))
+        realm.walk_to(40, 30)
+        print(realm.me.fields, realm.of_kind("monster"))
+    """
+
+    me: Entity[S]
+    map: WorldMap
+
+    def __init__(self, name: str, link: Link, *, chunks: bool = True) -> None:
+        self.name = name
+        self.gone = ""
+        self._link = link
+        self._room: Room[Any]
+        self._state = WorldState()
+        self._entities: dict[str, Entity[Any]] = {}
+        self._listeners: dict[str, list[Callable[[Any], object]]] = {}
+        self._inputs = AvatarInputs(link)
+        self._rejections = Inputs(name)
+        self._loader = ChunkLoader(name, link)
+        self._loads_chunks = chunks
+        self._upkeep: asyncio.TimerHandle | None = None
+        self._place = ("", "", "")
+        """The name, instance and digest of the map."""
+        self._delay = self._eased_at = 0.0
+
+    # --- for the application --------------------------------------------------------------------------------
+
+    @property
+    def entities(self) -> Mapping[str, Entity[Any]]:
+        """The entities in view, by ID. It changes whenever the task awaits something."""
+        return self._entities
+
+    def of_kind(self, kind: str, /) -> list[Entity[Any]]:
+        """Return the entities of one kind that are in view. With generated types, their fields are typed."""
+        return [entity for entity in self._entities.values() if entity.kind == kind]
+
+    @property
+    def render_time(self) -> float:
+        """The server time at which other entities are drawn now: about two ticks and a round trip ago."""
+        now, latency = local_time(), self._link.rtt() / 2
+        goal = latency + min(latency, MAX_STEER_DELAY_S) + DELAY_TICKS / self._state.description["hz"]
+        self._delay = ease(self._delay, goal, now - self._eased_at) if self._delay else goal
+        self._eased_at = now
+        return self._link.now() - self._delay
+
+    def on(self, type: str, listener: Callable[[Any], object]) -> Callable[[], None]:
+        """Add a listener, and return a function that removes it.
+
+        * `enter`, `change`, `leave`: an `Entity` has come into view, has a new route or field values, or has
+          left the view. A listener for `enter` is called at once for the current entities.
+        * `event`: a `WorldEvent`.
+        * `map`: the `WorldMap`, at once and whenever the map, its instance or its tiles change.
+        * `chunk`: `(x, y, size)` of a square of the map that has loaded.
+        * `left`: the value of `gone`. This is the last event.
+        """
+        if type not in EVENT_TYPES:
+            raise ValueError(f"a world has no event type {type!r}; use one of {', '.join(EVENT_TYPES)}")
+        listeners = self._listeners.setdefault(type, [])
+        listeners.append(listener)
+        current: dict[str, Iterable[object]] = {
+            "map": [self.map],
+            "enter": list(self._entities.values()),
+            "left": [self.gone] if self.gone else [],
+        }
+        for value in current.get(type, ()):
+            listener(value)
+
+        def stop() -> None:
+            if listener in listeners:
+                listeners.remove(listener)
+
+        return stop
+
+    def walk_to(self, x: float, y: float) -> int:
+        """Walk to a point along a path that the server finds, and return the input's number."""
+        self._inputs.release()
+        return self.input(WALK, x=x, y=y)
+
+    def steer(self, dx: float, dy: float) -> None:
+        """Walk in the nearest of eight directions until the next call; (0, 0) stops.
+
+        Only changes are sent, so it can be called on every frame.
+        """
+        held = self._inputs.held
+        self._inputs.hold(dx, dy)
+        if self._inputs.held != held:
+            self._update()
+
+    def input(self, method: str, /, **fields: Value) -> int:
+        """Send an input to a fast method of the avatar, and return its number.
+
+        While the client is reconnecting, the input is dropped and the number is 0. If the server rejects it,
+        the client logs a warning. Raises `ClientError` if the fields are not a valid message of up to 4 KiB.
+        """
+        self._link.check_input(self._state.zone, method, fields)
+        return 0 if self.gone else self._inputs.send(method, fields, self.render_time)
+
+    async def call(self, method: str, /, **fields: Value) -> Message:
+        """Call a method of the avatar, and return the fields of its result. It raises as `Room.call` does."""
+        return await self._room.call(method, **fields)
+
+    async def leave(self) -> None:
+        """Leave the world."""
+        self._end("left")
+        await self._room.leave()
+
+    # --- for the client -------------------------------------------------------------------------------------
+
+    async def _watch(self) -> None:
+        """End when the room that stands for the membership does."""
+        try:
+            async for event in self._room.events():
+                if isinstance(event, RoomLost):
+                    self._end("lost")
+                    return
+            self._end(self._room._end_reason or "closed")
+        except (
+            Exception
+        ) as error:  # whatever has ended the session, which the application gets from its calls
+            self._end(_END_REASONS.get(type(error), "lost") if isinstance(error, SessionOver) else "lost")
+
+    def _end(self, reason: str) -> None:
+        if not self.gone:
+            self.gone = reason
+            if self._upkeep is not None:
+                self._upkeep.cancel()
+            self._notify("left", [reason])
+
+    def _restart(self) -> None:
+        """Prepare for a new connection."""
+        self._state.restart()
+        self._inputs.redirect("")
+        self._loader.loading.clear()
+
+    def _receive(self, frame: Message) -> bool:
+        """Apply a frame. Returns False if it is from a zone that the avatar has left."""
+        state, inputs = self._state, self._inputs
+        avatar = state.entities.get(state.avatar) if inputs.held != (0, 0) else None
+        before = (avatar.route, avatar["speed"]) if avatar else None
+        changes = None if self.gone else state.apply(frame)
+        if changes is None:
+            return False
+        inputs.acknowledge(state.ack)
+        if changes.is_whole:
+            inputs.redirect(state.zone)
+            self._set_map(state.description["map"])
+        self._apply(changes)
+        if avatar and before and (avatar["speed"] != before[1] or is_teleport(before[0], avatar.route)):
+            inputs.steer_again()
+        if changes.is_whole:
+            self.me = self._entities[state.avatar]
+        if changes.is_whole or before:
+            self._update()
+        return True
+
+    def _set_map(self, description: Mapping[str, Any]) -> None:
+        place = description["name"], description["instance"], description["digest"]
+        if place[:2] != self._place[:2]:
+            for entity in self._entities.values():
+                entity._trajectory = None
+        if place != self._place:
+            self._place, self.map = place, WorldMap(description, self._loader.chunks)
+            self._notify("map", [self.map])
+
+    def _apply(self, changes: WorldChanges) -> None:
+        entities, avatar, now = self._entities, self._state.avatar, self._link.now
+        left = [entities.pop(seen.id) for seen in changes.left]
+        for seen in changes.entered:
+            entities[seen.id] = Entity(seen, now, now if seen.id == avatar else self._read_render_time)
+        for seen in changes.changed:
+            if (entity := entities[seen.id])._trajectory is not None:
+                entity._follow_route(is_avatar=seen.id == avatar)
+        if self._listeners:
+            self._notify("leave", left)
+            self._notify("enter", (entities[seen.id] for seen in changes.entered))
+            self._notify("change", (entities[seen.id] for seen in changes.changed))
+            self._notify("event", changes.events)
+
+    def _read_render_time(self) -> float:
+        return self.render_time
+
+    def _chunk_answered(self, reply: Message) -> None:
+        key = self._loader.answered(reply)
+        if key is not None and key[0] == self.map.digest:
+            self._notify("chunk", [(key[1] * CHUNK_TILES, key[2] * CHUNK_TILES, CHUNK_TILES)])
+        self._update()
+
+    def _update(self) -> None:
+        """Send the inputs that are due, and load the chunks around the avatar. An idle bot has no timer."""
+        if self.gone:
+            return
+        self._inputs.flush()
+        if self._loads_chunks:
+            self._loader.load_around(self.map, *self.me.position, self._state.description["sight"])
+        if self._upkeep is None and (self._loads_chunks or self._inputs.needs_upkeep):
+            self._upkeep = asyncio.get_running_loop().call_later(UPKEEP_S, self._on_upkeep)
+
+    def _on_upkeep(self) -> None:
+        self._upkeep = None
+        self._update()
+
+    def _notify(self, event_type: str, values: Iterable[object]) -> None:
+        """Listeners run after the whole frame has been applied, and their exceptions go to the event loop."""
+        if listeners := self._listeners.get(event_type):
+            call_soon = asyncio.get_running_loop().call_soon
+            for value in values:
+                for listener in listeners:
+                    call_soon(listener, value)

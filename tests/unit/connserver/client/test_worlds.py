@@ -1,0 +1,221 @@
+"""Worlds in the Python client, with a fake transport and clock."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgpack
+import pytest
+
+from connserver.client import Client, ClientError, SyncClient, shares, shell
+from connserver.client.clock import Clock
+from connserver.client.compact import decode_world_frame
+
+VECTORS = json.loads((Path(__file__).parents[3] / "clients" / "world_vectors.json").read_text())
+FIRST = VECTORS["worlds"][0]["steps"][0]["receive"]
+ZONE = FIRST["room"]
+
+
+class Gateway:
+    """Answers logins, joins, leaves and the method `echo`, and records what it is sent."""
+
+    received_at = 0.0
+
+    def __init__(self, monkeypatch, rtt=0.0):
+        self.now, self.first, self.sent, self.is_expired = 100.0, FIRST, [], False
+        monkeypatch.setattr(shell, "open_transport", self.open)
+        monkeypatch.setattr(shares, "time", SimpleNamespace(monotonic=lambda: self.now))
+        monkeypatch.setattr(Clock, "read", lambda clock, now: self.now + VECTORS["offset"])
+        monkeypatch.setattr(Clock, "sample", lambda clock, *sample: setattr(clock, "rtt", rtt))
+
+    async def open(self, address, encoding, tls, turn, received, lost):
+        self.receive, self.lose = received, lost
+        return self
+
+    def close(self):
+        pass
+
+    def send(self, message):
+        self.sent.append(message)
+        if isinstance(message, dict):
+            asyncio.get_running_loop().call_soon(self.answer, message)
+
+    def answer(self, message):
+        msg, is_join = message["msg"], message["msg"] == "room.join"
+        reply = {"msg": msg, "status": 0, "id": message.get("id"), "resume": "token", "time_ms": 1}
+        if msg == "session.resume" and self.is_expired:
+            reply |= {"status": 1, "error": "session_expired"}
+        if is_join and message["room"] == "realm":
+            self.receive(self.first)
+            reply["key"] = "me"
+        if msg not in ("time", "realm.chunk"):
+            self.receive(reply)
+        if msg == "session.resume" and not self.is_expired:
+            self.receive(self.first)
+
+    def requests(self, msg):
+        return [each for each in self.sent if isinstance(each, dict) and each["msg"] == msg]
+
+    def take_inputs(self):
+        inputs = [each for each in self.sent if isinstance(each, list)]
+        self.sent = [each for each in self.sent if isinstance(each, dict)]
+        return inputs
+
+
+@asynccontextmanager
+async def entered(**options):
+    async with Client("127.0.0.1:1", user="ann", **options) as client:
+        yield client, await client.world("realm")
+
+
+async def until(condition):
+    async with asyncio.timeout(10):
+        while not condition():
+            await asyncio.sleep(0)
+
+
+def perform(step, gateway, world):
+    if "receive" in step:
+        gateway.receive(step["receive"])
+    elif "steer" in step:
+        world.steer(*step["steer"])
+    elif "walk_to" in step:
+        world.walk_to(*step["walk_to"])
+    elif "input" in step:
+        world.input(step["input"], **step["args"])
+    elif "upkeep" in step:
+        world._update()
+
+
+@pytest.mark.parametrize("scenario", VECTORS["worlds"], ids=lambda scenario: scenario["name"])
+def test_vectors(monkeypatch, scenario):
+    gateway, (first, *steps) = Gateway(monkeypatch, scenario["rtt"]), scenario["steps"]
+    gateway.first, told = first["receive"], []
+    is_predicted = any("steer" in step for step in steps)
+
+    def name_of(value):
+        return getattr(value, "id", None) or value.name
+
+    async def run():
+        async with entered() as (_, world):
+            world._upkeep.cancel()
+            for kind in ("map", "enter", "change", "leave", "event"):
+                world.on(kind, lambda value, kind=kind: told.append([kind, name_of(value)]))
+            for step in [{**first, "receive": {"msg": "keepalive"}}, *steps]:
+                gateway.now = step["at"]
+                perform(step, gateway, world)
+                await asyncio.sleep(0)
+                drawn = {key: [e.x, e.y, e.moving, e.direction] for key, e in world.entities.items()}
+                assert drawn.keys() == step.get("draw", drawn).keys()
+                for key, expected in step.get("draw", {}).items():
+                    assert world.entities[key].fields == expected["fields"]
+                    if key != "me" or not is_predicted:
+                        values = [expected[name] for name in ("x", "y", "moving", "direction")]
+                        assert drawn[key] == pytest.approx(values, abs=0.001), step
+                assert gateway.take_inputs() == step.get("sent", []), step
+                assert sorted(told) == sorted(step.get("told", [])), step
+                told.clear()
+
+    asyncio.run(run())
+
+
+def test_chunks_load_by_digest(monkeypatch):
+    gateway = Gateway(monkeypatch)
+
+    def answer(digest):
+        chunk = {"digest": digest, "solid": [1 << 12] * 32, "layers": [[7, 33, 2**31 + 9, 991]]}
+        gateway.receive({**gateway.requests("realm.chunk")[-1], "status": 0, **chunk})
+
+    async def run():
+        async with entered() as (_, world):
+            answer("old")
+            assert (world.map.is_free(12, 3), world.map.tile(0, 0, 0)) == (None, None)
+            assert len(gateway.requests("realm.chunk")) == 1
+            gateway.now += 1
+            world._update()
+            answer("d1")
+            assert [world.map.is_free(x, 3) for x in (-0.5, 12.9, 13)] == [False, False, True]
+            assert (world.map.tile("ground", 0.5, 1.5), world.map.tile(0, 1, 1)) == (7, 2**31 + 9)
+            with pytest.raises(ValueError, match="no layer roof; its layers are ground"):
+                world.map.tile("roof", 0, 0)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("is_expired", [False, True])
+def test_a_world_outlives_its_connection_and_session(monkeypatch, is_expired):
+    gateway = Gateway(monkeypatch)
+
+    async def run():
+        async with entered(login_again=True) as (_, world):
+            assert world.input("a") == 1
+            gateway.take_inputs()
+            gateway.is_expired, gateway.first = is_expired, {**FIRST, "epoch": 0, "room": "realm:other"}
+            gateway.lose("cut", 0)
+            assert world.input("b") == 0
+            await until(lambda: world.input("c"))
+            expected = [["realm:other", 1, "a"], ["realm:other", 2, "c"]]
+            assert [each[:3] for each in gateway.take_inputs()] == expected[is_expired:]
+        assert world.gone == "closed"
+
+    asyncio.run(run())
+
+
+def test_another_session_takes_over_and_the_world_is_joined_again(monkeypatch, caplog):
+    gateway = Gateway(monkeypatch)
+
+    async def run():
+        async with entered() as (client, world):
+            reasons = []
+            world.on("left", reasons.append)
+            assert await client.world("realm") is world
+            assert world.of_kind("orc") == [world.entities["orc"]]
+            gateway.receive({"msg": "room.rejected", "room": ZONE, "method": "a", "error": "refused"})
+            assert "input a was rejected" in caplog.text
+            gateway.receive({"msg": "room.left", "room": "realm", "reason": "replaced"})
+            await until(lambda: reasons)
+            gateway.receive(FIRST)
+            assert (reasons, world.input("a"), client._session.rooms) == (["replaced"], 0, {})
+            again = await client.world("realm", chunks=False)
+            assert (again.me.fields["gold"], len(gateway.requests("realm.chunk"))) == (100, 1)
+
+    asyncio.run(run())
+
+
+def test_rooms_and_worlds_are_not_confused(monkeypatch):
+    gateway = Gateway(monkeypatch)
+
+    async def run():
+        async with Client("127.0.0.1:1") as client:
+            with pytest.raises(ClientError, match="lobby is a room, not a world"):
+                await client.world("lobby")
+            with pytest.raises(ClientError, match="realm is a world: use `world`"):
+                await client.join("realm")
+            assert (await client.world("realm")).me.position == (10.5, 10.5)
+            assert [each["room"] for each in gateway.requests("room.leave")] == ["lobby", "realm"]
+
+    asyncio.run(run())
+
+
+def test_the_blocking_client(monkeypatch):
+    gateway = Gateway(monkeypatch)
+    with SyncClient("127.0.0.1:1") as client:
+        world = client.world("realm")
+        assert client.world("realm") is world
+        assert (world.me.x, world.entities["orc"].fields, world.map.name) == (10.5, {"hp": 10}, "land")
+        assert (world.walk_to(1, 2), gateway.take_inputs()[0][3]) == (1, {"x": 1, "y": 2})
+        frame = {"msg": "room.shared", "room": ZONE, "events": [["said", "orc", 150, 200, {}]]}
+        world._run(lambda: gateway.receive(frame))
+        assert ([(event.name, event.x) for event in world.events()], world.events()) == ([("said", 1.5)], [])
+        world.leave()
+        assert world.gone == "left"
+
+
+def test_a_binary_frame_is_read_as_json_would_be():
+    assert decode_world_frame(msgpack.packb({"set": [b"\xff", 0.1]})) == {"set": ["/w==", 0.1]}
+    with pytest.raises(ClientError, match="invalid frame"):
+        decode_world_frame(b"\x81\xa1")
