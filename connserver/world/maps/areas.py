@@ -1,14 +1,12 @@
-"""A spatial index of a map's areas, for the ones at a point or along a route."""
+"""A spatial index of a map's areas, for the ones at a point."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import pairwise, product
-from math import hypot
+from itertools import product
 from typing import Final
 
-from connserver.world.maps.grid import TOUCH
-from connserver.world.maps.objects import MapObject, is_area, line_crossings
+from connserver.world.maps.objects import MapObject, is_area
 
 CELL_TILES: Final = (8, 64, 512, 4096)
 """The cell sizes of the index. An area is listed in the finest grid in which it spans few cells."""
@@ -48,40 +46,3 @@ class AreaIndex:
             return []
         objects = self._objects
         return [objects[number] for number in sorted(numbers) if objects[number].contains(x, y)]
-
-    def along(self, route: Sequence[float]) -> list[tuple[float, MapObject]]:
-        """Return the distance and the area of each step from outside an area into it, nearest first."""
-        if not self._grids:
-            return []
-        entries: list[tuple[float, int]] = []
-        walked = 0.0
-        for index in range(0, len(route) - 3, 2):
-            x0, y0, x1, y1 = route[index : index + 4]
-            left, top, right, bottom = min(x0, x1), min(y0, y1), max(x0, x1), max(y0, y1)
-            numbers: set[int] = set()
-            for size, grid in self._grids.items():
-                for cell in self._cells(size, left, top, right, bottom):
-                    numbers.update(grid.get(cell, ()))
-            length = hypot(x1 - x0, y1 - y0)
-            for number in numbers:
-                area = self._objects[number]
-                if left - area.width <= area.x <= right and top - area.height <= area.y <= bottom:
-                    entries += ((walked + t * length, number) for t in _entries(area, x0, y0, x1, y1))
-            walked += length
-        return [(distance, self._objects[number]) for distance, number in sorted(entries)]
-
-
-def _entries(area: MapObject, x0: float, y0: float, x1: float, y1: float) -> Iterator[float]:
-    """Yield the fractions of a line at which it enters the area."""
-    was_inside = area.contains(x0, y0)
-    crossings = sorted(t for t in line_crossings(area, x0, y0, x1, y1) if 0 < t < 1)
-    for begin, end in pairwise((0.0, *crossings, 1.0)):
-        if end - begin > TOUCH:
-            middle = (begin + end) / 2
-            is_inside = area.contains(x0 + (x1 - x0) * middle, y0 + (y1 - y0) * middle)
-            if is_inside and not was_inside:
-                yield begin
-            was_inside = is_inside
-    # A line that ends on the area's edge must report it, because the next line will start inside.
-    if not was_inside and area.contains(x1, y1):
-        yield 1.0

@@ -26,7 +26,17 @@ class TileMap:
 
     Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points down. A route is a flat
     list of points, `[x0, y0, x1, y1, ...]`. `tile_size` is in pixels, and `origin` is the position that
-    tile (0, 0) has in Tiled, which is negative if an infinite map extends up or to the left.
+    tile (0, 0) has in Tiled, which is negative if an infinite map extends up or to the left. `objects` lists
+    its `MapObject`s, and `properties` are the map's custom properties. See [Maps](maps.md).
+
+    Example:
+
+        from connserver.world import TileMap
+
+        yard = TileMap.from_text("..#..\\n.....")
+        assert (yard.width, yard.height) == (5, 2)
+        assert not yard.is_free(2.5, 0.5)
+        assert yard.find_path(0.5, 0.5, 4.5, 0.5) is not None
     """
 
     def __init__(self, contents: Contents) -> None:
@@ -127,13 +137,6 @@ class TileMap:
     def objects_at(self, x: float, y: float) -> Sequence[MapObject]:
         """Return the objects that contain a point of the map."""
         return self._areas.at(x, y)
-
-    def objects_along(self, route: Sequence[float]) -> list[tuple[float, MapObject]]:
-        """Return (distance along the route, object) for each entry into an area, nearest first.
-
-        An area that contains the start is listed only if the route leaves it and comes back.
-        """
-        return self._areas.along(route)
 
     def chunk(self, cx: int, cy: int) -> Chunk:
         """Return the 32 × 32 tiles from (32 cx, 32 cy) for clients. The result is shared: don't modify it."""

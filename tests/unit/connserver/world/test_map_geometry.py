@@ -178,25 +178,6 @@ AREAS = [
 ]
 
 
-@pytest.mark.parametrize(
-    ("route", "expected"),
-    [
-        ([0, 3, 30, 3], [(7, "box"), (12, "pond"), (21.5, "cup")]),
-        ([19, 1, 29, 1], [(1.5, "cup"), (5.5, "cup")]),
-        ([0, 0, 0, 3, 7, 3, 9, 3], [(10, "box")]),
-        ([0, 3, 7, 3], [(7, "box")]),
-        ([7, 3, 9, 3], []),
-        ([11, 3, 10, 3], []),
-        ([10, 3, 9, 3], [(0, "box")]),
-        ([8, 3, 8, 6, 8, 3], [(5, "box")]),
-        ([8, 3], []),
-    ],
-)
-def test_entries_into_areas(route: list[float], expected: list[tuple[float, str]]) -> None:
-    entries = AreaIndex(AREAS, 40, 10).along(route)
-    assert [(round(distance, 6), area.name) for distance, area in entries] == expected
-
-
 def test_the_index_finds_what_a_scan_finds() -> None:
     index = AreaIndex(AREAS, 40, 10)
     for x, y in product(range(80), range(20)):
@@ -211,7 +192,6 @@ def test_characters_become_objects() -> None:
         ("start", (0.5, 1.5)),
     ]
     assert tiles.objects_at(0.9, 1) == [tiles.objects[1]]
-    assert tiles.objects_along([0.5, 0.5, 2.5, 0.5]) == [(1.5, tiles.objects[0])]
 
 
 def test_chunks_reproduce_the_map() -> None:
