@@ -56,6 +56,12 @@ class Entity(Object):
                 if self.nearest(Avatar, 3) is None:
                     self.wander(4, speed=1)
                 return 2.0
+
+        @meadow.avatar("shepherd")
+        class Shepherd(Avatar):
+            @method("meadow.breed")
+            def breed(self, ctx: Context) -> None:
+                self.spawn(Sheep, at=(self.x + 5, self.y), wool=0)
     """
 
     DECLARATION: ClassVar[EntityDeclaration]
@@ -160,7 +166,10 @@ class Entity(Object):
     # --- other entities ---
 
     def neighbors(self, kind: type[E], radius: float) -> list[E]:
-        """Return the other entities of a class within `radius`, nearest first. It is at most the `sight`."""
+        """Return the other entities of a class or its subclasses within `radius`, nearest first.
+
+        They are read-only copies. `radius` can be at most the world's `sight`.
+        """
         return running.get().entities.neighbors(self, kind, radius)
 
     def nearest(self, kind: type[E], radius: float) -> E | None:
@@ -215,10 +224,10 @@ class Entity(Object):
     # --- movement ---
 
     def walk_to(self, x: float, y: float, *, speed: float | None = None) -> bool:
-        """Start walking to a point, around obstacles. Returns False, and changes nothing, if there is no
-        path.
+        """Start walking to a point, around obstacles.
 
-        The search covers 48 tiles in each direction; walk longer distances in stages.
+        Returns False, and changes nothing, if there is no path. The search covers 48 tiles in each direction;
+        walk longer distances in stages.
         """
         now = running.get().now
         points = self.tiles.find_path(*self._free_position(now), x, y) if isfinite(x + y) else None
@@ -240,9 +249,7 @@ class Entity(Object):
         return is_on_course or self.walk_to(x, y, speed=speed)
 
     def wander(self, radius: float, *, speed: float | None = None) -> None:
-        """Walk to a random point within `radius` of the spawn position on each axis, unless already
-        walking.
-        """
+        """Unless already walking, walk to a random point within `radius` of the spawn position, per axis."""
         uniform = running.get().random.uniform
         for _ in range(0 if self.is_moving else WANDER_ATTEMPTS):
             x, y = self.spawn_x + uniform(-radius, radius), self.spawn_y + uniform(-radius, radius)

@@ -8,5 +8,6 @@ from connserver.plugin.http_answers import HttpAnswer
 from partition.testing.client import Client
 from partition.testing.steps import Step
 from partition.testing.world import TestWorld
+from partition.testing.world_view import WorldView
 
-__all__ = ["Client", "HttpAnswer", "Step", "TestWorld"]
+__all__ = ["Client", "HttpAnswer", "Step", "TestWorld", "WorldView"]

@@ -20,6 +20,7 @@ class WorldView:
 
     Example:
 
+        from connserver import Plugin
         from connserver.world import Avatar, TileMap, World
 
         plugin = Plugin("park", "1.0")
@@ -54,6 +55,11 @@ class WorldView:
         """The name of the avatar's map."""
         return str(self._state.description["map"]["name"])
 
+    @property
+    def instance(self) -> str:
+        """The name of the instance of that map, or "" for the shared one."""
+        return str(self._state.description["map"]["instance"])
+
     def entities(self, kind: str = "") -> list[dict[str, Any]]:
         """Return the other entities in view, or those of one kind, nearest first."""
         me, state = self.me, self._state
@@ -81,6 +87,10 @@ class WorldView:
     def walk_to(self, x: float, y: float) -> None:
         """Send the input `avatar.walk`, as a click on this point does."""
         self.input("avatar.walk", x=x, y=y)
+
+    def steer(self, dx: int, dy: int) -> None:
+        """Send the input `avatar.steer`, as keys do. The avatar walks for up to two seconds; (0, 0) stops."""
+        self.input("avatar.steer", dx=dx, dy=dy)
 
     def leave(self) -> None:
         """Leave the world. Raises `ClientError` if the client is not in it."""

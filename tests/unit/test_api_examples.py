@@ -57,6 +57,7 @@ def test_every_public_name_is_in_the_reference() -> None:
         "connserver",
         "connserver.plugin",
         "connserver.parts",
+        "connserver.world",
         "partition.testing",
         "connserver.client",
     )
@@ -139,6 +140,11 @@ def use(plugin: Plugin, until_s: float) -> None:
         for declared, function in room.methods:
             reply = ann.call(declared.name, room=joined, **arguments(function, bob.oid, given=3))
             assert reply["status"] == 0 or reply["error"] == "refused", reply
+    for name, declared in world._cluster.plugins.worlds.items():
+        view = ann.world(name)
+        for method_name in declared.methods:
+            if not method_name.startswith("avatar."):
+                assert view.call(method_name)["status"] == 0
     for http in plugin.http_routes:
         body = b'{"text": "hi"}'
         headers = {"X-Signature": hmac.new(b"sesame", body, "sha256").hexdigest()}

@@ -1,0 +1,73 @@
+"""The examples of docs/worlds.md do what the page says."""
+
+from __future__ import annotations
+
+from connserver import Plugin
+from partition.testing import TestWorld
+from tests.support.docs import python_blocks
+
+FIRST, GARDEN, FOREST, MARKET, INN, OFFICE, TEST = python_blocks("worlds.md")
+PREAMBLE = FIRST.partition("tiles =")[0]
+
+
+def run(code: str) -> dict:
+    names = {"__name__": __name__}
+    exec(compile(code, "worlds.md", "exec", dont_inherit=True), names)
+    return names
+
+
+def start(example: str) -> TestWorld:
+    plugin: Plugin = run(PREAMBLE + example)["plugin"]
+    return TestWorld([plugin])
+
+
+def test_the_first_world_passes_its_test() -> None:
+    assert len(FIRST.splitlines()) <= 30
+    run(TEST)["test_an_apple_is_picked_once"](run(FIRST)["plugin"])
+
+
+def test_a_flower_costs_a_seed_and_blooms() -> None:
+    world = start(GARDEN)
+    ann = world.login("ann").world("garden")
+    assert [ann.call("garden.plant").get("code") for _ in range(2)] == [None, "no_seeds"]
+    world.advance(61)
+    assert [flower["color"] for flower in ann.entities("flower")] == ["red"]
+    assert [event.name for event in ann.events()] == ["bloomed"]
+
+
+def test_the_wolf_bites_once_a_second() -> None:
+    world = start(FOREST)
+    ann = world.login("ann").world("forest")
+    world.advance(6)
+    assert 80 <= ann.me["hp"] <= 90
+    world.check()
+
+
+def test_a_refused_gift_is_refunded() -> None:
+    world = start(MARKET)
+    ann, bob = (world.login(name).world("market") for name in ("ann", "bob"))
+    replies = [ann.call("market.give", to=bob.me["id"], gold=40) for _ in range(2)]
+    world.advance(0.5)
+    assert [reply.get("code") for reply in replies] == [None, "purse_full"]
+    assert (ann.me["gold"], bob.me["gold"]) == (60, 140)
+
+
+def test_each_guest_has_a_cellar() -> None:
+    world = start(INN)
+    guests = [world.login(name).world("inn") for name in ("ann", "bob")]
+    for guest in guests:
+        guest.walk_to(4.5, 0.5)
+    world.advance(2)
+    assert [[entity["kind"] for entity in guest.entities()] for guest in guests] == [["rat"], ["rat"]]
+    guests[0].steer(-1, 0)
+    world.advance(2)
+    assert [(guest.map, guest.instance) for guest in guests] == [("town", ""), ("cellar", guests[1].me["id"])]
+
+
+def test_colleagues_hear_each_other() -> None:
+    world = start(OFFICE)
+    ann, bob = (world.login(name).world("office") for name in ("ann", "bob"))
+    ann.call("office.say", text="hello")
+    world.advance(0.5)
+    assert [event.fields for event in bob.events()] == [{"text": "hello"}]
+    assert bob.entities()[0]["name"] == "ann"
