@@ -12,6 +12,8 @@ from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.cluster.admin_api.status import GetStatus, OperationStatus, Status, describe_operation
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.release import release
 from connserver.errors import ClusterError
 
 POLL_INTERVAL_S: Final = 0.2
@@ -31,6 +33,16 @@ def continuing(say: Callable[[str], None]) -> Iterator[None]:
         with suppress(OSError):  # the reader of a pipe gets the signal too
             say(f"{CONTINUES}.")
         raise
+
+
+def refuse_previous_release(status: Status) -> None:
+    """Raise ClusterError if this host may run 4ef248e, which neither lists nor finishes operations."""
+    version = next((node.version for node in status.nodes if node.name == status.answered_by), "")
+    if status.level < FeatureLevel.INPUTS and version != release():
+        raise ClusterError(
+            f"this host runs version {version}, and this is {release()}: use the cs-cluster of that version, "
+            "or run `cs-cluster upgrade` first"
+        )
 
 
 def follow(

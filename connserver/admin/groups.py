@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from connserver.admin.client import Admin
-from connserver.admin.following import follow
+from connserver.admin.following import follow, refuse_previous_release
 from connserver.admin.group_ports import next_ports
 from connserver.admin.operations import Effect, Group, Progress, operation
 from connserver.admin.polling import POLL_INTERVAL_S
@@ -24,7 +24,6 @@ from connserver.cluster.admin_api.base import AdminRecord, Request
 from connserver.cluster.admin_api.status import GetStatus, Status, describe_operation
 from connserver.cluster.admin_api.topology import SPLIT_STEP, PrepareGroup, ReserveSplit
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.cluster.release import release
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.protocol.ids import Groups
 
@@ -94,8 +93,7 @@ def _start_split(admin: Admin, status: Status, group: int, approve: Callable[[Sp
     from gossip.admin.upgrade import refuse_unfinished
 
     refuse_unfinished(status.level, FeatureLevel.SPLIT)
-    if all(node.version != release() for node in status.nodes):  # release 4ef248e would not finish the split
-        refuse_unfinished(status.level, FeatureLevel.INPUTS)
+    refuse_previous_release(status)
     before = admin.groups
     after, new = groups_after_split(before, group), len(before)
     if absent := [name for name in status.groups[group].replicas if name not in live_nodes(status)]:

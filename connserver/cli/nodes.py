@@ -6,6 +6,7 @@ from typing import Final
 
 import click
 
+from connserver.admin.client import Admin
 from connserver.admin.nodes.changes import (
     Callbacks,
     NodePlan,
@@ -17,6 +18,7 @@ from connserver.admin.nodes.changes import (
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin, load
 from connserver.cli.output import echo
+from connserver.config import Locations
 
 ADDRESS: Final = "HOST[:PORT]"
 
@@ -79,7 +81,9 @@ def remove(context: click.Context, name: str, cancel: bool, yes: bool, detach: b
     Example:
       cs-cluster node remove n4
     """
-    with admin(context) as cluster:
+    config = load(context)
+    # Lazy, because a removal that is finishing may be restarting this node.
+    with Admin(config, Locations(config), lazy=True) as cluster:
         if cancel:
             cancel_removal(cluster, name, callbacks=_callbacks(context, yes=yes))
         else:

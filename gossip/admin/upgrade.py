@@ -28,7 +28,7 @@ def refuse_unfinished(level: int, needed: FeatureLevel = FeatureLevel.RECONFIGUR
     if level < needed:
         what = (
             "groups can be divided"
-            if needed >= FeatureLevel.SPLIT
+            if needed == FeatureLevel.SPLIT
             else "the nodes that have groups can change"
         )
         raise ClusterError(

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from connserver.admin.client import Admin
-from connserver.admin.following import follow
+from connserver.admin.following import follow, refuse_previous_release
 from connserver.admin.host.prerequisites import few_nodes
 from connserver.admin.nodes.forecast import forecast_from
 from connserver.admin.nodes.node_list import ConfigLoader, NodeEdit, NodeList
@@ -131,6 +131,7 @@ class _NodeChange:
             raise ClusterError(f"there is no node {name}; the nodes are {', '.join(self._active)}")
         if self._list.local_nodes == [name] and len(self._nodes) > 1:
             raise ClusterError(f"{name} runs on this machine: run this command on another one")
+        refuse_previous_release(self._status)
         self._removed = name
         if name in self._active and self._needs_draining():
             self._nodes[name] = replace(self._nodes[name], leaving=True, removing=True)
@@ -210,8 +211,12 @@ class _NodeChange:
             latest.apply(latest.plan(latest.active.nodes, removed=self._removed), self._say)
 
     def _needs_draining(self) -> bool:
-        """Whether the removed node runs and has groups, which it keeps until other nodes have them."""
-        return self._has_groups(self._removed) and self._is_running(self._removed)
+        """Whether the removed node runs and has groups, which it keeps until other nodes have them.
+
+        A node that is drained already is left to the cluster, whose own change would race with this one.
+        """
+        is_begun = self._active[self._removed].removing
+        return (is_begun or self._has_groups(self._removed)) and self._is_running(self._removed)
 
     def _has_groups(self, name: str) -> bool:
         return any(name in group.replicas for group in self._status.groups)

@@ -37,6 +37,7 @@ from connserver.config.differences import Difference, differences
 from connserver.config.node_tables import names_of, with_groups, with_leaving, with_node, without_node
 from connserver.config.shared import shared_text, with_shared
 from connserver.errors import ClusterError
+from connserver.storage.lock import LOCK_FILE, is_locked
 from connserver.supervisor.node_settings import read_settings, with_dsn
 from connserver.util.text_file import decode_text, encode_like
 
@@ -117,14 +118,20 @@ class NodeList:
             follow_change(self._admin, edit.change, self._snapshot, number, say)
 
     def _snapshot_with_placement(self) -> Snapshot:
-        """Read a snapshot. A node that has just started does not know the placement yet."""
+        """Read a snapshot. A node may be restarting, and then does not know the placement at first."""
 
         def poll() -> Snapshot | None:
-            snapshot = read_snapshot(self._admin)
+            try:
+                snapshot = read_snapshot(self._admin)
+            except ClusterError:
+                if is_locked(self._admin.locations.cluster_dir / LOCK_FILE):  # the supervisor runs
+                    return None
+                raise
             return snapshot if all(group.replicas for group in snapshot.status.groups) else None
 
         snapshot = until(poll, PLACEMENT_TIMEOUT_S)
         if snapshot is None:
+            read_snapshot(self._admin)  # raises the reason if no gossip process answers
             raise ClusterError("the cluster has not placed its groups yet; `cs-cluster status` says why")
         return snapshot
 

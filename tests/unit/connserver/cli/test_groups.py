@@ -150,7 +150,7 @@ def test_the_command_gives_up_on_a_blocked_split(cluster: Cluster, monkeypatch: 
 
 @pytest.mark.parametrize(
     ("change", "words"),
-    [({"state": "dead"}, "n1 is not running"), ({"version": "0.1.0+old"}, "when the upgrade is finished")],
+    [({"state": "dead"}, "n1 is not running"), ({"version": "0.1.0+old"}, "run `cs-cluster upgrade` first")],
 )
 def test_a_split_that_the_cluster_could_not_finish_does_not_start(
     cluster: Cluster, change: dict[str, str], words: str

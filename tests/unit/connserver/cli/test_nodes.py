@@ -21,6 +21,7 @@ from connserver.config import Locations, Overrides, load_cluster
 from connserver.config.active_settings import InForce, NodeSettings, store_settings
 from connserver.config.shared import changes, digest_of, nodes_in, removing_in, shared_text, without_node_in
 from connserver.errors import ClusterError
+from connserver.storage.lock import StateLock
 from connserver.supervisor.node_settings import write_settings
 from tests.support.status import cluster_status, group_status, node_status
 
@@ -229,6 +230,22 @@ def test_during_an_upgrade_the_nodes_stay(world: World, words: tuple[str, ...]) 
     done = world.run(*words, "--yes")
     assert isinstance(done.exception, ClusterError) and not world.applied
     assert "then `cs-cluster upgrade --finish`" in str(done.exception)
+
+
+def test_a_removal_that_the_running_release_would_not_finish_is_refused(world: World) -> None:
+    world.level = FeatureLevel.SPLIT
+    assert "run `cs-cluster upgrade` first" in str(world.run("remove", "n3", "--yes").exception)
+    assert not world.applied
+
+
+def test_a_command_waits_while_its_node_restarts(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("connserver.admin.client.Admin.send", Mock(side_effect=ClusterError("no answer")))
+    monkeypatch.setattr(
+        "time.sleep", lambda seconds: monkeypatch.setattr("connserver.admin.client.Admin.send", world.send)
+    )
+    assert str(world.run("remove", "n3", "--yes", "--detach").exception) == "no answer"
+    with StateLock(Locations(world.config).cluster_dir):
+        assert world.run("remove", "n3", "--yes", "--detach").exit_code == 0
 
 
 def test_nothing_changes_without_a_yes(world: World) -> None:
