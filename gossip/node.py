@@ -377,7 +377,10 @@ class GossipNode:
         is_changed, effects = self.settings.update(cluster, routes, self.local_processes, now)
         self._effects += effects
         self._view.spreads |= self.settings.tracker.has_more_nodes
-        leaving, self._view.leaving = self._view.leaving, self.settings.tracker.leaving
+        leaving = self._view.leaving
+        # A process that does not know the successor of a leaving node yet would shrink groups to one replica.
+        if {*self.settings.tracker.named} <= {*self.identity.names}:
+            self._view.leaving = self.settings.tracker.leaving
         if is_changed or leaving != self._view.leaving:
             self._updates.changed(Urgency.AT_ONCE)
 

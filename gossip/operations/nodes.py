@@ -45,7 +45,8 @@ def _removal(seen: Observation, kind: str, name: str, *, is_named: bool) -> Step
     record = OperationRecord(kind, name, 2, 2, f"taking {name} out of the node list", cancel=cancel)
     # Served groups prove that the placement is current. A minority could supersede a change of the majority.
     others = [node for node in nodes_in(settings.text) if node != name]
-    has_majority = 2 * sum(cluster.states.get(node) == "alive" for node in others) > len(others)
+    uses = [use for node in others if (use := cluster.settings_of(node))]
+    has_majority = 2 * sum(use.running == settings.digest for use in uses) > len(others)
     is_settled = all(route.state == READY for route in seen.routes) and not restarting_nodes(seen)
     if not (has_majority and is_settled):
         return Step(record)

@@ -34,7 +34,15 @@ from connserver.config.active_settings import stored_settings
 from connserver.config.changes import Change
 from connserver.config.differences import Difference, differences, listed
 from connserver.config.serialization import without_secrets
-from connserver.config.shared import digest_of, nodes_in, read_at_start, shared_text, with_shared
+from connserver.config.shared import (
+    digest_of,
+    nodes_in,
+    read_at_start,
+    removing_in,
+    shared_text,
+    with_shared,
+    without_node_in,
+)
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import read_settings, write_settings
 
@@ -177,11 +185,16 @@ def follow_change(
     Raises ClusterError if a node fails, another change supersedes this one, or progress stops.
     """
     proposed = number, digest_of(change.text)
+    # The cluster drops a drained node by itself, which continues this change rather than superseding it.
+    drained = {without_node_in(change.text, node) for node in removing_in(change.text)}
     remaining, restarted_at = list(change.nodes), dict[str, float]()
     last_progress, since, is_reported = ("", 0, 0), time.monotonic(), False
     while remaining:
         snapshot, now = _try_snapshot(admin), time.monotonic()
         waiting_for = NO_ANSWER
+        if snapshot is not None and snapshot.settings.number > number and snapshot.settings.text in drained:
+            proposed = snapshot.settings.number, snapshot.settings.digest
+            remaining = [node for node in remaining if node in nodes_in(snapshot.settings.text)]
         if snapshot is not None and not _is_behind(snapshot.settings, proposed):
             waiting_for = ""
             for node in [*remaining]:

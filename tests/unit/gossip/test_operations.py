@@ -125,6 +125,14 @@ def test_a_replacement_finishes_after_a_crash_at_any_step(
     assert placement(mesh) == [{"n1", "n2", "n4"}]
 
 
+def test_a_replaced_node_keeps_its_groups_until_its_successor_runs() -> None:
+    mesh = OperationsMesh()
+    mesh.propose(settings(*NODES, "n4", removing="n3"))
+    mesh.until(lambda: mesh.operations().keys() == {"add", "replace"} and len(mesh.running) == 3)
+    mesh.pass_time(1.0)
+    assert placement(mesh) == [{*NODES}] and active_nodes(mesh) == {(*NODES, "n4")}
+
+
 def test_a_node_that_is_only_drained_stays_in_the_cluster() -> None:
     mesh = OperationsMesh()
     mesh.propose(settings(*NODES, draining="n3"))
