@@ -49,7 +49,13 @@ def _parse_json_objects(context: click.Context, parameter: click.Parameter, valu
     "loads",
     type=click.Choice(BUILT_IN),
     multiple=True,
-    help="Built-in workload to run. Repeatable. Default: all of them, or none if --method is given.",
+    help="Built-in workload to run. Repeatable. Default: all of them, or none with --method or --script.",
+)
+@click.option(
+    "--script",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Run your game's bots: a Python file that defines `async def play(client, number)`.",
 )
 @click.option("--method", metavar="NAME", help="Benchmark this plugin method.")
 @click.option(
@@ -130,6 +136,7 @@ def _parse_json_objects(context: click.Context, parameter: click.Parameter, valu
 def bench_command(
     context: click.Context,
     loads: tuple[str, ...],
+    script: Path | None,
     method: str | None,
     arguments: dict[str, Any],
     before: tuple[dict[str, Any], ...],
@@ -156,6 +163,7 @@ def bench_command(
       cs-cluster bench
       cs-cluster bench --load rooms --clients 1000 --members 50 --rate 200
       cs-cluster bench --method chat.say --args '{"room":"lobby","text":"hi"}' --chart chat.html
+      cs-cluster bench --script bots.py --clients 500 --seconds 30
     """
     from connserver.devtools.bench.chart import CHART_LABEL
     from connserver.devtools.bench.job import Job
@@ -166,12 +174,15 @@ def bench_command(
         refuse_foreign_file(chart, CHART_LABEL, "cs-cluster bench")
     if method is None and (arguments or before):
         raise click.BadParameter("needs --method NAME", param_hint="--args" if arguments else "--before")
+    if script is not None and rate is not None:
+        raise click.BadParameter("the bots of --script set their own pace; leave it out", param_hint="--rate")
     if {"msg", "id"} & arguments.keys():
         raise click.BadParameter("`msg` and `id` are set by the bench", param_hint="--args")
     config = _load_config(context, required=not addresses)
     gateways, servers = _find_gateways(config, addresses)
     limits = _read_limits(gateways[0])
     run = secrets.token_hex(3)
+    kinds = [*loads, *(["method"] if method else []), *(["script"] if script else [])] or BUILT_IN
     jobs = [
         Job(
             load=kind,
@@ -184,8 +195,9 @@ def bench_command(
             before=before if kind == "method" else (),
             method=method or "",
             arguments=arguments,
+            script=str(script) if kind == "script" else "",
         )
-        for kind in [*(loads or (() if method else BUILT_IN)), *(["method"] if method else [])]
+        for kind in kinds
     ]
     results, interrupted, failure = _run(jobs, seconds, servers, processes, limits)
     if as_json:

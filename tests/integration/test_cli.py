@@ -94,6 +94,15 @@ def single() -> Iterator[Cluster]:
         assert started.down() == 0
 
 
+BOT_SCRIPT = """
+async def play(client, number):
+    print("this must not be mistaken for a report")
+    1 / number
+    while True:
+        await client.call("ping")
+"""
+
+
 class TestBench:
     def test_bench_measures_a_load(self, single: Cluster) -> None:
         load = ("--seconds", "1", "--clients", "8", "--members", "4", "--rate", "100")
@@ -102,6 +111,14 @@ class TestBench:
         for row in measured:
             assert row["clients"] == 8 and not row["errors"], row
             assert row["messages"] and row["latency_ms"]["p50"] and row["cpu_us"]["worker"], row
+
+    def test_bench_runs_a_script(self, single: Cluster, tmp_path: Path) -> None:
+        script = tmp_path / "bots.py"
+        script.write_text(BOT_SCRIPT)
+        (row,) = single.ask("bench", "--script", str(script), "--seconds", "1", "--clients", "4")["loads"]
+        assert (row["load"], row["clients"]) == ("script", 4)
+        assert row["messages"] and row["latency_ms"]["p50"] and row["cpu_cores"], row
+        assert row["errors"] == {f"a bot stopped at {script}:4: ZeroDivisionError: division by zero": 1}
 
     def test_an_interrupted_bench_exits_cleanly(self, single: Cluster) -> None:
         def sessions() -> set[str]:

@@ -6,23 +6,20 @@ It reads a Job from standard input, logs its clients in, and writes a report eve
 
 from __future__ import annotations
 
-import contextlib
 import itertools
-import json
 import os
-import resource
 import sys
 import time
-from collections import Counter, deque
+from collections import deque
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from connserver import system
-from connserver.devtools.bench import histogram, wire
+from connserver.devtools.bench import wire
 from connserver.devtools.bench.connections import Connection, Connections
 from connserver.devtools.bench.job import Job
+from connserver.devtools.bench.reporter import REPORT_INTERVAL_S, Reporter, read_job
 
-REPORT_INTERVAL_S: Final = 0.25
 MAX_CONCURRENT_LOGINS: Final = 64
 LOGIN_TIMEOUT_S: Final = 30.0
 """The remaining logins are abandoned if none succeeds for this long."""
@@ -34,7 +31,6 @@ DRAIN_TIMEOUT_S: Final = 5.0
 """How long to wait for the last replies, and again for the logouts."""
 QUIET_S: Final = 0.3
 """All room messages count as delivered once nothing has been received for this long."""
-MAX_DISTINCT_ERRORS: Final = 8
 
 
 @dataclass(slots=True, eq=False)
@@ -67,10 +63,7 @@ class Generator:
         self._stopped = False
         self._commands = b""
         self._start = 0.0
-        self._reported_at = time.monotonic()
-        self._latencies: list[int] = []
-        self._done = self._expected = self._late_us = self._skipped = 0
-        self._errors: Counter[str] = Counter()
+        self._reporter = Reporter(sys.stdout)
 
     # --- the phases -------------------------------------------------------------------------------------
 
@@ -81,13 +74,13 @@ class Generator:
             self._log_in()
         else:
             self._ready = [*self._clients]
-        self._report(ready=len(self._ready))
+        self._reporter.write(ready=len(self._ready))
         while not self._start and not self._stopped:
             self._connections.poll(0.1)
         if not self._stopped:
             self._send_load()
         self._drain()
-        self._report(end=True)
+        self._reporter.write(end=True)
         self._log_out()
 
     def _log_in(self) -> None:
@@ -101,16 +94,16 @@ class Generator:
             if len(self._ready) > ready:
                 ready, progress_at = len(self._ready), now
             elif now - progress_at > LOGIN_TIMEOUT_S:
-                self._count_error(f"no login was answered for {LOGIN_TIMEOUT_S:g} s")
+                self._reporter.count_error(f"no login was answered for {LOGIN_TIMEOUT_S:g} s")
                 return
             if now >= report_at:
                 report_at = now + REPORT_INTERVAL_S
-                self._report(entered=ready)
+                self._reporter.write(entered=ready)
 
     def _send_load(self) -> None:
         while time.monotonic() < self._start and not self._stopped:
             self._connections.poll(self._start - time.monotonic())
-        self._running, self._reported_at = True, time.monotonic()
+        self._running, self._reporter.reported_at = True, time.monotonic()
         rate, report_at, number = self.job.rate, self._start + REPORT_INTERVAL_S, 0
         senders = itertools.cycle([*self._ready])
         if not rate:
@@ -120,18 +113,18 @@ class Generator:
         while not self._stopped and self._ready:
             now = time.monotonic()
             while next_at <= now:
-                self._late_us = max(self._late_us, int((now - next_at) * 1e6))
+                self._reporter.late_us = max(self._reporter.late_us, int((now - next_at) * 1e6))
                 client = next(senders)
                 if client.pending < MAX_IN_FLIGHT and not client.unsent:
                     self._send_request(client, wire.stamp(next_at))
                 else:
-                    self._skipped += 1
+                    self._reporter.skipped += 1
                 number += 1
                 next_at = self._start + number / rate
             while self._paused and self._paused[0][0] <= now * 1e6:
                 self._send_request(self._paused.popleft()[1], wire.now())
             if now >= report_at:
-                self._report()
+                self._reporter.write()
                 report_at += REPORT_INTERVAL_S
             self._connections.poll(
                 min(next_at, report_at, now + (RETRY_DELAY_S / 2 if self._paused else 1)) - now
@@ -149,7 +142,7 @@ class Generator:
                 break
         missing = sum(client.pending for client in self._clients)
         if missing:
-            self._errors["no reply"] += missing
+            self._reporter.errors["no reply"] += missing
 
     def _log_out(self) -> None:
         deadline = time.monotonic() + DRAIN_TIMEOUT_S
@@ -185,8 +178,8 @@ class Generator:
             return
         if self.job.load == "logins":
             if self._running:
-                self._done += 1
-            self._latencies.append(wire.now() - client.login_stamp)
+                self._reporter.done += 1
+            self._reporter.latencies.append(wire.now() - client.login_stamp)
             client.pending = 0
             client.receive = self._on_logout_reply
             self._connections.send(client, wire.frame({"msg": "logout"}))
@@ -226,7 +219,7 @@ class Generator:
                 self._connect(client)
                 client.pending = 1
             else:
-                self._skipped += 1
+                self._reporter.skipped += 1
         elif client.socket is not None:
             client.pending += 1
             self._connections.send(client, b"%b%d%b" % (client.head, stamp, client.tail))
@@ -239,8 +232,8 @@ class Generator:
                 continue
             client.pending -= 1
             if reply[2] is None:
-                self._latencies.append(now - int(reply[1]))
-                self._done += 1
+                self._reporter.latencies.append(now - int(reply[1]))
+                self._reporter.done += 1
             self._finish_request(client, reply[2], reply[3])
         client.unread = data[end:][-wire.MAX_UNREAD_BYTES :]
 
@@ -249,19 +242,19 @@ class Generator:
         for match in wire.ROOM.finditer(data):
             end = match.end()
             if match[1] is not None:
-                self._latencies.append(now - int(match[1]))
-                self._done += 1
+                self._reporter.latencies.append(now - int(match[1]))
+                self._reporter.done += 1
                 continue
             client.pending -= 1
             if match[2] is None:
-                self._expected += self.job.members_of(client.room)
+                self._reporter.expected += self.job.members_of(client.room)
             self._finish_request(client, match[2], match[3])
         client.unread = data[end:][-wire.MAX_UNREAD_BYTES :]
 
     def _finish_request(self, client: Client, error: bytes | None, reason: bytes) -> None:
         """Count a failed request. In a closed loop, also send the next one."""
         if error is not None:
-            self._count_error(f"{error.decode()}: {reason.decode('utf-8', 'replace')}")
+            self._reporter.count_error(f"{error.decode()}: {reason.decode('utf-8', 'replace')}")
         if self._running and not self.job.rate:
             if error is None:
                 self._send_request(client, wire.now())
@@ -283,7 +276,7 @@ class Generator:
                 self._send_request(client, wire.now())
             return
         client.pending = 0
-        self._count_error(reason or "the gateway closed the connection")
+        self._reporter.count_error(reason or "the gateway closed the connection")
         if self.job.load == "logins":
             if is_repeated:
                 self._paused.append((int((time.monotonic() + RETRY_DELAY_S) * 1e6), client))
@@ -306,45 +299,13 @@ class Generator:
             self._connections.ignore_commands()
             self._stopped = True
 
-    def _count_error(self, error: str) -> None:
-        self._errors[
-            error if error in self._errors or len(self._errors) < MAX_DISTINCT_ERRORS else "other errors"
-        ] += 1
-
-    def _report(self, **more: int) -> None:
-        """Write the counters and latencies since the last report."""
-        latencies, self._latencies = self._latencies, []
-        usage, now = resource.getrusage(resource.RUSAGE_SELF), time.monotonic()
-        document = {
-            "seconds": now - self._reported_at,
-            "done": self._done,
-            "expected": self._expected,
-            "skipped": self._skipped,
-            "failed": self._errors,
-            "latencies": histogram.count_buckets(latencies),
-            "max_us": max(latencies, default=0),
-            "late_us": self._late_us,
-            "cpu_s": usage.ru_utime + usage.ru_stime,
-            **more,
-        }
-        self._done = self._expected = self._skipped = self._late_us = 0
-        self._errors = Counter()
-        self._reported_at = now
-        with contextlib.suppress(BrokenPipeError):
-            print(json.dumps(document), flush=True)
-
 
 def main() -> None:
     """Run the Job that standard input describes in its first line."""
-    line = b""
-    while not line.endswith(b"\n"):
-        byte = os.read(sys.stdin.fileno(), 1)
-        if not byte:
-            return
-        line += byte
-    job = Job(**json.loads(line))
-    system.raise_open_files_limit(1 << 20)
-    Generator(job).run()
+    job = read_job()
+    if job is not None:
+        system.raise_open_files_limit(1 << 20)
+        Generator(job).run()
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final
 
 from connserver.devtools.bench.wire import STAMP_PLACEHOLDER
@@ -23,8 +24,8 @@ class Job:
     """The work of one generator process: every `step`-th of `clients` clients, starting at `first`.
 
     * `load`: "echo" (a read-only request), "rooms" (messages, counted when a member receives them),
-      "commits" (a change that is stored before its reply), "logins" (connect, log in, log out) or "method"
-      (a plugin method).
+      "commits" (a change that is stored before its reply), "logins" (connect, log in, log out), "method"
+      (a plugin method) or "script" (the bots in the file `script`).
     * `rate`: this process's total requests per second; with 0, each client waits for its previous reply.
     * `logins`: the login fields of each client, or one entry for all.
     * `before`: the messages that a client sends after logging in.
@@ -42,6 +43,7 @@ class Job:
     before: Sequence[Mapping[str, Any]] = field(default=())
     method: str = ""
     arguments: Mapping[str, Any] = field(default_factory=dict)
+    script: str = ""
 
     @property
     def numbers(self) -> range:
@@ -51,7 +53,9 @@ class Job:
     @property
     def title(self) -> str:
         """A short name for the workload."""
-        return f"rooms of {self.members}" if self.load == "rooms" else self.method or self.load
+        if self.load == "rooms":
+            return f"rooms of {self.members}"
+        return Path(self.script).name or self.method or self.load
 
     @property
     def rooms(self) -> int:

@@ -38,6 +38,11 @@ def explanation(results: Sequence[Result]) -> list[str]:
         lines.append("CPU µs: of the cluster's processes per message, in total and by kind.")
     lines.append("bench: how much of a core the busiest process of the load generator used.")
     for result in results:
+        if result.load == "script" and result.cpu_s:
+            lines.append(
+                f"{result.title}: the cluster used {result.cpu_cores:.2f} CPU cores, which is "
+                f"{short(result.cpu_cores / result.clients * 1000)} ms per bot and second"
+            )
         lines += [f"{result.title}: {count} × {error}" for error, count in result.errors.most_common(5)]
         lines += [f"{result.title}: {note}" for note in result.notes]
     return lines

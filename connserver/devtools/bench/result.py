@@ -64,6 +64,11 @@ class Result:
             return {}
         return {kind: seconds * 1e6 / self.messages for kind, seconds in self.cpu_s.items()}
 
+    @property
+    def cpu_cores(self) -> float:
+        """How many CPU cores the cluster has used, or 0 if that is unknown."""
+        return sum(self.cpu_s.values()) / self.seconds if self.seconds else 0.0
+
     def document(self) -> dict[str, Any]:
         """Return the result as `--json` prints it."""
         return {
@@ -83,6 +88,7 @@ class Result:
             },
             "errors": dict(self.errors),
             "cpu_us": {kind: round(value, 1) for kind, value in self.cpu_us().items()},
+            "cpu_cores": round(self.cpu_cores, 3),
             "generator_cores": round(self.generator_cores, 2),
             "notes": self.notes,
         }

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from connserver.devtools.bench import wire
 from connserver.devtools.bench.cost import ServerProcesses
-from connserver.devtools.bench.generator import REPORT_INTERVAL_S
 from connserver.devtools.bench.job import Job
+from connserver.devtools.bench.reporter import REPORT_INTERVAL_S
 from connserver.devtools.bench.result import Result, add, notes
 from connserver.errors import ClusterError
 
@@ -62,7 +62,8 @@ class Generators:
     """
 
     def __init__(self, job: Job, processes: int) -> None:
-        command = [sys.executable, "-P", "-m", "connserver.devtools.bench.generator"]
+        module = "script_generator" if job.script else "generator"
+        command = [sys.executable, "-P", "-m", f"connserver.devtools.bench.{module}"]
         self._processes: list[subprocess.Popen[str]] = []
         for first in range(processes):
             process = subprocess.Popen(
@@ -148,9 +149,12 @@ def run(
     if not result.clients and not interruption.happened:
         problems = "; ".join(result.errors) or "no reply"
         raise ClusterError(f"{job.load}: no client could log in and begin: {problems}")
+    if job.script and not result.timeline and not interruption.happened:
+        problems = "; ".join(result.errors) or "`play` must keep playing until it is cancelled"
+        raise ClusterError(f"{job.title}: the bots ended before the measurement began: {problems}")
     if job.load == "rooms" and result.expected > result.received:
         result.errors["room messages that did not arrive"] += result.expected - result.received
-    size = len(b"".join(wire.request(job.request("r" * 20)))) if job.load != "logins" else 0
+    size = len(b"".join(wire.request(job.request("r" * 20)))) if job.load not in ("logins", "script") else 0
     result.notes = notes(result, job, limits or {}, size)
     return result
 
