@@ -34,7 +34,7 @@ from gateway.worker_link import WorkerLink
 # looked up once for the message path: reading an enum member is slow in Python 3.11
 _REPLY, _EVENT, _VOLATILE = int(OutputKind.REPLY), int(OutputKind.EVENT), int(OutputKind.VOLATILE)
 _BOUND, _CLOSE, _CONFIRM = int(OutputKind.BOUND), int(OutputKind.CLOSE), int(OutputKind.CONFIRM)
-_OTHER_NAME, _STATE = int(OutputKind.OTHER_NAME), int(OutputKind.STATE)
+_OTHER_NAME, _STATE, _FRAME = int(OutputKind.OTHER_NAME), int(OutputKind.STATE), int(OutputKind.FRAME)
 _INPUT_METHODS, _RECEIVED = int(OutputKind.INPUT_METHODS), int(OutputKind.RECEIVED)
 _CALL, _HTTP = int(RequestKind.CALL), int(RequestKind.HTTP)
 _LOGGING_IN = ConnectionState.LOGGING_IN
@@ -90,6 +90,8 @@ class Distribution:
                     self._reply(targets[0], answer, body)
                 elif kind == _STATE:
                     self._state(link.boot, targets, body)
+                elif kind == _FRAME:
+                    self._world_frame(targets, body)
                 elif kind == _EVENT:
                     self._event(link, targets, body)
                 elif kind == _VOLATILE:
@@ -245,6 +247,14 @@ class Distribution:
             writer = self._writers.get(number)
             if writer is not None:
                 plain = writer.send_update(update, acks.get(number, 0), plain)
+        self._counts.payloads += len(targets)
+
+    def _world_frame(self, targets: list[int], body: bytes) -> None:
+        plain = None
+        for number in targets:
+            writer = self._writers.get(number)
+            if writer is not None:
+                plain = writer.send_world_frame(body, plain)
         self._counts.payloads += len(targets)
 
     def _volatile(self, targets: list[int], body: bytes) -> None:

@@ -32,6 +32,8 @@ def outgoing(value: Any) -> Value:
     """
     if type(value) is str and len(value) <= OUTGOING_BYTES and value.isprintable():
         return value
+    if (type(value) is int or type(value) is float) and -LARGEST_INTEGER <= value <= LARGEST_INTEGER:
+        return value
     return _Copier().copy(value, OUTGOING_DEPTH, "")
 
 

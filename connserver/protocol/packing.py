@@ -8,9 +8,12 @@ it, and no other module may create one.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, Final
 
 import msgpack
+
+_SHORT_ARRAYS: Final = [bytes([0x90 | size]) for size in range(16)]
+_SHORT_MAPS: Final = [bytes([0x80 | size]) for size in range(16)]
 
 
 def reusable_packer(**options: Any) -> Callable[[Any], bytes]:
@@ -48,15 +51,13 @@ def reusable_item_packer(**options: Any) -> Callable[[Iterable[Any]], list[bytes
 
 def array_header(size: int) -> bytes:
     """The bytes that begin a list of this many packed items."""
-    return _header(size, 0x90, b"\xdc", b"\xdd")
+    return _SHORT_ARRAYS[size] if size < 16 else _header(size, b"\xdc", b"\xdd")
 
 
 def map_header(size: int) -> bytes:
     """The bytes that begin a map of this many pairs."""
-    return _header(size, 0x80, b"\xde", b"\xdf")
+    return _SHORT_MAPS[size] if size < 16 else _header(size, b"\xde", b"\xdf")
 
 
-def _header(size: int, short: int, medium: bytes, long: bytes) -> bytes:
-    if size < 16:
-        return bytes((short | size,))
+def _header(size: int, medium: bytes, long: bytes) -> bytes:
     return medium + size.to_bytes(2, "big") if size < 1 << 16 else long + size.to_bytes(4, "big")

@@ -8,7 +8,7 @@ so they agree, and a walking entity causes no updates.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import atan2, floor, sqrt
+from math import atan2, floor, inf, sqrt
 from typing import Final
 
 import msgpack
@@ -31,21 +31,20 @@ def to_units(coordinate: float) -> int:
 class Route:
     """A polyline that is walked at constant `speed` from `start` to `end`. `data` is its packed form."""
 
-    __slots__ = ("_legs", "data", "destination", "end", "origin", "speed", "start", "xs", "ys")
+    __slots__ = ("_legs", "data", "destination", "end", "origin", "speed", "start")
 
     def __init__(self, numbers: Sequence[int], data: bytes) -> None:
         self.data = data
         time = self.start = numbers[0] / 1000
         speed = self.speed = numbers[1] / PRECISION
-        xs = self.xs = [number / PRECISION for number in numbers[2::2]]
-        ys = self.ys = [number / PRECISION for number in numbers[3::2]]
-        x, y = self.origin = xs[0], ys[0]
+        x, y = self.origin = numbers[2] / PRECISION, numbers[3] / PRECISION
         self._legs: list[tuple[float, float, float, float, float]] = []
         """For each leg: the time and place at which it ends, and its velocity."""
-        for index in range(1, len(xs) if speed else 0):
-            dx, dy = xs[index] - x, ys[index] - y
+        for index in range(4, len(numbers) if speed else 0, 2):
+            next_x, next_y = numbers[index] / PRECISION, numbers[index + 1] / PRECISION
+            dx, dy = next_x - x, next_y - y
             if duration := sqrt(dx * dx + dy * dy) / speed:
-                x, y = xs[index], ys[index]
+                x, y = next_x, next_y
                 time += duration
                 self._legs.append((time, x, y, dx / duration, dy / duration))
         self.end = time
@@ -68,6 +67,15 @@ class Route:
         *_, velocity_x, velocity_y = next((leg for leg in self._legs if now < leg[0]), self._legs[-1])
         return atan2(velocity_y, velocity_x)
 
+    def exit_time(self, left: float, top: float, right: float, bottom: float, now: float) -> float:
+        """Return when the route leaves a rectangle in which it is `now`, or infinity if it never does."""
+        for end, x, y, velocity_x, velocity_y in self._legs:
+            if end > now and not (left <= x < right and top <= y < bottom):
+                beyond_x = (x - (right if velocity_x > 0 else left)) / velocity_x if velocity_x else 0.0
+                beyond_y = (y - (bottom if velocity_y > 0 else top)) / velocity_y if velocity_y else 0.0
+                return end - max(beyond_x, beyond_y, 0.0)
+        return inf
+
 
 class _Routes(dict[bytes, Route]):
     def __missing__(self, data: bytes) -> Route:
@@ -84,6 +92,11 @@ _routes = _Routes()
 
 read_route = _routes.__getitem__
 """Return the `Route` for a packed one."""
+
+
+def forget_route(route: Route) -> None:
+    """Drop a route that has been replaced from the cache, so that its memory is reused."""
+    _routes.pop(route.data, None)
 
 
 def pack_route(start: float, speed: float, points: Sequence[float]) -> bytes:

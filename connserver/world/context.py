@@ -21,8 +21,8 @@ E = TypeVar("E", bound="Entity")
 class EntityActions(Protocol):
     """The queries and effects of entities, in the running handler's transaction."""
 
-    def neighbors(self, entity: Entity, kind: type[E], radius: float) -> list[E]:
-        """See `Entity.neighbors`."""
+    def neighbors(self, entity: Entity, kind: type[E], radius: float, limit: int | None = None) -> list[E]:
+        """See `Entity.neighbors`. Returns at most `limit` of them."""
 
     def find(self, entity: Entity, target: Target) -> Entity | None:
         """Return a read-only copy of a target that the entity's zone knows."""

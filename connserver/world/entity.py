@@ -174,7 +174,7 @@ class Entity(Object):
 
     def nearest(self, kind: type[E], radius: float) -> E | None:
         """Return the first of `Entity.neighbors`, or None."""
-        neighbors = running.get().entities.neighbors(self, kind, radius)
+        neighbors = running.get().entities.neighbors(self, kind, radius, 1)
         return neighbors[0] if neighbors else None
 
     def find(self, target: Target | None, kind: type[E], within: float | None = None) -> E | None:

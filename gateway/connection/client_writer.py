@@ -163,10 +163,6 @@ class ClientWriter:
             plain = PlainUpdate(update.plain)
         if self.is_blocked:
             self.keep_volatile(plain, ack)
-        elif update.is_world and self.compact is not None and encoding is not None:
-            self._write_now(frame(_MSGPACK, plain.payload(_MSGPACK, ack)))
-        elif update.is_world and self.compact is not None and self._may_send_packed(update):
-            self.send_encoded(plain.payload(_MSGPACK, ack))
         elif encoding is not None:
             self._write_now(
                 frame(encoding, plain.payload(encoding, ack)) if ack else plain.shared_frame(encoding)
@@ -177,9 +173,32 @@ class ClientWriter:
             self.send_broadcast(plain)
         return plain
 
-    def _may_send_packed(self, update: StateUpdate) -> bool:
+    def send_world_frame(self, body: bytes, plain: PlainUpdate | None) -> PlainUpdate | None:
+        """Send a world's frame, or merge it with earlier ones if the client is blocked.
+
+        For `plain`, see `send_update`.
+        """
+        encoding = self._shared_frames
+        if self.compact is not None and not self.is_blocked:
+            if encoding is not None:
+                self._write_now(frame(_MSGPACK, body))
+                return plain
+            if self._may_send_packed(body):
+                self.send_encoded(body)
+                return plain
+        if plain is None:
+            plain = PlainUpdate(body)
+        if self.is_blocked:
+            self.keep_volatile(plain)
+        elif encoding is not None:
+            self._write_now(plain.shared_frame(encoding))
+        else:
+            self.send_broadcast(plain)
+        return plain
+
+    def _may_send_packed(self, body: bytes) -> bool:
         """Whether a client with frames of its own can get a world's frame as MessagePack."""
-        is_split = self.window is not None and self.window.splits(len(update.plain) + MAX_OVERHEAD_BYTES)
+        is_split = self.window is not None and self.window.splits(len(body) + MAX_OVERHEAD_BYTES)
         return self._machine.encoding is not None and self._last_number < 0 and not is_split
 
     def _would_split(self, update: StateUpdate) -> bool:

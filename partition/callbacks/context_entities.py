@@ -37,13 +37,13 @@ class RunEntities:
         self._context = context
         self._zones = zones
 
-    def neighbors(self, entity: Entity, kind: type[E], radius: float) -> list[E]:
+    def neighbors(self, entity: Entity, kind: type[E], radius: float, limit: int | None = None) -> list[E]:
         """See `Entity.neighbors`."""
         sight = entity.DECLARATION.world.sight
         if not 0 <= radius <= sight:
             raise ValueError(f"the radius must be from 0 to the world's `sight`, {sight:g}, not {radius!r}")
         self._require_own(entity, "look around")
-        return cast("list[E]", self._zones.neighbors(entity, kind, radius, self._context.now))
+        return cast("list[E]", self._zones.neighbors(entity, kind, radius, limit, self._context.now))
 
     def find(self, entity: Entity, target: Target) -> Entity | None:
         """Return a read-only copy of a target that the entity's zone knows."""

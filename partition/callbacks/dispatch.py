@@ -238,8 +238,13 @@ class Dispatcher:
         keywords: Mapping[str, Any] = NO_KEYWORDS,
         input_time: float = 0.0,
     ) -> Outcome:
-        """Execute an input or a hook of an entity, with arguments that are already converted."""
-        return self._run(method, body >> 48, body, caller, now, positional, keywords, input_time=input_time)
+        """Execute an input or a hook of an entity, with arguments that are already converted.
+
+        Its zone must be awake.
+        """
+        return self._run(
+            method, body >> 48, body, caller, now, positional, keywords, input_time=input_time, is_awake=True
+        )
 
     def run_for_world(
         self,
@@ -471,6 +476,7 @@ class Dispatcher:
         *,
         dt: float = 0.0,
         input_time: float = 0.0,
+        is_awake: bool = False,
         named: str = "",
         values: Message | None = None,
         begun: bool = False,
@@ -480,7 +486,7 @@ class Dispatcher:
         """Run a callback, or a `batch` of them, in one transaction.
 
         If `me` does not exist and is `named`, it is created with `values`. For `begun`, see
-        `Transaction.finish`; for `runs_again`, see `RunContext`.
+        `Transaction.finish`; for `runs_again`, see `RunContext`. `is_awake`: `me` is in a zone that ticks.
         """
         assert self._context is None, "callbacks run one at a time"
         if (quarantined := self.hang_guard.enter_callback(method, caller)) is not None:
@@ -493,7 +499,7 @@ class Dispatcher:
         if self.plugins.worlds:
             running.set(context)
             context.input_time = input_time
-            if me is not None and self._zones is not None:
+            if not is_awake and me is not None and self._zones is not None:
                 self._zones.prepare(me)
         context.started = self.clock()
         try:

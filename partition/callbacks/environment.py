@@ -58,7 +58,9 @@ class Zones(Protocol):
     def prepare(self, body: int) -> None:
         """Load the zone of a callback's target, if that is an entity."""
 
-    def neighbors(self, entity: Entity, cls: type[Entity], radius: float, now: float) -> list[Entity]:
+    def neighbors(
+        self, entity: Entity, cls: type[Entity], radius: float, limit: int | None, now: float
+    ) -> list[Entity]:
         """See `Entity.neighbors`."""
 
     def find(self, entity: Entity, key: str) -> Entity | None:

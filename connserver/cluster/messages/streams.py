@@ -89,10 +89,23 @@ class OutputKind(IntEnum):
     """A change of fast fields, from `FeatureLevel.INPUTS` on; see `connserver.cluster.messages.updates`. For
     a slow client the gateway merges them.
     """
+    FRAME = 10
+    """A frame of a world, including its `ack`. Clients that read compact updates get these very bytes. For a
+    slow client the gateway merges them.
+    """
 
 
 UNLOGGED_OUTPUTS: Final = frozenset(
-    map(int, (OutputKind.VOLATILE, OutputKind.STATE, OutputKind.INPUT_METHODS, OutputKind.RECEIVED))
+    map(
+        int,
+        (
+            OutputKind.VOLATILE,
+            OutputKind.STATE,
+            OutputKind.FRAME,
+            OutputKind.INPUT_METHODS,
+            OutputKind.RECEIVED,
+        ),
+    )
 )
 """Outputs that may be lost: they are not logged, and need no proof that their sender is still the primary."""
 

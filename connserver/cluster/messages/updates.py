@@ -23,7 +23,6 @@ class StateUpdate(Row, gc=False):
     gone]`, with numbers for names. `names`: the packed map from exactly those numbers to their names; a later
     update may use a number for another name. Both are empty if no subscriber reads them.
     `acks`: the new acknowledgements. All gateways get the same bytes, and each picks its own.
-    `is_world`: it is a frame of a world, which clients that read compact updates get as `plain`.
     """
 
     room: str
@@ -31,7 +30,6 @@ class StateUpdate(Row, gc=False):
     compact: bytes
     names: bytes
     acks: Acks
-    is_world: bool = False
 
 
 read_update: Final = record_reader(StateUpdate)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from math import ceil, hypot
 from typing import Final
 
@@ -15,10 +16,30 @@ DETOUR_TILES: Final = 6
 """The first search covers the rectangle of start and goal plus this border, which is enough for most."""
 ROUNDING_MARGIN: Final = 0.01
 """A straight route keeps this far from corners, so that its points are still free after rounding."""
+REUSED_TILES: Final = 32
+"""Windows up to this size share one `_Search`, because creating it takes longer than a short search."""
+
+
+class _Search:
+    """A* over the tiles in `is_free`, without diagonal steps, because libtcod's would cut corners."""
+
+    def __init__(self, height: int, width: int) -> None:
+        self.is_free = np.zeros((height, width), np.bool_)
+        self.get_path = AStar(self.is_free, diagonal=0).get_path
+
+
+class _Reusable(threading.local):
+    """Per thread, because background functions can find paths too."""
+
+    def __init__(self) -> None:
+        self.search = _Search(REUSED_TILES, REUSED_TILES)
+
+
+_reusable = _Reusable()
 
 
 class Pathfinder:
-    """Searches one grid. It keeps no state between searches, so results depend only on the arguments."""
+    """Searches one grid. Results depend only on the arguments."""
 
     def __init__(self, grid: Grid) -> None:
         self._grid = grid
@@ -51,12 +72,14 @@ class Pathfinder:
     ) -> list[Point]:
         """Return the centers of the tiles from start to goal, or nothing if the window has no path."""
         left, top, right, bottom = max(0, window[0]), max(0, window[1]), window[2], window[3]
-        costs = (~self._blocked[top : bottom + 1, left : right + 1]).view(np.int8)
-        # No diagonal steps, because libtcod's would cut corners. The search runs backwards, because an
-        # unreachable goal is usually in a small enclosure, which is quickly exhausted.
-        tiles = AStar(costs, diagonal=0).get_path(
-            goal[1] - top, goal[0] - left, start[1] - top, start[0] - left
-        )
+        blocked = self._blocked[top : bottom + 1, left : right + 1]
+        height, width = blocked.shape
+        search = _reusable.search if max(height, width) <= REUSED_TILES else _Search(height, width)
+        search.is_free.fill(False)
+        np.logical_not(blocked, out=search.is_free[:height, :width])
+        # The search runs backwards, because an unreachable goal is usually in a small enclosure, which is
+        # quickly exhausted.
+        tiles = search.get_path(goal[1] - top, goal[0] - left, start[1] - top, start[0] - left)
         if not tiles:
             return []
         centers = [(left + column + 0.5, top + row + 0.5) for row, column in reversed(tiles)]

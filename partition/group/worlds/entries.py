@@ -10,7 +10,7 @@ from msgspec import Struct, field
 
 from connserver.protocol.packing import array_header
 from connserver.protocol.references import Ref
-from connserver.protocol.routes import Route
+from connserver.protocol.routes import Route, forget_route
 from connserver.world import Entity
 from partition.callbacks.effects import Caller
 from partition.callbacks.world_table import EntityKind
@@ -68,6 +68,8 @@ class Entry(Struct, eq=False, gc=False):
         """Set what others see, and return whether it has changed."""
         if route.data == self.route.data and values == self.values and kind is self.kind and self.row:
             return False
+        if route.data != self.route.data:
+            forget_route(self.route)
         self.kind, self.route, self.values, self.copy = kind, route, values, None
         self.row = b"%b%c%b%b" % (array_header(2 + len(kind.public)), kind.number, route.data, values)
         self.item = b"\xb0%b%b" % (self.id.encode(), self.row)
@@ -77,7 +79,8 @@ class Entry(Struct, eq=False, gc=False):
         """Return the entity as other entities see it. It is built from the row, so a ghost looks the same."""
         if self.copy is not None:
             return self.copy
-        kind, reference = self.kind, Ref[Entity](self.id)
+        kind = self.kind
+        reference: Ref[Entity] = Ref(self.id)
         attributes = {"entity_id": reference, "place": place, "route": self.route.data}
         if self.user:
             attributes["user"] = Ref(self.user)

@@ -159,7 +159,8 @@ class WorldTicks:
     def _simulate(self, zone: Zone) -> Iterator[Zone]:
         if zone.players:
             self._zones.wake(zone)
-        walking = [entry for entry in zone.moving.values() if entry.body and "areas" in entry.kind.hooks]
+        moving = zone.moving.values() if any("areas" in kind.hooks for kind in zone.world.kinds) else ()
+        walking = [entry for entry in moving if entry.body and "areas" in entry.kind.hooks]
         zone.advance(self._turn.now)
         for entry in walking:
             self._check_areas(zone, entry)
@@ -210,7 +211,7 @@ class WorldTicks:
             zone.schedule_brain(entry, self._turn.now + FAILED_BRAIN_S)
         elif isinstance(outcome.result, dict):
             delay = outcome.result.get("result")
-            if isinstance(delay, int | float) and isfinite(delay):
+            if isinstance(delay, (int, float)) and isfinite(delay):
                 # Half a tick early, so that a delay of n ticks does not take n + 1.
                 zone.schedule_brain(entry, self._turn.now + delay - 0.5 / zone.world.declared.hz)
             else:

@@ -11,11 +11,11 @@ from collections.abc import Iterable
 from heapq import heappush
 from math import floor, hypot, inf
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from connserver.protocol.packing import reusable_item_packer, reusable_packer
 from connserver.protocol.routes import Route, read_route
-from connserver.world import Avatar, Entity
+from connserver.world import Entity
 from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
 from connserver.world.entity import MAX_SPEED
 from partition.callbacks.world_table import EntityKind, WorldKind
@@ -35,6 +35,13 @@ _STEPS = range(-VIEW_CELLS, VIEW_CELLS + 1)
 AROUND: Final = tuple(dx * COLUMN + dy for dx in _STEPS for dy in _STEPS)
 IN_VIEW: Final = frozenset(AROUND)
 """The offsets of the cells that a player sees."""
+
+_BEHIND: Final = {
+    step: tuple(offset for offset in AROUND if offset - step not in IN_VIEW)
+    for step in {first + second for first in AROUND for second in AROUND}
+}
+
+Grid: TypeAlias = dict[int, dict[str, Entry]]
 
 HANDOVER_GRACE_S: Final = 1.5
 """How long an entity that was handed over stays as a ghost until its new zone reports it."""
@@ -59,8 +66,12 @@ class Zone:
         """The fraction of one core that it has taken in the last second."""
 
         self.entries: dict[str, Entry] = {}
-        self.cells: dict[int, dict[str, Entry]] = {}
-        self.avatar_cells: dict[int, dict[str, Entry]] = {}
+        self._grid_of_class = _grids_by_class(world)
+        self._grids_of_kind = [
+            list({id(grid): grid for grid in map(self._grid_of_class.__getitem__, kind.cls.__mro__)}.values())
+            for kind in world.kinds
+        ]
+        self.cells = self._grid_of_class[Entity]
         self.watchers: dict[int, int] = {}
         """How many avatars, including ghosts, see each cell."""
         self.moving: dict[str, Entry] = {}
@@ -199,17 +210,13 @@ class Zone:
                 self._move(entry, cell)
             if entry.body and not self.region.holds(x, y):
                 self.leaving[entry.id] = entry
-        xs, ys = route.xs, route.ys
-        if now >= route.end or not route.speed:  # another node's clock can put a start in the future
+        check_at = route.exit_time(left, top, right, bottom, now)
+        if entry.body and "areas" in entry.kind.hooks and route.speed and now < route.end:
+            check_at = min(check_at, route.end)
+        if check_at == inf:
             self.moving.pop(entry.id, None)
-        elif left <= min(xs) and max(xs) < right and top <= min(ys) and max(ys) < bottom:
-            if entry.body and "areas" in entry.kind.hooks:
-                self.moving[entry.id], entry.check_at = entry, route.end
-            else:
-                self.moving.pop(entry.id, None)
         else:
-            entry.check_at = min(now + min(x - left, right - x, y - top, bottom - y) / route.speed, route.end)
-            self.moving[entry.id] = entry
+            self.moving[entry.id], entry.check_at = entry, check_at
 
     def _bounds_at(self, x: float, y: float, *, is_own: bool) -> tuple[float, float, float, float]:
         size, region = self.cell_size, self.region
@@ -230,9 +237,14 @@ class Zone:
         self.unpublished[entry.id] = entry
         if entry.body:
             self.unshared[entry.id] = entry
-        _move_between(self.cells, entry, before)
+        for grid in self._grids_of_kind[entry.kind.number]:
+            if before != NOWHERE:
+                del grid[before][entry.id]
+                if not grid[before]:
+                    del grid[before]
+            if cell != NOWHERE:
+                grid.setdefault(cell, {})[entry.id] = entry
         if entry.kind.is_avatar:
-            _move_between(self.avatar_cells, entry, before)
             self._move_view(before, cell)
         if entry.is_asleep and cell in self.watchers:
             self.schedule_brain(entry, 0.0)
@@ -240,14 +252,14 @@ class Zone:
     def _move_view(self, before: int, cell: int) -> None:
         """Count an avatar's view, and wake the brains that have come into it."""
         watchers = self.watchers
-        for offset in AROUND if cell != NOWHERE else ():
+        for offset in out_of_view(cell, before):
             seen = cell + offset
             watchers[seen] = count = watchers.get(seen, 0) + 1
             if count == 1 and seen in self.cells:
                 for entry in self.cells[seen].values():
                     if entry.is_asleep:
                         self.schedule_brain(entry, 0.0)
-        for offset in AROUND if before != NOWHERE else ():
+        for offset in out_of_view(before, cell):
             seen = before + offset
             if watchers[seen] == 1:
                 del watchers[seen]
@@ -262,27 +274,27 @@ class Zone:
     # --- queries ---
 
     def neighbors(
-        self, key: str, x: float, y: float, cls: type[Entity], radius: float, now: float
+        self, key: str, x: float, y: float, cls: type[Entity], radius: float, limit: int | None, now: float
     ) -> list[Entity]:
-        """Return the entities of a class within `radius` of a point, nearest first, without the entity
-        `key`.
+        """Return up to `limit` entities of a class within `radius` of a point, nearest first, without the
+        entity `key`.
         """
-        grid = self.avatar_cells if issubclass(cls, Avatar) else self.cells
-        size, reach = self.cell_size, radius + self._slack
-        rows = range(floor((y - reach) / size), floor((y + reach) / size) + 1)
-        found = []
+        grid = self._grid_of_class.get(cls)
+        if not grid:
+            return []
+        size, reach, found = self.cell_size, radius + self._slack, []
+        top, bottom = floor((y - reach) / size), floor((y + reach) / size) + 1
         for column in range(floor((x - reach) / size), floor((x + reach) / size) + 1):
-            for row in rows:
-                entries = grid.get(column * COLUMN + row)
-                for entry in entries.values() if entries else ():
-                    if issubclass(entry.kind.cls, cls) and entry.id != key:
+            for cell in range(column * COLUMN + top, column * COLUMN + bottom):
+                if cell in grid:
+                    for entry in grid[cell].values():
                         other_x, other_y = entry.route.position(now)
-                        if (distance := hypot(other_x - x, other_y - y)) <= radius:
+                        if (distance := hypot(other_x - x, other_y - y)) <= radius and entry.id != key:
                             found.append((distance, entry))
         if not found:
             return []
         found.sort(key=_first)
-        return [entry.read_only_copy(self.region.place) for _, entry in found]
+        return [entry.read_only_copy(self.region.place) for _, entry in found[:limit]]
 
     def entries_in(self, cells: Iterable[int]) -> list[Entry]:
         """Return the entries in some cells."""
@@ -293,7 +305,7 @@ class Zone:
         placed = {key: entry.cell for key, entry in self.entries.items() if entry.cell != NOWHERE}
         assert placed == {key: cell for cell, entries in self.cells.items() for key in entries}
         watchers: defaultdict[int, int] = defaultdict(int)
-        for cell, entries in self.avatar_cells.items():
+        for cell, entries in self._grid_of_class[self.world.avatar.cls].items():
             for offset in AROUND:
                 watchers[cell + offset] += len(entries)
         assert watchers == self.watchers
@@ -302,10 +314,16 @@ class Zone:
         assert all(self.players.get(player.entry.id) is player for player in self.by_binding.values())
 
 
-def _move_between(grid: dict[int, dict[str, Entry]], entry: Entry, before: int) -> None:
-    if before != NOWHERE:
-        del grid[before][entry.id]
-        if not grid[before]:
-            del grid[before]
-    if entry.cell != NOWHERE:
-        grid.setdefault(entry.cell, {})[entry.id] = entry
+def out_of_view(cell: int, other: int) -> tuple[int, ...]:
+    """Return the offsets from `cell` of the cells that are seen from there, but not from `other`."""
+    return () if cell == NOWHERE else _BEHIND.get(other - cell, AROUND)
+
+
+def _grids_by_class(world: WorldKind) -> dict[type, Grid]:
+    """Return a grid for each class that a query can name. Classes with the same kinds share one."""
+    kinds_of_class: defaultdict[type, list[int]] = defaultdict(list)
+    for kind in world.kinds:
+        for cls in kind.cls.__mro__:
+            kinds_of_class[cls].append(kind.number)
+    grids: dict[tuple[int, ...], Grid] = {}
+    return {cls: grids.setdefault(tuple(kinds), {}) for cls, kinds in kinds_of_class.items()}

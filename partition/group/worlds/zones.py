@@ -21,6 +21,7 @@ from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.layout import region_named, world_of
 from partition.group.worlds.records import StoredPlayer, locator_id, player_id
 from partition.group.worlds.zone import Zone
+from partition.objects.store import Entries
 from partition.objects.stored_form import DamagedObject
 
 FIRST_THOUGHT_S: Final = 1.0
@@ -28,6 +29,8 @@ FIRST_THOUGHT_S: Final = 1.0
 
 AWAKE_S: Final = 3.0
 """How long a zone keeps ticking after the last avatar has gone."""
+
+_INPUT_FIELDS: Final[Entries] = {"input_ack": None, "input_source": None}
 
 
 class ZoneRegistry:
@@ -92,10 +95,8 @@ class ZoneRegistry:
 
     def belongs(self, entity: Entity, zone: Zone) -> bool:
         """Whether an entity's position is still in this zone."""
-        region = zone.region
-        return entity.place == region.place and region.holds(
-            *read_route(entity.route).position(self._turn.now)
-        )
+        x, y = read_route(entity.route).position(self._turn.now)
+        return entity.place == zone.region.place and zone.region.holds(x, y)
 
     def index(self, entity: Entity, zone: Zone, think_in_s: float = 0.0) -> None:
         """Add an entity to its zone's index, or note its changes."""
@@ -137,7 +138,7 @@ class ZoneRegistry:
         entity = self._store.live(body)
         assert entity is not None
         player.ack = entity.__dict__["input_ack"] = number
-        self._store.transients_changed(body, {"input_ack": None, "input_source": None})
+        self._store.transients_changed(body, _INPUT_FIELDS)
 
     def wake(self, zone: Zone) -> None:
         """Keep a zone ticking for the next AWAKE_S."""
@@ -162,12 +163,15 @@ class ZoneRegistry:
             if zone is not None:
                 zone.advance(self._turn.now)
 
-    def neighbors(self, entity: Entity, cls: type[Entity], radius: float, now: float) -> list[Entity]:
+    def neighbors(
+        self, entity: Entity, cls: type[Entity], radius: float, limit: int | None, now: float
+    ) -> list[Entity]:
         """See `Entity.neighbors`. A parked entity, or one that has just left its map, has none."""
         zone = self.loaded.get(entity.zone)
         if zone is None or entity.place != zone.region.place:
             return []
-        return zone.neighbors(entity.entity_id, *read_route(entity.route).position(now), cls, radius, now)
+        x, y = read_route(entity.route).position(now)
+        return zone.neighbors(entity.entity_id, x, y, cls, radius, limit, now)
 
     def find(self, entity: Entity, key: str) -> Entity | None:
         """Return a read-only copy of an entity that this one's zone knows."""

@@ -84,6 +84,8 @@ class Reader:
         self.tables: dict[int, dict[int, str]] = {}
         self.sizes: list[int] = []
         """Of the compact updates."""
+        self.packed_maps = 0
+        """How many messages a JSON client has received as MessagePack maps."""
         self._count = 0 if hello.get("numbers") else None
         self._parts = b""
         self.protocol.data_received(UPGRADE % (b"json" if is_json else b"msgpack"))
@@ -104,9 +106,13 @@ class Reader:
         messages = []
         for opcode, payload in self._frames():
             is_compact = payload[0] & 0xF0 == 0x90
-            assert opcode == (TEXT if self.is_json and not is_compact else BINARY)
+            is_frame = self.is_json and payload[0] & 0xF0 == 0x80 and b"realm:" in payload
+            assert opcode == (TEXT if self.is_json and not (is_compact or is_frame) else BINARY)
             if payload == b"?":
                 self.send(payload)
+            elif is_frame:
+                self.packed_maps += 1
+                messages.append(msgpack.unpackb(payload))
             elif is_compact:
                 self.sizes.append(len(payload))
                 messages.append(self._expand(msgpack.unpackb(payload, strict_map_key=False)))
@@ -279,6 +285,23 @@ def test_a_blocked_client_gets_the_merged_changes_and_the_latest_acknowledgement
     assert reader.read() == [last | {"ack": 5}]
     message = gateway.update([reader], pawns(3))
     assert reader.read() == [message]
+
+
+@pytest.mark.parametrize("hello", [*HELLOS, {"compact": True, "unread_bytes": 1 << 20}])
+def test_frames_of_a_world_arrive_as_they_are_or_merged(hello: Any) -> None:
+    gateway = Gateway()
+    reader = Reader(gateway, **hello)
+    head: Any = {"msg": "room.shared", "room": "realm:main:0,0.1", "t": 1.5}
+    first = head | {"ack": 4, "set": {"near": {"a": [0, [1, 0, 5, 5]]}}}
+    gateway.output(OutputKind.FRAME, [reader], pack(first))
+    assert reader.read() == [first]
+    assert reader.packed_maps == (hello.get("compact", False) and not hello.get("numbers"))
+    reader.protocol.pause_writing()
+    gateway.output(OutputKind.FRAME, [reader], pack(first | {"ack": 5}))
+    gateway.output(OutputKind.FRAME, [reader], pack(head | {"set": {"own": [4.0]}}))
+    assert reader.read() == []
+    reader.protocol.resume_writing()
+    assert reader.read() == [head | {"ack": 5, "set": first["set"] | {"own": [4.0]}}]
 
 
 @pytest.mark.parametrize("hello", [{}, {"compact": True}])
