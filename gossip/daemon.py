@@ -10,6 +10,7 @@ import asyncio
 import secrets
 from collections import Counter, deque
 from collections.abc import Iterable
+from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Any, assert_never
@@ -60,6 +61,7 @@ from gossip.publisher import GOSSIP_TOPIC
 from gossip.startup import identity_of, read_startup_state
 from gossip.startup_failure import StartupFailure
 from gossip.wal.diagnostics import advice, failure
+from gossip.web_files import WebFileSync
 from gossip.workers import crash_notes
 from gossip.workers.log_shell import LOG_TOPIC, LogShell
 from gossip.workers.replication import WORKER_MESSAGES, GroupsChanged
@@ -170,6 +172,7 @@ class Daemon:
         )
         self._node = GossipNode(startup, self._logs, self._eras, loop.time(), PortProbe().problem)
         self._node.disk_problems = self._logs.problems
+        self._web_files = WebFileSync(loop, options.config, node)
         local = sockets.router(context)
         self._local = Port(loop, local, self._from_local)
         self._workers: PipeServer | None = None
@@ -186,6 +189,7 @@ class Daemon:
                 self._admits,
                 self._arriving,
                 self._from_unknown_node,
+                self._from_files_client,
             )
             self._links = connect_peers(
                 loop,
@@ -206,6 +210,7 @@ class Daemon:
             loop, options, self._metrics, lambda: metrics.problem(self._node.admin_answers.cluster)
         )
         self._timers.set(self._tick, loop.time(), loop.time())
+        self._web_files.start()
         log.info("gossip.ready", incarnation=startup.incarnation, endpoint=endpoint)
         self._lifeline.ready(endpoint)
 
@@ -227,6 +232,7 @@ class Daemon:
             self._logs.close(clean=not self._failed, linked=self._links is not None)
             self._eras.close()
         finally:
+            self._web_files.close()
             if self._links is not None:
                 self._links.close()
             self._local.close()
@@ -291,6 +297,9 @@ class Daemon:
             self._open_links.send_gateway(identity, encode(answer))
         elif isinstance(message, FROM_GATEWAYS):
             self._perform(self._node.receive_local(identity, message, self._loop.time()))
+
+    def _from_files_client(self, identity: bytes, payload: bytes) -> None:
+        self._web_files.receive(payload, partial(self._open_links.send_gateway, identity))
 
     def _from_unknown_node(self, payload: bytes) -> bytes:
         """Send the active settings to an unknown node, so that a removed node learns of its removal."""

@@ -32,6 +32,8 @@ SECTIONS: Final = {
         "up": ("connserver.cli.host.up", "Start and supervise this host's processes."),
         "down": ("connserver.cli.host.down", "Stop this host's processes."),
         "apply": ("connserver.cli.host.apply", "Apply a modified cluster.toml without downtime."),
+        "config": ("connserver.cli.host.config", "Show and edit the cluster's settings from any machine."),
+        "files": ("connserver.cli.web_files", "Publish the game's web files to all gateways."),
         "upgrade": ("connserver.cli.host.upgrade", "Perform a rolling upgrade to the installed version."),
         "plugin": ("connserver.cli.plugins", "Attach, detach, reload, roll back and list plugins."),
         "secret": ("connserver.cli.plugin_secrets", "Store API keys and other secrets for plugins."),
@@ -65,7 +67,8 @@ SECTIONS: Final = {
         "call": ("connserver.cli.calls", "List and retry parked calls (those whose `then` failed)."),
     },
     "Scale": {
-        "node": ("connserver.cli.nodes", "Add, remove and replace nodes."),
+        "node": ("connserver.cli.nodes", "Invite machines, join a cluster, and remove or replace nodes."),
+        "storage": ("connserver.cli.host.storage", "Move the archive out of the embedded PostgreSQL."),
         "gateway": ("connserver.cli.gateway", "Add and remove gateways, on this machine or others."),
         "group": ("connserver.cli.groups", "Split a partition group to use another CPU core."),
         "balance": ("connserver.cli.failover", "Spread groups and primaries evenly across the nodes."),

@@ -3,8 +3,10 @@
 Each node stores them in its directory, together with the contents of its cluster.toml at the last start. This
 distinguishes a file that was edited from one that is merely older than the active settings.
 
-An edited file takes effect at once if this host runs the whole cluster. Otherwise the nodes compare their
-files (`gossip.settings.tracker`), and the active settings stay until all files are equal.
+An edit takes effect at once if this host runs the whole cluster. Otherwise the nodes compare their files
+(`gossip.settings.tracker`), and the active settings stay until all files ask for the same change.
+
+Invariant: a file changes only the settings that were edited in it (`merge`), so a stale one reverts nothing.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from connserver import system
+from connserver.config.merge import merge
 from connserver.config.schema import ClusterConfig
 from connserver.config.shared import digest_of, with_shared
 
@@ -63,6 +66,7 @@ class NodeSettings:
     * `led`: the groups whose primary it was when it restarted for new settings.
     * `is_failed`: its gossip process could not start with the active settings, so it uses the previous ones.
     * `is_removed`: earlier settings listed the node, and the active ones do not.
+    * `base`: the last `file` whose edits took effect, or "" if that is unknown.
     """
 
     in_force: InForce = InForce()
@@ -71,10 +75,21 @@ class NodeSettings:
     led: tuple[int, ...] = ()
     is_failed: bool = False
     is_removed: bool = False
+    base: str = ""
+
+    @cached_property
+    def wanted(self) -> str:
+        """The settings that the file asks for: the active ones, with the edits that are not applied yet."""
+        return merge(self.base, self.file, self.in_force.text)
+
+    def wanted_by(self, file: str) -> str:
+        """Return the settings that the file asks for if it now has this content."""
+        return merge(self.base or ("" if self.is_edited else self.file), file, self.in_force.text)
 
     def adopt(self, newer: InForce) -> NodeSettings:
         """Return the state with newer active settings, which supersede any edit of the file."""
-        return replace(self, in_force=newer, is_edited=False, is_failed=False)
+        base = self.file if newer.text in (self.file, self.wanted) else self.base
+        return replace(self, in_force=newer, is_edited=False, is_failed=False, base=base)
 
     @property
     def text(self) -> str:
@@ -84,7 +99,10 @@ class NodeSettings:
     def start(self, file: str) -> NodeSettings:
         """Return the state after the node starts with these contents of cluster.toml."""
         is_edited = self.is_edited or (bool(self.file) and file != self.file)
-        return replace(self, file=file, is_edited=is_edited and file != self.in_force.text)
+        has_edits = self.wanted_by(file) != self.in_force.text
+        is_known = self.file or file == self.in_force.text
+        base = file if is_known and not has_edits else self.base or ("" if self.is_edited else self.file)
+        return replace(self, file=file, is_edited=is_edited and has_edits, base=base)
 
 
 def begin(stored: Mapping[str, NodeSettings], file: str, *, is_alone: bool) -> dict[str, NodeSettings]:
@@ -92,12 +110,9 @@ def begin(stored: Mapping[str, NodeSettings], file: str, *, is_alone: bool) -> d
     newest = max((node.in_force for node in stored.values()), key=lambda settings: settings.rank)
     nodes = {name: (node if node.in_force == newest else node.adopt(newest)) for name, node in stored.items()}
     nodes = {name: node.start(file) for name, node in nodes.items()}
-    if (
-        is_alone
-        and file != newest.text
-        and (not newest.number or any(row.is_edited for row in nodes.values()))
-    ):
-        next_version = newest.followed_by(file)
+    edited = [node for node in nodes.values() if node.is_edited or not newest.number]
+    if is_alone and edited:
+        next_version = newest.followed_by(edited[0].wanted)
         nodes = {name: node.adopt(next_version) for name, node in nodes.items()}
     return nodes
 
@@ -112,7 +127,7 @@ def stored_settings(folder: Path) -> NodeSettings:
         with_shared(ClusterConfig(), in_force.text or document["file"])
         settings = NodeSettings(in_force, document["file"], document["is_edited"], tuple(document["led"]))
         is_failed, is_removed = document.get("is_failed", False), document.get("is_removed", False)
-        return replace(settings, is_failed=is_failed, is_removed=is_removed)
+        return replace(settings, is_failed=is_failed, is_removed=is_removed, base=document.get("base", ""))
     except (OSError, ValueError, TypeError, KeyError):
         return NodeSettings()
 

@@ -45,6 +45,11 @@ def is_one_machine(nodes: tuple[NodeConfig, ...]) -> bool:
     return len({node.host for node in nodes}) == 1 and is_loopback(nodes[0].host)
 
 
+def has_password(dsn: str) -> bool:
+    """Whether a DSN contains a password."""
+    return _PASSWORD.search(dsn) is not None
+
+
 def _check_node_count(config: ClusterConfig) -> Iterator[Problem]:
     if len(config.nodes) > MAX_NODES:
         yield Problem(
@@ -336,7 +341,7 @@ def _check_plugin_groups(config: ClusterConfig) -> Iterator[Problem]:
 
 def _check_dsn(config: ClusterConfig) -> Iterator[Problem]:
     dsn, from_file = config.storage.dsn, config.storage.dsn_file is not None
-    if _PASSWORD.search(dsn) and not from_file:
+    if has_password(dsn) and not from_file:
         yield Problem(
             ("storage", "dsn"),
             "a password must not be in this file; write the whole DSN into a separate file and set its "
@@ -355,7 +360,7 @@ def _check_shared_storage(config: ClusterConfig) -> Iterator[Problem]:
                 ("nodes", index, "host"),
                 f"this node is on {node.host} and others on {config.nodes[0].host}, so they need a "
                 "PostgreSQL that all of them can reach (the embedded one serves one machine); write its dsn "
-                "under [storage]",
+                "under [storage], or move a running cluster there with `cs-cluster storage move`",
             )
             return
 

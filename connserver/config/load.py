@@ -128,6 +128,17 @@ def host_secrets(path: Path, environ: Mapping[str, str] | None = None) -> Secret
     return _first_of([source.secrets for source in sources], SecretFiles())
 
 
+def host_state_dir(path: Path, flags: Overrides) -> Path:
+    """Return this host's state directory. Neither TOML file has to exist."""
+    faults = Faults()
+    sources = [*from_flags(flags), *from_environment(os.environ), *_read_local_file(path, faults)]
+    for source in sources:
+        faults.place(source.name, source.text, source.problems)
+    faults.raise_if_any()
+    settings = _first_of([source.settings for source in sources], LocalFile())
+    return settings.state_dir or default_state_dir(os.environ)
+
+
 def find_secret_file(path: Path, environ: Mapping[str, str] | None = None) -> Path:
     """Return the path of the cluster secret for this cluster.toml, whether or not the files exist."""
     return host_secrets(path, environ).cluster_secret_file or path.absolute().parent / SECRET_FILE

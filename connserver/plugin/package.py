@@ -43,7 +43,7 @@ def pack(folder: Path) -> Package:
     files: dict[str, bytes] = {}
     size = 0
     try:
-        for path in _walk(folder):
+        for path in files_of(folder):
             if len(files) == PLUGIN_FILES:
                 raise _too_large(folder, f"it has more than {PLUGIN_FILES} files")
             size += path.stat().st_size
@@ -66,13 +66,14 @@ def is_packed(path: PurePath) -> bool:
     return not any(name.startswith(".") or name in EXCLUDED_FOLDERS for name in path.parts)
 
 
-def _walk(folder: Path) -> Iterator[Path]:
+def files_of(folder: Path) -> Iterator[Path]:
+    """Yield the files that `pack` includes. Raises `PluginLoadError` or OSError."""
     for path in sorted(folder.iterdir()):
         if not is_packed(PurePath(path.name)):
             continue
         mode = path.lstat().st_mode
         if stat.S_ISDIR(mode):
-            yield from _walk(path)
+            yield from files_of(path)
         elif stat.S_ISREG(mode):
             yield path
         else:

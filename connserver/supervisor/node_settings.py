@@ -176,8 +176,8 @@ def _removal_message(folders: Sequence[Path]) -> str:
         return ""
     names = " and ".join(folder.name for folder in folders)
     return (
-        f"{names} was removed from the cluster. To use this machine again, run `cs-cluster node add` on "
-        f"another one, move {folders[0]} away, and copy the new cluster.toml to this one"
+        f"{names} was removed from the cluster. To use this machine again, move {folders[0]} away, run "
+        "`cs-cluster node invite` on another machine, and join from an empty directory"
     )
 
 

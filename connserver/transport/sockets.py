@@ -18,6 +18,7 @@ Messages in flight are lost when a connection breaks, so every protocol above th
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 import threading
 from collections.abc import Callable
@@ -34,7 +35,7 @@ from connserver.limits import SOCKET_HIGH_WATER, SUBSCRIBER_LOST_MS, SUBSCRIBER_
 from connserver.transport.chunks import CHUNK_BYTES, MARK, Reassembler, split
 from connserver.transport.links import RECONNECT_MS, Links, join
 from connserver.transport.links import split as split_endpoint
-from connserver.transport.security import Keyring
+from connserver.transport.security import KeyPair, Keyring
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST, is_address
 
 # Precomputed for the hot path: pyzmq's send_multipart and recv_multipart double the cost of a message, and so
@@ -225,6 +226,30 @@ def _create_dealer(ctx: Context, identity: bytes) -> Socket:
     socket = _create_socket(ctx, zmq.DEALER)
     socket.setsockopt(zmq.IDENTITY, identity)
     socket.setsockopt(zmq.IMMEDIATE, 1)
+    return socket
+
+
+def public_router(ctx: Context, keys: KeyPair, max_message_bytes: int) -> Socket:
+    """An encrypted ROUTER for clients without the cluster secret, which must authenticate in their messages.
+
+    Its context must have no keyring.
+    """
+    socket = router(ctx)
+    socket.setsockopt(zmq.MAXMSGSIZE, max_message_bytes)
+    socket.setsockopt(zmq.CURVE_SERVER, 1)
+    socket.setsockopt(zmq.CURVE_SECRETKEY, keys.private)
+    return socket
+
+
+def public_dealer(ctx: Context, endpoint: str, server_key: bytes) -> Socket:
+    """A connection to a `public_router`. It becomes writable only if the server has proved that it owns
+    `server_key`."""
+    socket = _create_dealer(ctx, os.urandom(8).hex().encode())
+    public, private = zmq.curve_keypair()
+    socket.setsockopt(zmq.CURVE_PUBLICKEY, public)
+    socket.setsockopt(zmq.CURVE_SECRETKEY, private)
+    socket.setsockopt(zmq.CURVE_SERVERKEY, server_key)
+    socket.connect(endpoint)
     return socket
 
 

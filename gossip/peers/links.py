@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from connserver.runtime.web_files.peers import IDENTITY as FILES_CLIENT
 from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.transport.sockets import Peer, PeerMonitor, SendResult
@@ -48,6 +49,7 @@ class PeerEvents(Struct, frozen=True):
     * `down(peer)`: the peer's process has exited.
     * `secret(peer, fits)`: the peer accepts or rejects this node's secret.
     * `gateway(identity, payload)`: a message from a gateway on a machine without a node.
+    * `files(identity, payload)`: a request for the published web files.
     * `stranger(payload)` returns the reply to a gossip process that is not a peer, or b"".
     """
 
@@ -59,6 +61,7 @@ class PeerEvents(Struct, frozen=True):
     admits: Callable[[str, bytes, bool], bool] = lambda peer, handshake, published: True
     arriving: Callable[[str], None] = lambda peer: None
     stranger: Callable[[bytes], bytes] = lambda payload: b""
+    files: Callable[[bytes, bytes], None] = lambda identity, payload: None
 
 
 class PeerLinks:
@@ -117,7 +120,7 @@ class PeerLinks:
         return outcome
 
     def send_gateway(self, identity: bytes, payload: bytes) -> SendResult:
-        """Send to a gateway that has joined from another machine."""
+        """Send to a gateway that has joined from another machine, or to a client for web files."""
         return self._router.send([identity, payload])
 
     def reconnect(self, peer: str, locations: Locations) -> None:
@@ -184,6 +187,8 @@ class PeerLinks:
                 self._events.direct(peer, frames[1], frames[2])
         elif len(frames) == 2 and frames[0].startswith(GATEWAY):
             self._events.gateway(frames[0], frames[1])
+        elif len(frames) == 2 and frames[0].startswith(FILES_CLIENT):
+            self._events.files(frames[0], frames[1])
         elif peer is None and len(frames) == 3 and frames[0].startswith(PREFIX):
             answer = self._events.stranger(frames[2])
             if answer:

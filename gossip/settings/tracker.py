@@ -1,9 +1,10 @@
 """Tracks the cluster's active settings on one node (see `connserver.config.active_settings`). No I/O.
 
 Heartbeats carry the number and digest of the active settings, and a node with older ones requests them from
-the sender. A changed cluster.toml becomes active by itself once all live nodes that it lists have it,
+the sender. An edit of cluster.toml becomes active by itself once all live nodes that it lists have it,
 provided that they are a majority of the cluster. Each of them detects that independently and derives the same
-next settings, so no leader is needed.
+next settings, so no leader is needed. Nodes compare the settings that their files ask for, not the files, so
+one for which the file is merely stale keeps the others from reverting to it.
 """
 
 from __future__ import annotations
@@ -50,7 +51,6 @@ class SettingsTracker:
         self.known = started.stored
         self._node = node
         self._started = started
-        self._file = digest_of(self.known.file)
         self._asked_at = float("-inf")
         self._numbers: dict[str, int] = {}
         """The number of each peer's active settings."""
@@ -65,7 +65,7 @@ class SettingsTracker:
 
     @property
     def file_differs(self) -> bool:
-        """Whether this node's cluster.toml differs from the active settings."""
+        """Whether this node's cluster.toml asks for other settings than the active ones."""
         return bool(self.known.file) and self._file != self.in_force.digest
 
     def to_request(self, peer: str, number: int, digest: str, now: float) -> bool:
@@ -87,8 +87,8 @@ class SettingsTracker:
         """Record that an operator is applying this node's cluster.toml, so that it is not a further
         change."""
         with_shared(ClusterConfig(), text)
-        self.known = replace(self.known, file=text, is_edited=False)
-        self._file = digest_of(text)
+        self.known = replace(self.known, file=text, base=text, is_edited=False)
+        self._file = digest_of(self.known.wanted)
 
     def propose(self, text: str, number: int) -> InForce:
         """Replace the active settings, which must still have this `number`, or ClusterError is raised.
@@ -110,11 +110,11 @@ class SettingsTracker:
     def adopt_agreed_file(self, cluster: ClusterState) -> None:
         """Activate this node's cluster.toml if all other live nodes have the same one."""
         if self.file_differs and not self._started.is_fixed and self._is_agreed(cluster):
-            self._adopt(self.in_force.followed_by(self.known.file))
+            self._adopt(self.in_force.followed_by(self.known.wanted))
 
     def _is_agreed(self, cluster: ClusterState) -> bool:
         """Whether all live nodes that this node's cluster.toml lists have the same file."""
-        named = nodes_in(self.known.file)
+        named = nodes_in(self.known.wanted)
         living = {name for name in named if cluster.states.get(name, "dead") not in GONE}
         uses = [cluster.settings_of(name) for name in living]
         if not all(use is not None and use.file == self._file for use in uses):
@@ -140,6 +140,7 @@ class SettingsTracker:
 
     def _update(self) -> None:
         number, text = self.in_force.number, self.in_force.text
+        self._file = digest_of(self.known.wanted)
         self.named = nodes_in(text)
         """The nodes that the active settings list."""
         self.leaving = leaving_in(text or self._started.running)
@@ -163,7 +164,7 @@ class SettingsTracker:
         if not self.file_differs or same[:1] != [self._node]:
             return
         if self.in_force.number and any(uses[name].is_edited for name in same):
-            diffs = [str(each) for each in changes(self.in_force.text, self.known.file)]
+            diffs = [str(each) for each in changes(self.in_force.text, self.known.wanted)]
             more = [f"{len(diffs) - MAX_LISTED} more"] if len(diffs) > MAX_LISTED else []
             text = (
                 f"The cluster.toml of {listed(same)} has changes that have not been applied: "

@@ -1,16 +1,15 @@
 """Runs docs/several-machines.md verbatim. Each machine is a network namespace with its own folder.
 
-One client stays connected while a single-machine cluster grows and goes through every change. Another writes
-to a single-machine cluster until it is stopped and moved to three machines. Every acknowledged write must
-survive.
+One client stays connected while a single-machine cluster leaves the embedded PostgreSQL, grows and goes
+through every change. Every acknowledged write must survive.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import runpy
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -40,7 +39,8 @@ PLACES = {"each": EACH, "others": EACH[1:], "": ()}
 """Where blocks run that do not name one machine."""
 LATE = ("Adding and removing nodes", "Splitting a group")
 """Sections that run after those that follow them, which name the first three machines."""
-LAST = ("Migrating from the embedded PostgreSQL",)
+TOKEN = "cs1_…"
+EDITOR = "sed -i 's/^files = .*/&\\nkeepalive_ms = 20000/'"
 
 SCP = """#!/bin/sh
 for target; do :; done
@@ -77,54 +77,19 @@ async def main():
         stop = asyncio.get_running_loop().run_in_executor(None, sys.stdin.read)
         number = 0
         while not stop.done():
-            await room.send(number=number)
-            number += 1
+            number = await room.send(number=number)
             print(number, flush=True)
             await asyncio.sleep(0.2)
 
 asyncio.run(main())
 """
-"""Sends messages until its input ends. It fails if one of them is refused."""
-ALONE = """
-[cluster]
-name = "world"
-
-[auth]
-allow_anonymous = true
-
-[[nodes]]
-name = "n1"
-gateways = ["10.77.0.11:9000"]
-
-[[plugins]]
-path = "plugins/chat"
+"""Sends messages until its input ends, and prints their places in the room's order. Fails at a refusal."""
+FETCH = """
+import http.client, sys
+connection = http.client.HTTPConnection(sys.argv[1], 9000)
+connection.request("GET", "/")
+print(connection.getresponse().read())
 """
-NODE = """
-[[nodes]]
-name = "n{0}"
-host = "10.77.0.1{0}"
-gateways = ["10.77.0.1{0}:9000"]
-"""
-STORAGE = """partition_groups = 2
-
-[storage]
-dsn = "host=10.77.0.10 user=connserver dbname=world"
-
-[auth]"""
-WRITE = """
-import asyncio, sys
-from connserver.client import Client
-
-async def main():
-    async with Client(*sys.argv[1:], user="alice") as me:
-        room = await me.join("lobby")
-        while True:
-            print(await room.send(), flush=True)
-            await asyncio.sleep(0.01)
-
-asyncio.run(main())
-"""
-"""Prints the place of each message in the room's order when it is acknowledged."""
 
 
 class Machines:
@@ -139,7 +104,13 @@ class Machines:
         (programs / "scp").chmod(0o755)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("CS_")}
         path = f"{programs}:{Path(sys.executable).parent}:{inherited['PATH']}"
-        self._environment = {**inherited, "PATH": path, "MACHINES": str(folder), "NO_COLOR": "1"}
+        self._environment = {
+            **inherited,
+            "PATH": path,
+            "MACHINES": str(folder),
+            "NO_COLOR": "1",
+            "VISUAL": EDITOR,
+        }
         for name in (*EACH, *LATER):
             (folder / ADDRESSES[name] / "world").mkdir(parents=True)
 
@@ -204,32 +175,34 @@ def run_blocks(page: Machines, tools: dict[str, Any], before: dict[str, Callable
     for number, line in enumerate(PAGE.read_text().splitlines(), 1):
         if line.startswith("## "):
             heads[number] = line.removeprefix("## ")
-    assert {*LATE, *LAST} <= {*heads.values()}
+    assert {*LATE} <= {*heads.values()}
 
     def turn(block: Any) -> int:
         head = heads[max(number for number in heads if number < block.line)]
-        return (head in LATE) + 2 * (head in LAST)
+        return head in LATE
 
+    tokens: list[str] = []
     for block in sorted(tools["blocks_of"](PAGE), key=turn):
         text = "\n".join(block.lines)
         for known, action in before.items():
             if known in text:
                 action()
-        if block.language == "toml":  # with one group, which needs a quarter of the processes
-            text = text.replace("[cluster]", "[cluster]\npartition_groups = 1")
+        if block.language == "toml":
             (page.world("first") / "cluster.toml").write_text(text)
         where = block.options.get("on", "")
         for machine in PLACES.get(where, (where,)):
             steps = tools["steps_of"](block) if block.language == "console" else [(text, [])]
             for command, shown in steps:
-                status, output = page.run(machine, command)
+                typed = command.replace(TOKEN, tokens.pop(0)) if TOKEN in command else command
+                status, output = page.run(machine, typed)
+                tokens += re.findall(r"cs1_\S+", output)
                 assert status == 0, f"{PAGE.name}:{block.line} on {machine}:\n{output}"
                 assert tools["missing_line"](shown, output) is None, output
 
 
 @pytest.mark.integration
 @pytest.mark.timeout(1_800)
-def test_the_documented_three_machine_setup_works(three: Machines, postgres: str) -> None:
+def test_the_documented_three_machine_setup_works(three: Machines) -> None:
     talking: list[subprocess.Popen[str]] = []
 
     def talk() -> None:
@@ -238,51 +211,45 @@ def test_the_documented_three_machine_setup_works(three: Machines, postgres: str
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         talking.append(three.start("other", *command, **pipes))
         assert talking[0].stdout is not None
-        assert talking[0].stdout.readline() == "1\n"
+        assert talking[0].stdout.readline().strip().isdigit()
 
-    def begin_alone() -> None:
-        """The machines have done their part, and the first one runs a cluster by itself."""
-        output, errors = talking[0].communicate("", timeout=60)
-        assert talking[0].returncode == 0, errors
-        assert len(output.splitlines()) > 10
-        assert three.logged("another secret") == []
-        for machine in (*EACH, *LATER):
-            assert three.run(machine, "cs-cluster down; rm -r cluster.* $CS_STATE_DIR")[0] == 0
-        with psycopg.connect(postgres, autocommit=True) as connection:
-            connection.execute("DROP DATABASE world WITH (FORCE)")
-            connection.execute("CREATE DATABASE world")
-        (three.world("first") / "cluster.toml").write_text(ALONE)
-        shutil.copytree(ROOT / "plugins/chat", three.world("first") / "plugins/chat")
-        status, output = three.run("first", "cs-cluster up --detach")
-        assert status == 0, output
-        stream = written.open("w")
-        command = (sys.executable, "-c", WRITE, f"{ADDRESSES['first']}:9000")
-        talking.append(three.start("other", *command, stdout=stream, stderr=subprocess.DEVNULL))
-        wait_for("acknowledged messages", lambda: len(written.read_text().splitlines()) > 50)
+    def page_of(machine: str) -> str:
+        return three.run(machine, f"{sys.executable} -c '{FETCH}' {ADDRESSES[machine]}")[1]
 
-    def change_file() -> None:
-        talking[1].kill()
-        talking[1].wait()
-        shared = ALONE[: ALONE.index("[[nodes]]")] + ALONE[ALONE.index("[[plugins]]") :]
-        shared = shared.replace('name = "world"', 'name = "larger"').replace("[auth]", STORAGE)
-        nodes = "".join(NODE.format(number) for number in (1, 2, 3))
-        (three.world("first") / "cluster.toml").write_text(shared + nodes)
+    def change_page() -> None:
+        assert all("first version" in page_of(machine) for machine in EACH)
+        (three.world("second") / "web/index.html").write_text("second version")
 
-    written = three.folder / "written"
-    before = {"node add n2": talk, "cs-cluster backup": begin_alone, "scp -pr": change_file}
+    def apply_stale_file() -> None:
+        status, output = three.run("third", "cs-cluster apply --yes")
+        assert status == 0 and "Nothing has changed" in output and "cluster.toml is stale" in output, output
+
+    (three.world("first") / "web").mkdir()
+    (three.world("first") / "web/index.html").write_text("first version")
+    before = {"storage move": talk, "files publish": change_page, "config pull": apply_stale_file}
     run_blocks(three, runpy.run_path(str(ROOT / "scripts/readme-blocks")), before)
-    acknowledged = int(written.read_text().splitlines()[-1])
-    status, output = three.run("third", "cs-cluster room list --json")
-    assert status == 0, output
-    (room,) = json.loads(output)["rooms"]
-    assert acknowledged <= room["seq"] <= acknowledged + 1
-    assert three.run("third", "cs-cluster check")[0] == 0
 
-    secret = three.world("third") / "cluster.secret"
-    assert three.run("third", "cs-cluster down")[0] == 0
+    def last_place() -> int:
+        status, output = three.run("fourth", "cs-cluster room list --json")
+        assert status == 0, output
+        (room,) = json.loads(output)["rooms"]
+        return int(room["seq"])
+
+    output, errors = talking[0].communicate("", timeout=60)
+    assert talking[0].returncode == 0, errors
+    places = [int(line) for line in output.splitlines()]
+    assert len(places) > 10 and places == list(range(places[0], places[-1] + 1))
+    assert places[-1] <= last_place() <= places[-1] + 1
+    assert three.logged("another secret") == []
+    assert "keepalive_ms = 20000" in three.run("fifth", "cs-cluster config show")[1]
+    assert all("second version" in page_of(machine) for machine in ("first", *LATER))
+    assert three.run("fourth", "cs-cluster check")[0] == 0
+
+    secret = three.world("fourth") / "cluster.secret"
+    assert three.run("fourth", "cs-cluster down")[0] == 0
     secret.write_text("x" * 43)
-    status, output = three.run("third", "cs-cluster up cluster.toml --detach")
+    status, output = three.run("fourth", "cs-cluster up cluster.toml --detach")
     assert status == 1, output
-    assert f"has another secret than node n3, so they cannot connect. Copy {secret}" in output
-    alert = 'event=alert.raised about=node:n3 severity=critical text="Node n3 has another secret'
+    assert f"has another secret than node n4, so they cannot connect. Copy {secret}" in output
+    alert = 'event=alert.raised about=node:n4 severity=critical text="Node n4 has another secret'
     wait_for("an alert at the others", lambda: three.logged(alert))

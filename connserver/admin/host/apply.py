@@ -10,6 +10,7 @@ from connserver.admin.following import continuing
 from connserver.admin.host.check import validate
 from connserver.admin.host.deletions import deletions
 from connserver.admin.host.ports import refuse_taken_endpoints
+from connserver.admin.host.prerequisites import few_nodes
 from connserver.admin.host.settings import (
     SettingsChange,
     Snapshot,
@@ -20,12 +21,16 @@ from connserver.admin.host.settings import (
     read_snapshot,
     refuse_full_stop,
 )
+from connserver.admin.host.settings_file import file_state
 from connserver.admin.operations import Effect, ignore, operation
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import refuse_lost_groups
 from connserver.cluster.admin_api.base import AdminRecord
+from connserver.config import ClusterConfig
 from connserver.config.changes import Change
+from connserver.config.checks import check_all
 from connserver.config.differences import Difference, listed
+from connserver.config.merge import merge
 from connserver.config.shared import shared_text, with_shared
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import read_settings, with_dsn
@@ -57,6 +62,8 @@ class ApplyPlan:
     local_nodes: list[str]
     notes: list[str]
     deletes: list[str]
+    file_text: str = ""
+    """The shared settings in the file that is applied. If it is stale, they differ from the new ones."""
 
     def result(self, *, is_applied: bool) -> ApplyResult:
         """Describe the change after it was applied, or for a dry run."""
@@ -75,8 +82,12 @@ def plan_apply(
     undo: bool,
     on_differences: Callable[[Sequence[Difference]], None],
     show: Callable[[str], None] = ignore,
+    base: str | None = None,
 ) -> ApplyPlan:
     """Plan a change to the configuration of `admin` or, with `undo`, back to the previous settings.
+
+    Only what differs from the shared settings `base` is applied. The default is what cluster.toml had when it
+    last took effect, and "" applies all of it.
 
     Raises ConfigError or ClusterError if the change is impossible. `on_differences` is called before the
     change is checked, so that the operator also sees a change that is rejected.
@@ -90,6 +101,16 @@ def plan_apply(
             "there is nothing to restore: the settings have not changed since the cluster began"
         )
     config = with_shared(first, before.settings.former) if undo else on_this_host(admin.config, first)
+    written = "" if undo else shared_text(config)
+    if not undo:
+        state = file_state(admin, before.settings, running)
+        if base is not None:
+            state = replace(state, wanted=merge(base, written, state.active))
+        if state.wanted != written:
+            config = _merged(config, state.wanted)
+            if few_nodes(admin.config) != few_nodes(config):
+                notes = [note for note in notes if note != few_nodes(admin.config).note]
+            notes.append(state.stale_note(config.file.name))
     change = plan_change(config, running, before.settings)
     on_differences(change.differences)
     refuse_full_stop(change.differences)
@@ -104,7 +125,25 @@ def plan_apply(
         )
     active = with_shared(first, before.settings.text or shared_text(first))
     deletes = deletions(active, with_dsn(config), show)
-    return ApplyPlan(change=change, before=before, local_nodes=list(running), notes=notes, deletes=deletes)
+    return ApplyPlan(
+        change=change,
+        before=before,
+        local_nodes=list(running),
+        notes=notes,
+        deletes=deletes,
+        file_text=written,
+    )
+
+
+def _merged(config: ClusterConfig, settings: str) -> ClusterConfig:
+    """Return `config` with the settings of a merge. Each side was valid, but their combination may not be."""
+    merged = with_shared(config, settings)
+    if problems := [problem.message for problem in check_all(with_dsn(merged), frozenset({"plugins"}))]:
+        raise ClusterError(
+            f"{config.file.name} is stale, and its edits conflict with newer settings: "
+            f"{'; '.join(problems)}. Run `cs-cluster config pull`, and correct the file"
+        )
+    return merged
 
 
 @operation("apply", OPERATOR, Effect.DISRUPTS, in_console=False)
@@ -117,8 +156,7 @@ def apply_settings(
     say: Callable[[str], None] = ignore,
 ) -> ApplyResult:
     """Carry out a plan, and wait until the nodes have restarted. `file` is only for the audit log."""
-    # An undo leaves cluster.toml as it is, so there is no new file content to report.
-    number = propose_change(admin, plan.change, plan.before, "" if undo else plan.change.text)
+    number = propose_change(admin, plan.change, plan.before, plan.file_text)
     with continuing(say):
         follow_change(admin, plan.change, plan.before, number, say)
     return plan.result(is_applied=True)

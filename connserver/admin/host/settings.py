@@ -76,8 +76,6 @@ class SettingsChange:
     """The nodes that must restart."""
     locally_changed: list[str]
     """The nodes of this host whose host-specific settings change."""
-    outdated_files: list[str]
-    """The nodes whose cluster.toml differs from the new settings."""
 
 
 def read_snapshot(admin: Admin) -> Snapshot:
@@ -120,10 +118,14 @@ def plan_change(
 ) -> SettingsChange:
     """Work out what a change to `config` involves. `running` has the configuration of each local node.
 
-    Raises ClusterError for a change between one machine and several.
+    Raises ClusterError for a change between one machine and several, except from a single node.
     """
     text, first = shared_text(config), next(iter(running.values()))
-    if is_one_machine(first.nodes) != is_one_machine(config.nodes):
+    # Nodes on unix sockets and on TCP cannot reach each other, so a rolling restart would split the cluster.
+    is_single = len(first.nodes) == len(config.nodes) == 1 and config.local.node is not None
+    if is_one_machine(first.nodes) != is_one_machine(config.nodes) and not (
+        is_single and is_one_machine(first.nodes)
+    ):
         raise ClusterError(
             "nodes.host: a change between one machine and several needs a full stop. Nothing was changed"
         )
@@ -144,7 +146,6 @@ def plan_change(
             if node in locally_changed or (node in listed_nodes and settings.running not in up_to_date)
         ],
         locally_changed=locally_changed,
-        outdated_files=[node for node, settings in active.nodes.items() if settings.file != digest],
     )
 
 
@@ -160,7 +161,8 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     # Local state is written first, because local nodes may restart as soon as the cluster has the change.
     with ExitStack() as rollback:
         for node in running if file_text else ():
-            rollback.callback(_report_file, admin, node, stored_settings(folder / node).file)
+            stored = stored_settings(folder / node)
+            rollback.callback(_report_file, admin, node, stored.base or stored.file)
             _report_file(admin, node, file_text)
         if change.locally_changed:
             rollback.callback(write_settings, folder, running)
@@ -170,6 +172,12 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
             number = admin.call(ProposeSettings(text=change.text, number=number)).number
         rollback.pop_all()
     return number
+
+
+def report_file(admin: Admin, text: str) -> None:
+    """Tell this host's nodes that cluster.toml has these shared settings, and that they are no new edit."""
+    for node in read_settings(admin.locations.cluster_dir):
+        _report_file(admin, node, text)
 
 
 def _report_file(admin: Admin, node: str, text: str) -> None:

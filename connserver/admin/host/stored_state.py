@@ -6,14 +6,17 @@ at the next start.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from connserver.admin.client import Admin
 from connserver.admin.host.prerequisites import LAST_FILE, Finding, refuse_renamed_node
 from connserver.admin.host.readiness import REPLY_TIMEOUT_S
+from connserver.admin.host.settings_file import file_state
 from connserver.admin.status import refuse_lost_groups
 from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.admin_api.topology import GetActiveSettings
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import stored_settings
 from connserver.config.differences import listed
@@ -44,7 +47,7 @@ def state_problem(config: ClusterConfig) -> Finding:
 
 
 def missing_nodes_problem(admin: Admin) -> Finding:
-    """Check for nodes of the running cluster that cluster.toml does not list."""
+    """Check whether cluster.toml is stale, or would remove nodes of the running cluster."""
     config = admin.config
     if not (config.local.state_dir / config.cluster.name).is_dir():
         return Finding()
@@ -52,7 +55,10 @@ def missing_nodes_problem(admin: Admin) -> Finding:
         status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
     except ClusterError:
         return Finding()  # the cluster does not run on this host
-    names = [node.name for node in config.nodes]
+    names, stale = nodes_in(shared_text(config)), ""
+    with suppress(ClusterError):  # the node is restarting
+        state = file_state(admin, admin.call(GetActiveSettings(), timeout_s=REPLY_TIMEOUT_S))
+        names, stale = nodes_in(state.wanted), state.stale_note(config.file.name)
     try:
         refuse_lost_groups(status, names)
     except ClusterError as error:
@@ -61,7 +67,7 @@ def missing_nodes_problem(admin: Admin) -> Finding:
         return Finding(
             note=f"`cs-cluster apply` would remove {listed(missing)}, which this file does not list"
         )
-    return Finding()
+    return Finding(note=stale)
 
 
 def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:

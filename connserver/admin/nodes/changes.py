@@ -7,18 +7,21 @@ interrupted operation waits for the change that it has begun.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from connserver.admin.client import Admin
 from connserver.admin.following import follow, refuse_previous_release
 from connserver.admin.host.prerequisites import few_nodes
+from connserver.admin.host.settings_file import ConfigLoader
 from connserver.admin.nodes.forecast import forecast_from
-from connserver.admin.nodes.node_list import ConfigLoader, NodeEdit, NodeList
+from connserver.admin.nodes.node_list import NodeEdit, NodeList
 from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import live_nodes
 from connserver.cluster.admin_api.status import OperationStatus, Status
+from connserver.cluster.release import release
 from connserver.config import Endpoint, NodeConfig, node_ports, ranges
 from connserver.config.new_node import new_node
 from connserver.errors import ClusterError
@@ -86,6 +89,48 @@ def replace_node(
     change.run(detach=detach)
 
 
+def propose_node(admin: Admin, name: str, address: str, level: int, load_config: ConfigLoader) -> NodeConfig:
+    """Return the node that a joining machine would run. `level` is the highest that its release supports.
+
+    `name` defaults to the node that has this address already, and otherwise to the next free one.
+    """
+    nodes, (host, port) = NodeList(admin, load_config), _parse_address(address)
+    active, status = nodes.active, nodes.status
+    if level < status.level:
+        raise ClusterError(f"the cluster runs version {release()} of ConnServer; install that version")
+    same = next(
+        (node for node in active.nodes if node.host == host and port in (None, node.gossip_port)), None
+    )
+    if same is not None and same.name in live_nodes(status):
+        raise ClusterError(f"node {same.name} runs at {address}; give another address or port with --host")
+    if same is not None and name in ("", same.name):
+        return same
+    if any(node.name == name for node in active.nodes):
+        raise ClusterError(f"there is a node {name} already, with another address: choose another name")
+    numbers = [int(node.name[1:]) for node in active.nodes if re.fullmatch(r"n[0-9]+", node.name)]
+    name = name or f"n{max([len(active.nodes), *numbers]) + 1}"
+    return new_node(active, name, host, port, len(status.groups))
+
+
+@operation("node.join", OPERATOR, Effect.CHANGES, in_console=False)
+def admit_node(admin: Admin, name: str, address: str, replaces: str = "", *, callbacks: Callbacks) -> None:
+    """Add the node of a machine that has presented an invitation, in place of `replaces` if that is given."""
+    change = _NodeChange(admin, callbacks)
+    change.add(name, address)
+    if replaces:
+        change.remove(replaces)
+    change.apply()
+
+
+def wait_for_node(admin: Admin, name: str, address: str, replaces: str, callbacks: Callbacks) -> None:
+    """Wait until a node that has joined has its share of the groups, and the one that it replaces is gone."""
+    change = _NodeChange(admin, callbacks)
+    change.add(name, address)
+    if replaces:
+        change.remove(replaces)
+    change.wait(detach=False)
+
+
 class _NodeChange:
     """One change of the node list, from its validation until the groups have moved."""
 
@@ -140,10 +185,10 @@ class _NodeChange:
 
     def run(self, *, detach: bool) -> None:
         """Make the change and, unless `detach`, wait until it is complete."""
-        self._apply()
-        self._wait(detach=detach)
+        self.apply()
+        self.wait(detach=detach)
 
-    def _apply(self) -> None:
+    def apply(self) -> None:
         """Ask for approval, and activate the new node list."""
         leaving = {name for name, node in self._active.items() if node.leaving}
         added = "" if self._added in self._active else self._added
@@ -161,7 +206,7 @@ class _NodeChange:
         self._callbacks.approve(NodePlan(lines, warnings))
         self._list.apply(edit, self._say)
 
-    def _wait(self, *, detach: bool) -> None:
+    def wait(self, *, detach: bool) -> None:
         """Report what the operator must still do, and the progress until all groups have moved."""
         if self._added and not self._is_running(self._added):
             self._say(self._start_instructions(self._nodes[self._added]))
@@ -231,9 +276,10 @@ class _NodeChange:
             return f"{node.name} starts on this machine."
         file, secret = self._list.file.file.name, config.cluster_secret_file
         return (
-            f"Start {node.name}: copy {file}{f' and {secret.name}' if secret else ''} to a folder on "
-            f"{node.host}, and run `cs-cluster up {file} --detach` there. The other machines must reach its "
-            f"TCP ports {ranges(node_ports(config, node.name, self._groups))}."
+            f"Start {node.name}: run the command that `cs-cluster node invite` prints on {node.host}. Or "
+            f"copy {file}{f', {secret.name}' if secret else ''} and the game's files there, and run "
+            f"`cs-cluster up {file} --detach`. The other machines must reach its TCP ports "
+            f"{ranges(node_ports(config, node.name, self._groups))}."
         )
 
 
@@ -245,7 +291,7 @@ def _unapplied_note(edit: NodeEdit) -> str | None:
         [
             f"{edit.file.file.name} differs from the active settings. This command does not apply the rest:",
             *(f"  {difference}" for difference in edit.unapplied),
-            "If the file is outdated, update it before you copy it or run `cs-cluster apply`.",
+            "If the file is stale, `cs-cluster config pull` updates it.",
         ]
     )
 

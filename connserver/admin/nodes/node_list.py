@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.following import continuing
@@ -27,6 +27,7 @@ from connserver.admin.host.settings import (
     propose_change,
     read_snapshot,
 )
+from connserver.admin.host.settings_file import ConfigLoader
 from connserver.admin.output_files import save
 from connserver.admin.polling import until
 from connserver.admin.status import refuse_lost_groups
@@ -42,9 +43,6 @@ from connserver.supervisor.node_settings import read_settings, with_dsn
 from connserver.util.text_file import decode_text, encode_like
 
 PLACEMENT_TIMEOUT_S: Final = 10.0
-
-ConfigLoader: TypeAlias = Callable[[str | None], ClusterConfig]
-"""Loads this host's configuration from cluster.toml, or from the given text in its place."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,6 +98,26 @@ class NodeList:
         refuse_taken_endpoints(config, running)
         content = encode_like(text, self._content)
         return NodeEdit(change=change, content=content, file=file, unapplied=unapplied)
+
+    def plan_address(self, host: str) -> NodeEdit:
+        """Validate moving the only node from the loopback address to `host`."""
+        from connserver.config.editing import with_settings
+
+        (node,) = self.active.nodes
+        nodes = (replace(node, host=host),)
+        text = with_settings(
+            decode_text(self._content), shared_text(self.file), shared_text(replace(self.file, nodes=nodes))
+        )
+        text = with_groups(text, self.active.cluster.partition_groups)
+        file = self._load_config(text)
+        secrets = replace(self.active.local.secrets, cluster_secret_file=file.cluster_secret_file)
+        # From now on, this host must not start the nodes that are added.
+        config = replace(
+            self.active, nodes=nodes, local=replace(self.active.local, node=node.name, secrets=secrets)
+        )
+        change = plan_change(config, self._running, self._snapshot.settings)
+        refuse_taken_endpoints(config, self._running.values())
+        return NodeEdit(change=change, content=encode_like(text, self._content), file=file, unapplied=[])
 
     def apply(self, edit: NodeEdit, say: Callable[[str], None]) -> None:
         """Write cluster.toml, change the settings, and wait until the nodes have restarted."""

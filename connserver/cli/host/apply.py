@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -13,6 +13,7 @@ from connserver.cli.output import TerminalProgress, echo, json_option, print_jso
 from connserver.config.differences import listed
 
 if TYPE_CHECKING:
+    from connserver.admin.host.apply import ApplyPlan
     from connserver.config.differences import Difference
 
 UNCHANGED: Final = "Nothing has changed: the cluster uses these settings already."
@@ -21,12 +22,19 @@ UNCHANGED: Final = "Nothing has changed: the cluster uses these settings already
 @click.command("apply")
 @click.argument("file", type=click.Path(dir_okay=False), required=False)
 @click.option("--undo", is_flag=True, help="Revert to the settings from before the last change.")
+@click.option("--force", is_flag=True, help="Apply all of a stale file, even if that reverts newer settings.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--print", "only_print", is_flag=True, help="Dry run: print the changes without applying them.")
 @json_option
 @click.pass_context
 def apply_command(
-    context: click.Context, file: str | None, undo: bool, yes: bool, only_print: bool, as_json: bool
+    context: click.Context,
+    file: str | None,
+    undo: bool,
+    force: bool,
+    yes: bool,
+    only_print: bool,
+    as_json: bool,
 ) -> None:
     """Apply a modified cluster.toml to all machines with a rolling restart.
 
@@ -34,6 +42,8 @@ def apply_command(
     The other nodes keep serving, and players stay logged in. A single-node cluster pauses for a few seconds.
     If a node does not come back, the remaining nodes keep their old settings. If the new settings delete
     data, such as a lower `history_days`, the command says how much before it asks.
+
+    If the file is stale, because settings were changed elsewhere, only its own edits are applied.
 
     Host-specific settings, such as those in local.toml, change only on this host. Changes that require
     stopping the whole cluster are rejected.
@@ -49,30 +59,46 @@ def apply_command(
     from connserver.config import Locations
 
     def print_differences(differences: Sequence[Difference]) -> None:
-        progress.say("\n".join(map(str, differences)) or UNCHANGED)
+        progress.say(describe_differences(differences))
 
     config = load(context, file)
     with Admin(config, Locations(config), lazy=True) as cluster, TerminalProgress(quiet=as_json) as progress:
-        plan = plan_apply(cluster, undo=undo, on_differences=print_differences, show=progress.show)
-        for note in [*plan.notes, *plan.deletes]:
-            echo(note, err=True)
-        if nodes := plan.change.nodes:
-            progress.say(_describe_restart(nodes, is_alone=len(plan.change.config.nodes) == 1))
+        plan = plan_apply(
+            cluster,
+            undo=undo,
+            on_differences=print_differences,
+            show=progress.show,
+            base="" if force else None,
+        )
+        describe_plan(plan, progress.say)
         if only_print:
             result = plan.result(is_applied=False)
         else:
-            question = "Delete this data and restart them now?" if plan.deletes else "Restart them now?"
-            confirm(question, yes=yes or not nodes)
+            confirm_plan(plan, yes=yes)
             result = apply_settings(cluster, file, undo, plan=plan, say=progress.say)
     if as_json:
         print_json(result)
     elif undo:
-        echo("cluster.toml still has the change: correct it before you run `cs-cluster apply` again.")
-    elif outdated := [node for node in plan.change.outdated_files if node not in plan.local_nodes]:
-        echo(
-            f"The cluster.toml of {listed(outdated)} is another one, and does not count. Copy this one "
-            "there, so that the next change can begin on any machine."
-        )
+        echo("cluster.toml still has the change, and is stale now: `cs-cluster config pull` updates it.")
+
+
+def describe_differences(differences: Sequence[Difference]) -> str:
+    """List the settings that change."""
+    return "\n".join(map(str, differences)) or UNCHANGED
+
+
+def describe_plan(plan: ApplyPlan, say: Callable[[str], None]) -> None:
+    """Print a plan's warnings, and which nodes it restarts."""
+    for note in [*plan.notes, *plan.deletes]:
+        echo(note, err=True)
+    if nodes := plan.change.nodes:
+        say(_describe_restart(nodes, is_alone=len(plan.change.config.nodes) == 1))
+
+
+def confirm_plan(plan: ApplyPlan, *, yes: bool) -> None:
+    """Ask before nodes restart or data is deleted."""
+    question = "Delete this data and restart them now?" if plan.deletes else "Restart them now?"
+    confirm(question, yes=yes or not plan.change.nodes)
 
 
 def _describe_restart(nodes: Sequence[str], *, is_alone: bool) -> str:

@@ -1,4 +1,4 @@
-"""Finds what an operator should know about the directory that `files` names, for alerts and `check`."""
+"""Finds what an operator should know about the directory that `files` names, and what it serves."""
 
 from __future__ import annotations
 
@@ -9,12 +9,15 @@ from pathlib import Path, PurePath
 from typing import Final
 
 from connserver.config import ClusterConfig
+from connserver.errors import ClusterError
 from connserver.runtime.web_files.lookup import WELL_KNOWN, resolve
+from connserver.runtime.web_files.private import PrivateFiles
 from connserver.runtime.web_files.site import Site
 
 MAX_FILES: Final = 20_000
-"""`check` inspects at most this many entries of the directory."""
+"""The most entries of the directory that `check` inspects, and that can be published."""
 MAX_LISTED: Final = 8
+UNREADABLE: Final = "unreadable"
 
 
 def site_problem(site: Site) -> str:
@@ -22,8 +25,8 @@ def site_problem(site: Site) -> str:
     setting = "`files` under [gateway] in cluster.toml"
     if not os.path.isdir(site.directory):  # noqa: PTH112 - False, too, without permission
         return (
-            f"{site.directory} is missing, and {setting} names it: copy it to this machine, or remove the "
-            "setting and run `cs-cluster apply`."
+            f"{site.directory} is missing, and {setting} names it: copy it to this machine, run "
+            "`cs-cluster files publish` on one that has it, or remove the setting and run `cs-cluster apply`."
         )
     if kind := site.private.classify_directory(site.directory):
         return (
@@ -46,7 +49,7 @@ def files_problem(config: ClusterConfig) -> tuple[str, str]:
     if problem := site_problem(site):
         return "", problem
     root = site.directory.resolve()
-    entries = islice(_classify_entries(site, root), MAX_FILES)
+    entries = islice(_classify_entries(site.private, root), MAX_FILES)
     withheld = [f"{path.relative_to(root)} ({kind})" for path, kind in entries if kind]
     if not withheld:
         return "", ""
@@ -58,27 +61,46 @@ def files_problem(config: ClusterConfig) -> tuple[str, str]:
     )
 
 
-def _classify_entries(site: Site, root: Path) -> Iterator[tuple[Path, str]]:
+def public_files(directory: Path, config: ClusterConfig) -> dict[str, Path]:
+    """Return the files that gateways would serve from a directory, by relative path. Raises ClusterError."""
+    root, private = directory.resolve(), PrivateFiles(config)
+    if kind := private.classify_directory(root):
+        raise ClusterError(f"{directory} is {kind}; move the web client to a directory of its own")
+    entries = list(islice(_classify_entries(private, root, follow_links=True), MAX_FILES + 1))
+    if len(entries) > MAX_FILES:
+        raise ClusterError(f"{directory} has more than {MAX_FILES:,} files; remove those that are not served")
+    if unreadable := next((f"{path} is {kind}" for path, kind in entries if kind.startswith(UNREADABLE)), ""):
+        raise ClusterError(f"{unreadable}; correct its permissions")
+    files = {path.relative_to(root).as_posix(): path for path, kind in entries if not kind and path.is_file()}
+    for name in files:
+        if name.encode(errors="replace").decode() != name:
+            raise ClusterError(f"the name of {name!a} in {directory} is not UTF-8; rename the file")
+    return files
+
+
+def _classify_entries(
+    private: PrivateFiles, root: Path, *, follow_links: bool = False
+) -> Iterator[tuple[Path, str]]:
     """Each visible file and directory, with the reason why it is not served or ""."""
-    for parent, directories, files in os.walk(root):
+    for parent, directories, files in os.walk(root, followlinks=follow_links):
         subdirectories, directories[:] = set(directories), []
         for name in sorted([*subdirectories, *files]):
             if name.startswith(".") and name != WELL_KNOWN:
                 continue
             path = Path(parent, name)
-            kind = _classify(site, root, path)
+            kind = _classify(private, root, path)
             if name in subdirectories and not kind:
                 directories.append(name)
             yield path, kind
 
 
-def _classify(site: Site, root: Path, path: Path) -> str:
+def _classify(private: PrivateFiles, root: Path, path: Path) -> str:
     real = Path(os.path.realpath(path))
     if not real.is_relative_to(root):
         return "a link that leads outside the directory"
     try:
         if real.is_dir():
-            return site.private.classify_directory(real)
-        return site.private.classify_file(root, real) if real.is_file() else ""
+            return private.classify_directory(real)
+        return private.classify_file(root, real) if real.is_file() else ""
     except OSError as error:
-        return f"unreadable: {error.strerror}"
+        return f"{UNREADABLE}: {error.strerror}"

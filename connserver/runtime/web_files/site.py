@@ -24,6 +24,7 @@ from connserver.runtime.web_files.lookup import INDEX, WELL_KNOWN, requested_pat
 from connserver.runtime.web_files.media_types import ENCODINGS, is_compressed, media_type, split_encoding
 from connserver.runtime.web_files.negotiation import accepts, failed_precondition, requested_range, wants_page
 from connserver.runtime.web_files.private import PrivateFiles
+from connserver.runtime.web_files.published import PublishedFiles
 from connserver.runtime.web_files.variants import Variant, Variants
 
 EMPTY: Final = Body.whole(MemoryContent(b""))
@@ -57,16 +58,25 @@ class FileResponse:
 class Site:
     """Serves `directory` with the `[gateway]` settings of `config`, and appends `script` to HTML pages.
 
-    Methods that answer a request raise OSError if a file cannot be read.
+    A version that was published to the cluster takes precedence over `directory`. Methods that answer a
+    request raise OSError if a file cannot be read.
     """
 
     def __init__(self, directory: Path, config: ClusterConfig, script: bytes = SCRIPT) -> None:
-        self.directory = directory
+        self._directory = directory
+        self._published = None if config.local.open_login else PublishedFiles(config).directory
         self.fallback_page = config.gateway.fallback_page
         self.private = PrivateFiles(config)
         self._header_rules = [parse_header_rule(rule) for rule in config.gateway.file_headers]
         self._script = script
         self._variants = Variants()
+
+    @property
+    def directory(self) -> Path:
+        """The directory that is served now."""
+        if self._published is not None and os.path.isdir(self._published):  # noqa: PTH112 - never raises
+            return self._published
+        return self._directory
 
     def answer(self, request: FileRequest) -> FileResponse | None:
         """The response with the requested file, or a redirect to its directory. None if there is no file."""

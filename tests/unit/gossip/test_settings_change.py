@@ -101,6 +101,34 @@ def test_an_older_file_changes_nothing() -> None:
     assert mesh.running["n2"] == mesh.running["n3"] == NEW and mesh.numbers() == {2}
 
 
+def test_a_stale_file_reverts_nothing_even_if_all_nodes_restart_with_it() -> None:
+    """`apply` has changed the settings at n1, and configuration management then restores the old file."""
+    mesh = settled()
+    mesh.files["n1"] = NEW
+    mesh.hosts["n1"].machine.settings.tracker.read_file(NEW)
+    propose(mesh, "n1", NEW)
+    mesh.pass_time(20.0)
+    mesh.files["n1"] = OLD
+    for name in NAMES:
+        mesh.down(name)
+        mesh.pass_time(6.0)
+    assert {*mesh.running.values()} == {NEW} and mesh.numbers() == {2}
+    (alert,) = mesh.alerts("n2")
+    assert "The cluster.toml of n1 has changes that have not been applied: limits.burst: 2 → 1" in alert
+
+
+def test_an_edit_of_stale_files_changes_only_what_was_edited() -> None:
+    mesh = settled()
+    propose(mesh, "n1", NEW)
+    mesh.pass_time(20.0)
+    for name in NAMES:
+        mesh.files[name] = file(1, moved=("n3",))
+        mesh.down(name)
+        mesh.pass_time(6.0)
+    mesh.pass_time(20.0)
+    assert {*mesh.running.values()} == {file(2, moved=("n3",))} and mesh.alerts("n1") == []
+
+
 def test_a_node_that_fails_with_new_settings_halts_the_rollout_and_restarts_first_next_time() -> None:
     mesh = settled()
     mesh.broken = NEW

@@ -141,7 +141,7 @@ def test_a_new_node_is_written_down_and_the_user_told_how_to_start_it(world: Wor
     assert world.applied[0]["n4"] == {"host": "10.77.0.14", "gateways": ["10.77.0.14:9000"]}
     assert world.written() == world.applied[0] and "differs" not in done.output
     assert "n4 gets a copy of group 0." in done.output
-    assert "copy cluster.toml to a folder on 10.77.0.14" in done.output and "9400-9403" in done.output
+    assert "`cs-cluster node invite` prints on 10.77.0.14" in done.output and "9400-9403" in done.output
 
 
 def test_a_living_node_keeps_its_groups_until_others_have_them(world: World) -> None:

@@ -1,0 +1,122 @@
+"""Moves the archive from the embedded PostgreSQL to a server that all machines can reach, while players play.
+
+After the copy (`connserver.storage.relocation`), the nodes switch to the new database in a rolling restart.
+The DSN is always kept in a file: unlike `dsn`, `dsn_file` is not part of the cluster's identity, so nodes
+accept each other during the switch. The move outlives its command. If the machine fails, repeating the
+command finishes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from connserver.admin.client import Admin
+from connserver.admin.host.prerequisites import storage_problem
+from connserver.admin.host.settings import follow_change, plan_change, propose_change, read_snapshot
+from connserver.admin.host.tasks import HostTask, follow_task, run_detached
+from connserver.admin.operations import Effect, Progress, operation
+from connserver.admin.output_files import save, write_errors
+from connserver.admin.roles import OPERATOR
+from connserver.cluster.messages import OperationRecord
+from connserver.config import ClusterConfig
+from connserver.config.editing import with_values
+from connserver.config.shared import shared_text, with_shared
+from connserver.errors import ClusterError
+from connserver.storage.connection import Bounds, connect, describe_dsn
+from connserver.storage.embedded import embedded_dsn
+from connserver.storage.relocation import relocate
+from connserver.supervisor.control_file import replace_file
+from connserver.supervisor.node_settings import read_settings, with_dsn
+from connserver.supervisor.task_file import running_task
+from connserver.util.text_file import decode_text, encode_like
+
+KIND: Final = "relocate"
+COPYING: Final = "copying it to the new database"
+DSN_FILE: Final = "database.secret"
+"""Beside cluster.toml."""
+
+
+def check_move(admin: Admin, dsn: str) -> str:
+    """Raise ConnServerError if the archive cannot move to `dsn`. Returns a description of that database."""
+    from gossip.admin.upgrade import refuse_unfinished
+
+    running = [*read_settings(admin.locations.cluster_dir).values()]
+    if running[0].local.open_login:
+        raise ClusterError("`cs-cluster dev` runs this cluster; start it with `cs-cluster up` instead")
+    if all(config.storage.dsn or config.storage.dsn_file for config in running):
+        raise ClusterError(
+            "this cluster does not use the embedded PostgreSQL. To move between other servers, use "
+            "PostgreSQL's replication, or `cs-cluster backup` and `up --from`"
+        )
+    if admin.config.local.secrets.dsn_file is not None:
+        raise ClusterError(
+            "local.toml or CS_DSN_FILE names a DSN file, which would override the move; remove that"
+        )
+    refuse_unfinished(read_snapshot(admin).status.level)
+    connect(dsn, "move", Bounds()).close()
+    if fault := storage_problem(replace(admin.config, storage=replace(admin.config.storage, dsn=dsn))).fault:
+        raise ClusterError(fault)
+    with write_errors(admin.config.file):  # after the copy, it would be too late to find out
+        admin.config.file.open("r+b").close()
+    return describe_dsn(dsn)
+
+
+@operation("storage.move", OPERATOR, Effect.DISRUPTS, in_console=False)
+def move_archive(admin: Admin, *, dsn: str, dsn_file: Path | None, progress: Progress) -> None:
+    """Move the archive to a `dsn` that `check_move` has accepted. `dsn_file` has it, if given."""
+    if dsn_file is None:
+        dsn_file = admin.config.file.with_name(DSN_FILE)
+        if admin.config.storage.dsn_file == dsn_file and admin.config.storage.dsn != dsn:
+            raise ClusterError(
+                f"the archive is moving to {describe_dsn(admin.config.storage.dsn)}; name that database"
+            )
+        with write_errors(dsn_file):
+            replace_file(dsn_file, f"{dsn}\n")
+    first = OperationRecord(KIND, "archive", 1, 2, COPYING)
+    run_detached(admin, first, move_task, [str(dsn_file.absolute())], progress=progress)
+
+
+def follow_running_move(admin: Admin, progress: Progress) -> bool:
+    """Wait for a move that an earlier command has started. Returns whether there was one."""
+    task = running_task(admin.locations.cluster_dir)
+    if task is None or task.kind != KIND:
+        return False
+    follow_task(admin.locations.cluster_dir, progress)
+    return True
+
+
+def move_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
+    """Copy the archive and switch to it, in the process of a detached task. The argument is the DSN file."""
+
+    def show(progress: str) -> None:
+        task.step(1, f"{COPYING}: {progress}")
+        task.show(progress)
+
+    dsn_file, storage_dir = Path(arguments[0]), admin.locations.storage_dir
+    dsn = with_dsn(_with_file(admin.config, dsn_file)).storage.dsn
+    task.say("Copying the archive. Players are not affected.")
+    relocate(embedded_dsn(storage_dir), dsn, read_snapshot(admin).status.level, show)
+    _write_setting(admin.config.file, dsn_file)
+    task.show("")
+    task.say(f"The copy is complete, and {admin.config.file.name} names it.")
+    task.step(2, "restarting the nodes with the new database")
+    before, running = read_snapshot(admin), read_settings(admin.locations.cluster_dir)
+    first = next(iter(running.values()))
+    config = _with_file(with_shared(first, before.settings.text or shared_text(first)), dsn_file)
+    change = plan_change(config, running, before.settings)
+    follow_change(admin, change, before, propose_change(admin, change, before), task.say)
+    task.say(f"The archive has moved. Delete {storage_dir}, which still has the old copy of all data.")
+
+
+def _with_file(config: ClusterConfig, dsn_file: Path) -> ClusterConfig:
+    return replace(config, storage=replace(config.storage, dsn="", dsn_file=dsn_file))
+
+
+def _write_setting(file: Path, dsn_file: Path) -> None:
+    content = file.read_bytes()
+    path = dsn_file.relative_to(file.parent) if dsn_file.is_relative_to(file.parent) else dsn_file
+    text = with_values(decode_text(content), "storage", {"dsn": None, "dsn_file": str(path)})
+    save(file, encode_like(text, content))

@@ -1,0 +1,70 @@
+"""Prepares a cluster that runs on the loopback address for other machines, while it keeps serving."""
+
+from __future__ import annotations
+
+import os
+import socket
+from dataclasses import replace
+from pathlib import Path
+
+from connserver.admin.client import Admin
+from connserver.admin.cluster_secret import generate_secret
+from connserver.admin.host.ports import why_taken
+from connserver.admin.nodes.changes import Callbacks, NodePlan, remove_node
+from connserver.admin.nodes.node_list import NodeList
+from connserver.admin.operations import ignore
+from connserver.config import ClusterConfig, Endpoint, find_secret_file
+from connserver.config.differences import listed
+from connserver.errors import ClusterError
+from connserver.util.addresses import is_host, is_loopback, is_wildcard
+
+
+def open_to_network(admin: Admin, active: ClusterConfig, host: str, callbacks: Callbacks) -> None:
+    """Leave this machine with its first node only, and have that node listen on `host`."""
+    first, *others = active.nodes
+    host = host or _only_address()
+    if not is_host(host) or is_loopback(host) or is_wildcard(host):
+        raise ClusterError(
+            f"--host {host}: other machines cannot connect to that; use this machine's address"
+        )
+    if reason := why_taken(Endpoint(host, first.gossip_port)):
+        raise ClusterError(f"{first.name} cannot listen on {Endpoint(host, first.gossip_port)}: {reason}")
+    effects = [
+        f"{first.name} restarts to listen on {host}. Players wait for a few seconds, and stay logged in."
+    ]
+    if others:
+        names = listed([node.name for node in others])
+        effects.insert(0, f"Each machine runs one node, so {names} and their gateways are removed here.")
+    warnings = [
+        f"The gateway of {first.name} stays on {gateway}; `cs-cluster config edit` changes that."
+        for gateway in first.gateways
+        if gateway.loopback
+    ]
+    callbacks.approve(NodePlan(effects, warnings))
+    approved = replace(callbacks, approve=ignore)
+    for node in reversed(others):
+        remove_node.function(admin, node.name, detach=False, callbacks=approved)
+    secret_file = find_secret_file(active.file)
+    if not secret_file.exists() and not active.cluster.insecure_network:
+        generate_secret(secret_file)
+        _give_to_cluster(admin, secret_file)
+    nodes = NodeList(admin, callbacks.load_config)
+    nodes.apply(nodes.plan_address(host), callbacks.say)
+
+
+def _give_to_cluster(admin: Admin, file: Path) -> None:
+    if os.geteuid() == 0:
+        owner = admin.locations.cluster_dir.stat()
+        os.chown(file, owner.st_uid, owner.st_gid)
+
+
+def _only_address() -> str:
+    """Return this machine's IPv4 address, if it has exactly one besides the loopback address."""
+    import psutil
+
+    rows = [row for rows in psutil.net_if_addrs().values() for row in rows if row.family == socket.AF_INET]
+    addresses = [row.address for row in rows if not is_loopback(row.address)]
+    if len(addresses) != 1:
+        choice = f"; it has {listed(addresses)}" if addresses else ""
+        raise ClusterError(f"give the address at which other machines reach this one with --host{choice}")
+    return addresses[0]

@@ -1,0 +1,96 @@
+"""Creates and revokes invitations for new machines."""
+
+from __future__ import annotations
+
+import time
+
+from connserver.admin.client import Admin
+from connserver.admin.joining.bundle import Bundle
+from connserver.admin.joining.first_machine import open_to_network
+from connserver.admin.joining.invitations import Invitation, Invitations
+from connserver.admin.joining.server import start_server
+from connserver.admin.nodes.changes import Callbacks
+from connserver.admin.nodes.node_list import NodeList
+from connserver.admin.operations import Effect, operation
+from connserver.admin.roles import OPERATOR
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.config import Endpoint, is_one_machine, node_ports, ranges
+from connserver.config.differences import listed
+from connserver.errors import ClusterError
+
+
+class Invited(AdminRecord):
+    """One command for each new machine, their expiry in Unix seconds, and what firewalls must allow."""
+
+    commands: list[str]
+    expires_at: int
+    endpoint: str
+    node_ports: str
+
+
+@operation("node.invite", OPERATOR, Effect.CHANGES, in_console=False)
+def invite_machines(
+    admin: Admin,
+    count: int = 1,
+    minutes: int = 60,
+    replaces: str = "",
+    host: str = "",
+    port: int | None = None,
+    *,
+    callbacks: Callbacks,
+) -> Invited:
+    """Create `count` single-use invitations. `host` is this machine's address, if it has none yet."""
+    nodes = _checked_nodes(admin, replaces, callbacks)
+    if is_one_machine(nodes.active.nodes):
+        open_to_network(admin, nodes.active, host, callbacks)
+        nodes = NodeList(admin, callbacks.load_config)
+    if len(nodes.local_nodes) > 1 or nodes.active.local.node is None:
+        raise ClusterError(
+            f"this host was started to run all nodes ({listed(nodes.local_nodes)}), and would run a new one, "
+            "too. Remove all but one with `cs-cluster node remove`, then run `cs-cluster down` and `up`"
+        )
+    own = nodes.active.node(nodes.local_nodes[0])
+    if host not in ("", own.host):
+        raise ClusterError(f"{own.name} has the address {own.host} already; omit --host")
+    endpoint = Endpoint(own.host, port or own.gossip_port - 1)
+    invitations, expires_at = Invitations(admin.locations.cluster_dir), int(time.time()) + 60 * minutes
+    tokens = [invitations.create(Invitation(expires_at, replaces)) for _ in range(count)]
+    start_server(admin.config, own.name, endpoint)
+    return Invited(
+        commands=[f"cs-cluster node join {endpoint} {token.encode()}" for token in tokens],
+        expires_at=expires_at,
+        endpoint=str(endpoint),
+        node_ports=ranges(node_ports(nodes.active, own.name, len(nodes.status.groups))),
+    )
+
+
+@operation("node.invite.revoke", OPERATOR, Effect.CHANGES, in_console=False)
+def revoke_invitations(admin: Admin) -> int:
+    """Revoke all invitations of this host, and return how many were open."""
+    return Invitations(admin.locations.cluster_dir).revoke_all()
+
+
+def _checked_nodes(admin: Admin, replaces: str, callbacks: Callbacks) -> NodeList:
+    """Refuse an invitation that no machine could use."""
+    from gossip.admin.upgrade import refuse_unfinished
+
+    nodes = NodeList(admin, callbacks.load_config)
+    active = nodes.active
+    refuse_unfinished(nodes.status.level)
+    if active.local.open_login:
+        raise ClusterError("`cs-cluster dev` runs this cluster; start it with `cs-cluster up` instead")
+    if not active.storage.dsn and active.storage.dsn_file is None:
+        raise ClusterError(
+            "the embedded PostgreSQL serves only this machine. Move the archive to a server that all "
+            "machines can reach first: `cs-cluster storage move DSN`"
+        )
+    names = [node.name for node in active.nodes]
+    if replaces and replaces not in names:
+        raise ClusterError(f"there is no node {replaces}; the nodes are {', '.join(names)}")
+    if replaces in nodes.local_nodes:
+        raise ClusterError(f"{replaces} runs on this machine: run this command on another one")
+    try:
+        Bundle(nodes.file)
+    except OSError as error:
+        raise ClusterError(f"{error.filename} cannot be read: {error.strerror}") from None
+    return nodes

@@ -1,0 +1,232 @@
+"""Makes this machine a node of the cluster that has invited it.
+
+Invariant: the cluster changes only after this machine has all files and has passed its checks, and
+cluster.toml is written only after that. Until then the same command can be run again, and resumes.
+"""
+
+from __future__ import annotations
+
+import secrets
+import socket
+import time
+import tomllib
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from pathlib import Path
+from typing import Final, TypeVar
+
+import msgspec
+import zmq
+
+from connserver.admin.host.ports import refuse_taken_endpoints
+from connserver.admin.host.prerequisites import file_faults
+from connserver.admin.joining.messages import (
+    Admission,
+    Admit,
+    Credentials,
+    GetChunk,
+    Goodbye,
+    Hello,
+    JoinReply,
+    JoinRequest,
+    Refused,
+    Welcome,
+)
+from connserver.admin.joining.token import Token
+from connserver.admin.operations import Progress
+from connserver.admin.output_files import save, write_errors
+from connserver.cluster.feature_levels import KNOWN
+from connserver.config import ClusterConfig, Endpoint, Overrides, find_secret_file, load_cluster
+from connserver.config.editing import with_values
+from connserver.config.load import host_state_dir
+from connserver.errors import ClusterError, ConfigError, StorageError
+from connserver.protocol.records import pack_record
+from connserver.runtime.file_transfer import Chunk, FileEntry, download, is_copy, target_of
+from connserver.supervisor.control_file import replace_file
+from connserver.transport import sockets
+from connserver.transport.requests import NoReply, Requester
+from connserver.util.quantities import counted
+from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
+from connserver.util.text_file import decode_text
+
+CONNECT_TIMEOUT_S: Final = 10.0
+REPLY_TIMEOUT_S: Final = 120.0
+"""Long, because the server may be hashing the web files, or waiting for its node to restart."""
+POLL_INTERVAL_S: Final = 0.25
+
+_REPLIES: Final = msgspec.msgpack.Decoder[JoinReply](JoinReply)
+
+ReplyT = TypeVar("ReplyT", Welcome, Chunk, Admission)
+
+
+@dataclass(frozen=True, slots=True)
+class Joined:
+    """The new node, its `HOST[:PORT]`, and the node that it replaces or ""."""
+
+    name: str
+    address: str
+    replaces: str
+
+
+class _Server:
+    """The connection to the invitation server."""
+
+    def __init__(self, requester: Requester, endpoint: Endpoint, credentials: Credentials) -> None:
+        self.credentials = credentials
+        self._requester = requester
+        self._endpoint = endpoint
+
+    def ask(self, request: JoinRequest, expected: type[ReplyT], timeout_s: float = REPLY_TIMEOUT_S) -> ReplyT:
+        try:
+            reply = _REPLIES.decode(self._requester.ask(pack_record(request), timeout_s))
+        except NoReply:
+            raise NoReply(f"{self._endpoint} has stopped answering; run the command again") from None
+        except msgspec.DecodeError:
+            reply = None
+        if isinstance(reply, Refused):
+            raise ClusterError(f"{self._endpoint} refuses: {reply.reason}")
+        if not isinstance(reply, expected):
+            raise ClusterError(f"{self._endpoint} runs another version of ConnServer; install that one here")
+        return reply
+
+    def fetch(self, entry: FileEntry, offset: int) -> bytes:
+        return self.ask(GetChunk(self.credentials, entry.path, offset), Chunk).data
+
+
+def join_cluster(
+    file: Path, endpoint: Endpoint, token: Token, *, address: str, flags: Overrides, progress: Progress
+) -> Joined:
+    """Create `file`, a cluster.toml, with everything that it needs, and have this machine's node added.
+
+    `flags.node` is the node's name and `address` its `HOST[:PORT]`; both have defaults. Starts nothing.
+    """
+    file = file.absolute()
+    if file.exists():
+        raise ClusterError(
+            f"{file} exists already. If this machine has joined, run `cs-cluster up`; otherwise run this "
+            "command in an empty directory"
+        )
+    server_address = _resolve(endpoint)
+    address = address or _own_address_towards(server_address)
+    claim_file = _claim_file(host_state_dir(file, flags), token)
+    context = sockets.context()
+    try:
+        dealer = sockets.public_dealer(context, f"tcp://{server_address}", token.server_key)
+        progress.show(f"Connecting to {endpoint}")
+        if not dealer.poll(int(CONNECT_TIMEOUT_S * 1000), zmq.POLLOUT):
+            raise ClusterError(
+                f"cannot connect to a cluster with this token at {endpoint}. Either the token was used, has "
+                "expired or is incomplete, or a firewall blocks the port; `cs-cluster node invite` prints a "
+                "new command"
+            )
+        server = _Server(Requester(dealer), endpoint, Credentials(token.secret, claim_file.read_bytes()))
+        welcome = server.ask(Hello(server.credentials, flags.node or "", address, KNOWN), Welcome)
+        with write_errors(file.parent):
+            _install(file, welcome, server.fetch, progress)
+        _check_machine(load_cluster(file, flags=replace(flags, node=welcome.name), text=welcome.toml))
+        admission = _wait_for_admission(server, flags.node or "", address, progress.say)
+        _set_local(file, "", {"node": admission.name})
+        save(file, admission.toml.encode())
+        with suppress(ClusterError):  # the server exits with its last invitation
+            server.ask(Goodbye(server.credentials), Chunk, CONNECT_TIMEOUT_S)
+    finally:
+        context.destroy(linger=0)
+    claim_file.unlink()
+    return Joined(admission.name, address, admission.replaces)
+
+
+def _resolve(endpoint: Endpoint) -> Endpoint:
+    addresses = RESOLVER.find(endpoint.host)
+    if not addresses:
+        raise ClusterError(f"{endpoint.host} has no address here; {UNKNOWN_HOST}")
+    return Endpoint(addresses[0], endpoint.port)
+
+
+def _own_address_towards(endpoint: Endpoint) -> str:
+    """Return the source address of the route to `endpoint`. Connecting a UDP socket sends nothing."""
+    try:
+        with socket.socket(
+            socket.AF_INET6 if ":" in endpoint.host else socket.AF_INET, socket.SOCK_DGRAM
+        ) as probe:
+            probe.connect((endpoint.host, endpoint.port))
+            return str(probe.getsockname()[0])
+    except OSError as error:
+        raise ClusterError(f"{endpoint} cannot be reached from this machine: {error.strerror}") from None
+
+
+def _claim_file(state_dir: Path, token: Token) -> Path:
+    """Return the file with this machine's claim on the token, which lets a repeated command use it again."""
+    file = state_dir / f".join-{sha256(token.secret).hexdigest()[:16]}.claim"
+    with write_errors(file):
+        if not file.exists():
+            state_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
+            replace_file(file, secrets.token_hex(16))
+    return file
+
+
+def _install(
+    file: Path, welcome: Welcome, fetch: Callable[[FileEntry, int], bytes], progress: Progress
+) -> None:
+    """Download the files. None that exists with another content is replaced."""
+    folder, secret_file = file.parent, find_secret_file(file)
+    targets = {
+        secret_file if entry.path == welcome.cluster_secret else target_of(folder, entry): entry
+        for entry in welcome.files
+    }
+    for target, entry in targets.items():
+        if target.exists() and not is_copy(target, entry):
+            raise ClusterError(
+                f"{target} exists and differs from the cluster's copy; move it away, or run this command in "
+                "an empty directory"
+            )
+    folder.mkdir(parents=True, exist_ok=True)
+    download(targets, fetch, progress.show)
+    if welcome.secret_paths:
+        _set_local(file, "secrets", welcome.secret_paths, keep=True)
+    progress.say(f"Received the settings and {counted(len(welcome.files), 'file')}.")
+    for note in welcome.notes:
+        progress.say(note)
+
+
+def _set_local(file: Path, section: str, values: dict[str, str], *, keep: bool = False) -> None:
+    """Set keys in local.toml. With `keep`, values that it has already stay."""
+    local = file.with_name("local.toml")
+    text = decode_text(local.read_bytes()) if local.exists() else ""
+    existing = tomllib.loads(text).get(section, {}) if keep else {}
+    new = {key: value for key, value in values.items() if key not in existing}
+    save(local, with_values(text, section, new).encode())
+
+
+def _check_machine(config: ClusterConfig) -> None:
+    """Refuse to join if the node could not start here."""
+    from connserver.storage.connection import Bounds, connect
+
+    folder = config.local.state_dir / config.cluster.name
+    if stored := next(folder.glob("*/incarnation"), None):
+        raise ClusterError(
+            f"{folder} has the state of node {stored.parent.name}. If that node was removed from the "
+            "cluster, move the directory away; otherwise choose another with --state-dir"
+        )
+    if faults := file_faults(config):
+        raise ConfigError(faults)
+    refuse_taken_endpoints(config)
+    try:
+        connect(config.storage.dsn, "join", Bounds()).close()
+    except StorageError as error:
+        raise ClusterError(
+            f"{error}. Every machine must reach the database; correct that, and run this command again"
+        ) from None
+
+
+def _wait_for_admission(server: _Server, name: str, address: str, say: Callable[[str], None]) -> Admission:
+    reported = 0
+    while True:
+        admission = server.ask(Admit(server.credentials, name, address), Admission)
+        for line in admission.lines[reported:]:
+            say(line)
+        reported = len(admission.lines)
+        if admission.toml:
+            return admission
+        time.sleep(POLL_INTERVAL_S)

@@ -1,0 +1,70 @@
+"""`cs-cluster storage move`: moves the archive out of the embedded PostgreSQL."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from connserver.cli.confirmation import confirm
+from connserver.cli.find import admin
+from connserver.cli.output import TerminalProgress, echo
+from connserver.config.checks import MAX_SECRET_FILE_BYTES, has_password
+from connserver.errors import ClusterError
+from connserver.util.text_file import parse_dsn
+
+
+@click.group("storage")
+def storage_command() -> None:
+    """Manage the PostgreSQL database that holds the archive.
+
+    \b
+    Example:
+      cs-cluster storage move "host=10.77.0.10 user=connserver dbname=world"
+    """
+
+
+@storage_command.command("move")
+@click.argument("dsn", required=False)
+@click.option(
+    "--dsn-file",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="A file with the DSN, for one that has a password. The cluster keeps using this file.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.pass_context
+def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bool) -> None:
+    """Move the archive from the embedded PostgreSQL to the empty database DSN, while players play.
+
+    The objects and the history are copied, cluster.toml is updated, and the nodes restart one at a time. The
+    move continues if you interrupt the command.
+
+    \b
+    Examples:
+      cs-cluster storage move "host=10.77.0.10 user=connserver dbname=world"
+      cs-cluster storage move --dsn-file database.secret
+    """
+    from connserver.admin.host.archive_move import check_move, follow_running_move, move_archive
+
+    if bool(dsn) == bool(dsn_file):
+        raise click.UsageError("give either DSN or --dsn-file")
+    if dsn and has_password(dsn):
+        raise click.UsageError("other users can see a password in a command; use --dsn-file instead")
+    dsn = _read_dsn(dsn_file) if dsn_file else dsn
+    assert dsn
+    with admin(context) as cluster, TerminalProgress() as progress:
+        if follow_running_move(cluster, progress):
+            return
+        echo(f"This copies the archive to {check_move(cluster, dsn)}, and then restarts the nodes.")
+        confirm("Players stay logged in. Move it now?", yes=yes)
+        move_archive(cluster, dsn=dsn, dsn_file=dsn_file, progress=progress)
+
+
+def _read_dsn(file: Path) -> str:
+    try:
+        with file.open("rb") as stream:
+            if dsn := parse_dsn(stream.read(MAX_SECRET_FILE_BYTES)):
+                return dsn
+    except UnicodeDecodeError:
+        pass
+    raise ClusterError(f"{file} has no DSN; write one line such as `host=… user=… password=… dbname=…`")

@@ -1,0 +1,123 @@
+"""The version of the web files that `cs-cluster files publish` has distributed, as one host stores it.
+
+Each version is a directory with a manifest and the files. The link `current` names the one that is served, so
+a host switches atomically, and only after it has verified every file. The newest version wins on all hosts;
+one without files means that gateways serve the directory in `[gateway] files` again.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from connserver.config import ClusterConfig
+from connserver.errors import ClusterError
+from connserver.runtime.file_transfer import FileEntry, download, target_of
+from connserver.util.quantities import megabytes
+
+FOLDER: Final = "web.d"
+"""In the cluster's state directory. The dot keeps it apart from the names of nodes."""
+CURRENT, MANIFEST, FILES, LOCK = "current", "manifest.json", "files", "lock"
+MAX_BYTES: Final = 4 << 30
+SPARE_BYTES: Final = 256 << 20
+"""Left free on the disk, which also holds the write-ahead log."""
+
+
+class Version(msgspec.Struct, frozen=True, order=True):
+    """Identifies a publication: its Unix time in milliseconds, and a hash of its files."""
+
+    published_ms: int = 0
+    digest: str = ""
+
+
+class Manifest(msgspec.Struct, frozen=True, tag=True):
+    """A publication and its files."""
+
+    published_ms: int = 0
+    files: tuple[FileEntry, ...] = ()
+
+    @property
+    def version(self) -> Version:
+        """The digest is "" if there are no files."""
+        digest = sha256(msgspec.json.encode(self.files)).hexdigest()[:12] if self.files else ""
+        return Version(self.published_ms, digest)
+
+    @property
+    def size(self) -> int:
+        """The size of all files in bytes."""
+        return sum(entry.size for entry in self.files)
+
+
+class PublishedFiles:
+    """The published files of the host with this configuration. `directory` exists only if there are any."""
+
+    def __init__(self, config: ClusterConfig) -> None:
+        self._folder = config.local.state_dir / config.cluster.name / FOLDER
+        self.directory = self._folder / CURRENT / FILES
+
+    def manifest(self) -> Manifest:
+        """Read the current manifest. If it is missing or damaged, any peer's version counts as newer."""
+        try:
+            return msgspec.json.decode((self._folder / CURRENT / MANIFEST).read_bytes(), type=Manifest)
+        except (OSError, msgspec.DecodeError):
+            return Manifest()
+
+    def install(
+        self, manifest: Manifest, fetch: Callable[[FileEntry, int], bytes], show: Callable[[str], None]
+    ) -> None:
+        """Download a version and switch to it, unless this host has a newer one.
+
+        Reuses unchanged files, and those that an interrupted call has completed. Raises ClusterError or
+        OSError.
+        """
+        self._folder.mkdir(exist_ok=True)
+        with (self._folder / LOCK).open("a") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            current = self.manifest()
+            if manifest.version <= current.version:
+                return
+            staging = self._folder / f"{manifest.published_ms}-{manifest.version.digest}"
+            staging.mkdir(exist_ok=True)
+            try:
+                self._link_unchanged({*manifest.files} & {*current.files}, staging / FILES)
+                self._refuse_full_disk(manifest, staging / FILES)
+                download({target_of(staging / FILES, entry): entry for entry in manifest.files}, fetch, show)
+                (staging / MANIFEST).write_bytes(msgspec.json.encode(manifest))
+            finally:
+                self._give_to_cluster()
+            link = self._folder / f"{CURRENT}.new"
+            link.unlink(missing_ok=True)
+            link.symlink_to(staging.name)
+            link.replace(self._folder / CURRENT)
+            for other in self._folder.iterdir():
+                if other.name not in (CURRENT, LOCK, staging.name):
+                    shutil.rmtree(other)  # downloads in progress keep their open files
+
+    def _link_unchanged(self, entries: set[FileEntry], directory: Path) -> None:
+        for entry in entries:
+            target = target_of(directory, entry)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            with suppress(OSError):  # it is downloaded instead
+                target.hardlink_to(target_of(self.directory, entry))
+
+    def _refuse_full_disk(self, manifest: Manifest, directory: Path) -> None:
+        needed = sum(entry.size for entry in manifest.files if not target_of(directory, entry).exists())
+        if needed and needed + SPARE_BYTES > shutil.disk_usage(self._folder).free:
+            raise ClusterError(
+                f"the disk of {self._folder} has no room for {megabytes(needed)} of files; free some space"
+            )
+
+    def _give_to_cluster(self) -> None:
+        """After root has published, the account that runs the cluster must be able to replace the files."""
+        owner = self._folder.parent.stat()
+        if os.geteuid() == 0 and owner.st_uid != 0:
+            for path in (self._folder, *self._folder.rglob("*")):
+                os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
