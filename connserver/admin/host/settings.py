@@ -118,11 +118,11 @@ def plan_change(
 ) -> SettingsChange:
     """Work out what a change to `config` involves. `running` has the configuration of each local node.
 
-    Raises ClusterError for a change between one machine and several, except from a single node.
+    Raises ClusterError for a change between one machine and several, except to a single node.
     """
     text, first = shared_text(config), next(iter(running.values()))
     # Nodes on unix sockets and on TCP cannot reach each other, so a rolling restart would split the cluster.
-    is_single = len(first.nodes) == len(config.nodes) == 1 and config.local.node is not None
+    is_single = len(config.nodes) == 1 and config.local.node is not None
     if is_one_machine(first.nodes) != is_one_machine(config.nodes) and not (
         is_single and is_one_machine(first.nodes)
     ):
@@ -131,8 +131,9 @@ def plan_change(
         )
     active_text = active.text or shared_text(first)
     per_node = [differences(with_shared(old, active_text), config) for old in running.values()]
-    locally_changed = [node for node, old in running.items() if differences(with_shared(old, text), config)]
     digest, listed_nodes = digest_of(text), nodes_in(text)
+    staying = {node: old for node, old in running.items() if node in listed_nodes}
+    locally_changed = [node for node, old in staying.items() if differences(with_shared(old, text), config)]
     needs_restart = read_at_start(config) != read_at_start(with_shared(config, active_text))
     up_to_date = {digest} if needs_restart else {digest, active.digest}
     return SettingsChange(
@@ -166,7 +167,7 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
             _report_file(admin, node, file_text)
         if change.locally_changed:
             rollback.callback(write_settings, folder, running)
-            write_settings(folder, dict.fromkeys(running, change.config))
+            write_settings(folder, {**running, **dict.fromkeys(change.locally_changed, change.config)})
         if change.text != before.settings.text:
             admin.disconnect()
             number = admin.call(ProposeSettings(text=change.text, number=number)).number

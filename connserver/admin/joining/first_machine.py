@@ -9,10 +9,11 @@ from pathlib import Path
 
 from connserver.admin.client import Admin
 from connserver.admin.cluster_secret import generate_secret
+from connserver.admin.following import follow
 from connserver.admin.host.ports import why_taken
-from connserver.admin.nodes.changes import Callbacks, NodePlan, remove_node
+from connserver.admin.nodes.changes import Callbacks, NodePlan
 from connserver.admin.nodes.node_list import NodeList
-from connserver.admin.operations import ignore
+from connserver.cluster.admin_api.status import Status
 from connserver.config import ClusterConfig, Endpoint, find_secret_file
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
@@ -41,15 +42,29 @@ def open_to_network(admin: Admin, active: ClusterConfig, host: str, callbacks: C
         if gateway.loopback
     ]
     callbacks.approve(NodePlan(effects, warnings))
-    approved = replace(callbacks, approve=ignore)
-    for node in reversed(others):
-        remove_node.function(admin, node.name, detach=False, callbacks=approved)
+    if others:
+        _drain_others(admin, callbacks)
     secret_file = find_secret_file(active.file)
     if not secret_file.exists() and not active.cluster.insecure_network:
         generate_secret(secret_file)
         _give_to_cluster(admin, secret_file)
+    with admin.on_node(first.name) as own:  # the others are about to stop
+        nodes = NodeList(own, callbacks.load_config)
+        nodes.apply(nodes.plan_address(host), callbacks.say)
+
+
+def _drain_others(admin: Admin, callbacks: Callbacks) -> None:
+    """Move all groups to the first node. That needs no restart, so players wait for only one afterwards."""
     nodes = NodeList(admin, callbacks.load_config)
-    nodes.apply(nodes.plan_address(host), callbacks.say)
+    first, *others = nodes.active.nodes
+    drained = [replace(first, leaving=False), *(replace(node, leaving=True) for node in others)]
+    nodes.apply(nodes.plan(drained), callbacks.say)
+
+    def is_drained(status: Status) -> bool:
+        return all([*group.replicas] == [first.name] and not group.moving_to for group in status.groups)
+
+    with admin.on_node(first.name) as own:
+        follow(own, lambda operation: operation.kind == "move", callbacks.say, is_done=is_drained)
 
 
 def _give_to_cluster(admin: Admin, file: Path) -> None:

@@ -100,10 +100,10 @@ class NodeList:
         return NodeEdit(change=change, content=content, file=file, unapplied=unapplied)
 
     def plan_address(self, host: str) -> NodeEdit:
-        """Validate moving the only node from the loopback address to `host`."""
+        """Validate keeping only the first node, and moving it from the loopback address to `host`."""
         from connserver.config.editing import with_settings
 
-        (node,) = self.active.nodes
+        node = self.active.nodes[0]
         nodes = (replace(node, host=host),)
         text = with_settings(
             decode_text(self._content), shared_text(self.file), shared_text(replace(self.file, nodes=nodes))
@@ -116,6 +116,7 @@ class NodeList:
             self.active, nodes=nodes, local=replace(self.active.local, node=node.name, secrets=secrets)
         )
         change = plan_change(config, self._running, self._snapshot.settings)
+        refuse_lost_groups(self.status, [node.name])
         refuse_taken_endpoints(config, self._running.values())
         return NodeEdit(change=change, content=encode_like(text, self._content), file=file, unapplied=[])
 
