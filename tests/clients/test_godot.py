@@ -19,7 +19,7 @@ import pytest
 from connserver.devtools.game_types.description import read_game
 from connserver.devtools.game_types.gdscript import write_gdscript
 from connserver.devtools.scaffold import Game, scaffold
-from tests.clients import netcode_vectors
+from tests.clients import netcode_vectors, world_scenarios
 from tests.clients.gems import addresses, cluster_with_gems, meet, program_in_readme, said_in_lobby
 from tests.clients.godot import engine
 from tests.integration.client_drivers import HERE, InJavaScript, javascript
@@ -102,6 +102,15 @@ async def check_vectors(driver: InJavaScript) -> None:
                 netcode_vectors.check_step(scenario["name"], step, actual)
 
 
+async def check_worlds(driver: InJavaScript, printed: list[str]) -> None:
+    results = (await driver.do({"do": "run", "file": "res://world_scenarios.gd"}))["ok"]
+    world_scenarios.check_results(results["scenarios"])
+    world_scenarios.check_slides(results["slides"])
+    async with asyncio.timeout(START_S):
+        while not any("input avatar.steer was rejected: refused: stunned" in line for line in printed):
+            await asyncio.sleep(0.05)
+
+
 async def check_shooter(driver: InJavaScript, folder: Path) -> None:
     """The sample moves and fires within a frame, without the server, and steps as the template does."""
     scaffold(Game(name="shooter", gateway_port=9000), folder, "shooter")
@@ -126,6 +135,8 @@ def test_in_the_engine(cluster: Cluster, tmp_path: Path) -> None:
     files = {
         **DRIVER,
         "vectors.json": netcode_vectors.PATH.read_bytes(),
+        "worlds.json": json.dumps([*world_scenarios.SCENARIOS.values()]).encode(),
+        "slides.json": world_scenarios.SLIDE_VECTORS.read_bytes(),
         "game.gd": write_gdscript(read_game([HERE / "typed_game"]), "game.gd").encode(),
         "readme.gd": program_in_readme(engine.LIBRARY / "README.md", "gdscript", cluster).encode(),
     }
@@ -137,6 +148,7 @@ def test_in_the_engine(cluster: Cluster, tmp_path: Path) -> None:
                     await play_with(cluster, driver, "godot-")
                     await check_inputs(driver, printed)
                     await check_vectors(driver)
+                    await check_worlds(driver, printed)
                     await check_shooter(driver, tmp_path / "shooter")
                     await meet_the_sample(cluster, driver)
                     await driver.do({"do": "add", "file": "res://readme.gd"})

@@ -24,6 +24,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
+from tests.clients import world_scenarios
 from tests.clients.gems import addresses, cluster_with_gems, meet, program_in_readme, said_in_lobby
 from tests.clients.netcode_vectors import check_vectors
 from tests.integration.client_drivers import javascript
@@ -153,6 +154,24 @@ def test_frames_without_messages_allocate_nothing(netcode: list[str]) -> None:
     assert (frames["ships"], frames["ack"]) == (4, 97) and frames["shots_drawn"] > 500
     assert len(frames["quiet"]) > 150 and set(frames["quiet"]) == {0}
     assert mean(frames["inputs"]) < 1500 and mean(frames["updates"]) < 3500
+
+
+@needs_mono
+def test_world_scenarios(netcode: list[str]) -> None:
+    given = json.dumps({"scenarios": [*world_scenarios.SCENARIOS.values()]})
+    world_scenarios.check_results(printed(netcode, "worlds", given))
+
+
+@needs_mono
+def test_slide_vectors(netcode: list[str]) -> None:
+    world_scenarios.check_slides(printed(netcode, "slide", world_scenarios.SLIDE_VECTORS.read_text()))
+
+
+@needs_mono
+def test_drawing_a_world_allocates_nothing(netcode: list[str]) -> None:
+    (frames,) = printed(netcode, "world_allocations", json.dumps({"steps": world_scenarios.CROWD}))
+    assert frames["entities"] == 51 and frames["walked"] == pytest.approx(4, abs=0.01)
+    assert len(frames["quiet"]) > 80 and set(frames["quiet"]) == {0}
 
 
 @needs_mono

@@ -113,7 +113,7 @@ def test_constants_of_the_library_for_godot() -> None:
     scripts = ROOT.glob("clients/godot/addons/connserver/*.gd")
     found = re.findall(r"^const (\w+) := ([\d.]+)", "\n".join(map(Path.read_text, scripts)), re.MULTILINE)
     given = {name: float(value) for name, value in found}
-    for name, value in (SPECIFICATION["netcode"] | SPECIFICATION["client"]).items():
+    for name, value in (SPECIFICATION["netcode"] | SPECIFICATION["client"] | SPECIFICATION["world"]).items():
         assert given[name.upper()] == value, name
     assert given["MAX_INPUT_BYTES"] == SPECIFICATION["limits"]["input_bytes"]
 
@@ -122,7 +122,7 @@ def test_constants_of_the_library_for_unity() -> None:
     sources = ROOT.glob("clients/unity/Runtime/*.cs")
     found = re.findall(r"const \w+ (\w+) = ([\d.]+);", "\n".join(map(Path.read_text, sources)))
     given = {name: float(value) for name, value in found}
-    for name, value in (SPECIFICATION["netcode"] | SPECIFICATION["client"]).items():
+    for name, value in (SPECIFICATION["netcode"] | SPECIFICATION["client"] | SPECIFICATION["world"]).items():
         assert given[name.title().replace("_", "")] == value, name
 
 

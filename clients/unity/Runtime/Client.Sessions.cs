@@ -26,6 +26,8 @@ namespace ConnServer
 
         void SendLogin()
         {
+            foreach (var world in session.Worlds.Values)
+                world.Restart(session.Token == null);
             if (session.Token != null)
                 connection.Send(session.Resume());
             else

@@ -124,6 +124,20 @@ namespace ConnServer
             }
         }
 
+        /// <summary>Joins a world, and completes once the avatar and its surroundings have arrived.</summary>
+        /// <param name="loadsChunks">
+        /// False for a bot that needs neither the map's tiles nor exact prediction at walls.
+        /// </param>
+        public Task<WorldView> JoinWorld(string name, bool loadsChunks = true)
+        {
+            if (!session.Worlds.TryGetValue(name, out var world) || world.HasEnded)
+            {
+                world = session.Worlds[name] = new WorldView(name, this, loadsChunks);
+                world.Joining = CompleteJoin(world);
+            }
+            return world.Joining;
+        }
+
         /// <summary>Returns a room that the client is in, or that a plugin is about to add the user to.</summary>
         public Room Room(string name)
         {
@@ -153,6 +167,8 @@ namespace ConnServer
                 checkAt = Math.Min(checkAt, now + CurrentSilenceMs() / Checks);
             if (State != ClientState.Closed)
                 Step();
+            foreach (var world in session.Worlds.Values)
+                world.Step();
             session.Events.ScheduleDelivery();
             foreach (var room in session.ByName.Values)
             {
@@ -164,6 +180,30 @@ namespace ConnServer
                 }
             }
             RunDeferred();
+        }
+
+        async Task<WorldView> CompleteJoin(WorldView world)
+        {
+            bool wasMember = session.ByName.ContainsKey(world.Name) && session.ByName[world.Name].IsMember;
+            try
+            {
+                var room = await Join(world.Name);
+                if (world.Me != null)
+                {
+                    world.Attach(room);
+                    return world;
+                }
+                if (room.EndReason != null)
+                    throw new CallError("forbidden", room.NoMember);
+                if (!wasMember)
+                    await room.Leave();
+                throw new CallError("not_found", world.Name + " is a room, not a world: use Join, or check the name");
+            }
+            catch (Exception)
+            {
+                session.Worlds.Remove(world.Name);
+                throw;
+            }
         }
 
         static long Ticks() => Stopwatch.GetTimestamp() / (Stopwatch.Frequency / 1000);

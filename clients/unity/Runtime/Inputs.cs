@@ -1,7 +1,6 @@
 using System;
 using System.Collections.Generic;
 using System.Runtime.ExceptionServices;
-using System.Text;
 
 namespace ConnServer
 {
@@ -21,12 +20,9 @@ namespace ConnServer
     /// </summary>
     internal sealed class Inputs
     {
-        const double PendingS = 2;
+        public const double PendingS = 2;
         const double StallS = 0.25;
         const int FallbackInFlight = 32;
-        const int InputBytes = 4096;
-        /// <summary>What a call needs beyond the size of the same input.</summary>
-        const int CallOverheadBytes = 40;
 
         public readonly List<PendingInput> Pending = new List<PendingInput>();
         public readonly List<Prediction> Predictions = new List<Prediction>();
@@ -36,7 +32,7 @@ namespace ConnServer
 
         readonly Room room;
         readonly Client client;
-        readonly StringBuilder frame = new StringBuilder();
+        readonly InputWriter writer;
         readonly List<PendingInput> acked = new List<PendingInput>();
         /// <summary>The connection on which the whole state arrived last.</summary>
         Connection connection;
@@ -50,6 +46,7 @@ namespace ConnServer
         {
             this.room = room;
             this.client = client;
+            writer = new InputWriter(client);
         }
 
         bool CanSend => room.IsMember && client.State == ClientState.Ready && client.Connection == connection;
@@ -64,10 +61,9 @@ namespace ConnServer
                 return 0;
             var values = (Map)Map.Copy(args ?? new Map());
             double now = Shares.Clock();
-            string text = Frame(lastNumber + 1, method, values, now);
-            long limit = Math.Min(InputBytes, client.MaxBytes - CallOverheadBytes);
-            if (Encoding.UTF8.GetByteCount(text) > limit)
-                throw new ArgumentException($"input {method} exceeds the limit of {limit} bytes; use Call instead");
+            // When updates are late, the screen shows the newest state rather than the one at the render time.
+            double time = room.Time > 0 ? Math.Round(Math.Min(room.Timeline.Read(now), room.Time), 3) : 0;
+            string text = writer.Checked(writer.Frame(room.Name, lastNumber + 1, method, values, time), method);
             long number = ++lastNumber;
             if (isStream)
                 connection.SendInput(text);
@@ -124,19 +120,6 @@ namespace ConnServer
             {
                 client.Deferred.Enqueue(ExceptionDispatchInfo.Capture(error).Throw);
             }
-        }
-
-        string Frame(long number, string method, Map args, double now)
-        {
-            Json.Write(room.Name, frame.Clear().Append('['));
-            Json.Write(method, frame.Append(',').Append(number).Append(','));
-            Json.Write(args, frame.Append(','));
-            if (room.Time > 0)
-            {
-                // When updates are late, the screen shows the newest state rather than the one at the render time.
-                Json.Write(Math.Round(Math.Min(room.Timeline.Read(now), room.Time), 3), frame.Append(','));
-            }
-            return frame.Append(']').ToString();
         }
 
         void SendAsCall(long number, string method, Map args)

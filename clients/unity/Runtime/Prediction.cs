@@ -9,7 +9,7 @@ namespace ConnServer
     /// <remarks>See "Prediction" in <c>docs/netcode.md</c>. Times are in seconds.</remarks>
     public sealed class Prediction
     {
-        const double BlendS = 0.1;
+        internal const double BlendS = 0.1;
         const double CatchUpS = 0.25;
 
         readonly Room room;

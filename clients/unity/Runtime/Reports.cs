@@ -1,3 +1,5 @@
+using System.Collections.Generic;
+
 namespace ConnServer
 {
     /// <summary>A message to all members of a room.</summary>
@@ -71,6 +73,43 @@ namespace ConnServer
             Value = value;
             Old = old;
             Time = time;
+        }
+    }
+
+    /// <summary>An event that an entity of a world has emitted.</summary>
+    public sealed class WorldEvent
+    {
+        public readonly string Name;
+        /// <summary>The entity may not be in view.</summary>
+        public readonly string EntityId;
+        /// <summary>Where it was emitted, in tiles, like <see cref="Y"/>.</summary>
+        public readonly double X;
+        public readonly double Y;
+        public readonly Map Fields;
+
+        internal WorldEvent(List<object> items)
+        {
+            Name = (string)items[0];
+            EntityId = (string)items[1];
+            X = (double)items[2] / 100;
+            Y = (double)items[3] / 100;
+            Fields = (Map)items[4];
+        }
+    }
+
+    /// <summary>A square of tiles, whose top left tile is at <see cref="X"/> and <see cref="Y"/>.</summary>
+    public sealed class TileArea
+    {
+        public readonly int X;
+        public readonly int Y;
+        /// <summary>The number of tiles per side. The square may extend beyond the map.</summary>
+        public readonly int Size;
+
+        internal TileArea(int x, int y, int size)
+        {
+            X = x;
+            Y = y;
+            Size = size;
         }
     }
 }

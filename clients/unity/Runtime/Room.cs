@@ -140,7 +140,7 @@ namespace ConnServer
             await Call("room.leave");
         }
 
-        string NoMember => "no longer a member of " + Name + ": " + EndReason;
+        internal string NoMember => "no longer a member of " + Name + ": " + EndReason;
 
         /// <summary>
         /// Applies a join reply. <paramref name="isFresh"/>: the join was sent only once, so buffered events predate

@@ -24,6 +24,8 @@ namespace ConnServer
         /// <summary>Why the session ended; null while it is alive.</summary>
         public Exception Over = new SessionOver("closed", "Open has not been called");
         public readonly Dictionary<string, Room> ByName = new Dictionary<string, Room>();
+        /// <summary>By name. A world that has ended stays, to absorb its late frames.</summary>
+        public readonly Dictionary<string, WorldView> Worlds = new Dictionary<string, WorldView>();
         public readonly Calls Calls = new Calls();
         public readonly Events Events;
 
@@ -257,6 +259,10 @@ namespace ConnServer
                 if (room.EndReason != null)
                     CompleteJoins(room);
             }
+            else if (IsWorldFrame(message))
+            {
+                WorldFrame(KindOf(name), message);
+            }
             else if (isKnown || ByName.Count < Rooms)
             {
                 EventBeforeMembership(name, message);
@@ -265,7 +271,7 @@ namespace ConnServer
 
         void EventBeforeMembership(string name, Map message)
         {
-            if (Calls.All.Exists(call => call.IsLeave && call.LeadsTo(name)))
+            if (IsLeaving(name))
                 return;  // a late event of the membership that is being left
             var room = Room(name);
             var joins = Calls.All.FindAll(
@@ -286,6 +292,49 @@ namespace ConnServer
             }
             if (joins.Count > 0 || room.EndReason != null)
                 CompleteJoins(room);
+        }
+
+        bool IsLeaving(string name) => Calls.All.Exists(call => call.IsLeave && call.LeadsTo(name));
+
+        /// <summary>The part of a room's name before the colon. For a zone, that is the name of its world.</summary>
+        static string KindOf(string name) => name.Split(':')[0];
+
+        /// <summary>Only the whole state of an ordinary room has a <c>key</c>.</summary>
+        bool IsWorldFrame(Map message) =>
+            message.GetText("msg") == "room.shared" && !message.ContainsKey("key")
+            && (message.ContainsKey("world") || Worlds.ContainsKey(KindOf(message.GetText("room"))));
+
+        /// <summary>
+        /// Handles a frame from a zone. To the session, a world is a room whose whole state is a whole frame.
+        /// </summary>
+        void WorldFrame(string name, Map frame)
+        {
+            bool isWhole = frame.GetFlag("all");
+            if (isWhole && IsLeaving(name))
+                return;
+            if (!Worlds.TryGetValue(name, out var world) || world.HasEnded)
+            {
+                if (isWhole)
+                    RefuseJoins(name);
+            }
+            else if (world.Receive(frame) && isWhole)
+            {
+                RoomEvent(new Map
+                {
+                    ["msg"] = "room.shared", ["room"] = name, ["all"] = true, ["key"] = world.Me.Id, ["live"] = true
+                });
+            }
+        }
+
+        /// <summary>Fails the joins that have taken a world for a room.</summary>
+        void RefuseJoins(string name)
+        {
+            foreach (var call in Calls.InFlight().FindAll(call => call.IsJoin && call.Room == name))
+            {
+                Calls.All.Remove(call);
+                Fail(call, new CallError("bad_argument", $"{name} is a world: use JoinWorld(\"{name}\"), not Join"));
+                Begin(new Call(new Map { ["msg"] = "room.leave", ["room"] = name }, 0));
+            }
         }
 
         /// <summary>

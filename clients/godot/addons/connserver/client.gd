@@ -125,18 +125,27 @@ func join(room_name: String, fields := {}) -> ConnServerRoom:
 		var call := _call("room.join", fields.merged({room = room_name}, true))
 		var reply: ConnServerReply = await call.done
 		if reply.error:
-			var failed := ConnServerRoom.new(room_name, self, _session.deferred)
-			failed.error = reply.error
-			failed.reason = reply.reason
-			failed.code = reply.code
-			failed._end_reason = reply.error
-			return failed
+			return ConnServerRoom._failed(room_name, self, reply)
 		# If an earlier join returned the room and it was left since, that leave ended the earlier
 		# membership. This join needs a new one.
 		if call.target._end_reason != "left" or not call.target._was_returned:
 			call.target._was_returned = not call.target._end_reason
 			return call.target
 	return null
+
+
+## Joins a world, and returns once the avatar and its surroundings have arrived. If the join fails,
+## the world's [code]error[/code] says why. A bot that needs neither the map's tiles nor exact
+## prediction at walls can turn [param loads_chunks] off.
+func join_world(world_name: String, loads_chunks := true) -> ConnServerWorld:
+	var world: ConnServerWorld = _session.worlds.get(world_name)
+	if not world or world._has_ended():
+		world = ConnServerWorld.new(world_name, self, loads_chunks)
+		_session.worlds[world_name] = world
+		world._join()
+	if not world._room:
+		await world._settled
+	return world
 
 
 ## Returns a room that the client is in, or that a plugin is about to add the user to.
@@ -170,6 +179,8 @@ func close() -> void:
 
 func _process(_delta: float) -> void:
 	_link.step()
+	for world: ConnServerWorld in _session.worlds.values():
+		world._step()
 	_session.events.deliver()
 	for each_room: ConnServerRoom in _session.rooms.values():
 		each_room._events.deliver()

@@ -36,7 +36,9 @@ var _failures := 0
 var _ticks := 0
 var _ready_since := 0
 var _next_at := 0  # when to connect or, while LEAVING, to end
-var _clock_requests := {}  # id of a `time` request, or "hello" → when it was sent, in seconds
+var _hello_at := NAN  # when this connection's first hello was sent, in seconds; NAN once answered
+var _requests: Dictionary[String, Callable] = {}  # id → the handler of its reply
+var _request_count := 0
 
 
 func _init(client: ConnServerClient, session: Session) -> void:
@@ -145,8 +147,16 @@ func send_input(frame: Variant) -> void:
 func poll_clock() -> void:
 	var sent_at: float = ConnServerShared.clock.call()
 	if state == State.READY and clock.poll(sent_at):
-		_clock_requests[str(now)] = sent_at
-		_connection.send({msg = "time", id = str(now)})
+		request({msg = "time"}, _time_reply.bind(sent_at))
+
+
+## Sends a request that ends with this connection, and is never retried. Its id is a string, so the
+## server keeps no reply for it.
+func request(message: Dictionary, answered: Callable) -> void:
+	_request_count += 1
+	var id := "r%d" % _request_count
+	_requests[id] = answered
+	_connection.send(message.merged({id = id}))
 
 
 func _set_state(to: State) -> void:
@@ -172,7 +182,8 @@ func _url() -> String:
 func _enter() -> void:
 	_set_state(State.ENTERING)
 	_heard()
-	_clock_requests = {"hello": ConnServerShared.clock.call()}
+	_requests.clear()
+	_hello_at = ConnServerShared.clock.call()
 	var hello := {msg = "hello", protocol = 1, client = NAME, waiting_ms = 1000}
 	hello.merge({numbers = true, unread_bytes = Connection.UNREAD_BYTES})
 	_connection.begin(hello.merged({padding = true, compact = _client.compact}))
@@ -244,6 +255,8 @@ func _end(error: String, reason: String) -> void:
 
 
 func _send_login() -> void:
+	for world: ConnServerWorld in _session.worlds.values():
+		world._restart(not _session.token)
 	if _session.token:
 		return _connection.send(_session.resume())
 	var connection := _connection
@@ -303,8 +316,7 @@ func _received(message: Dictionary) -> void:
 	if "status" in message:
 		_reply(message)
 	elif msg == "room.rejected":
-		if message.room in _session.rooms:
-			_session.rooms[message.room]._inputs.rejected(message.method, message.error, message.reason)
+		_session.input_rejected(message)
 	elif msg == "session.gap":
 		_session.events.skip(int(message.from), int(message.to), "gone")
 	elif msg == "session.shared":
@@ -331,14 +343,16 @@ func _reply(reply: Dictionary) -> void:
 		if state == State.READY:
 			silence.abandoned = 0
 			_session.answered(call, reply, now)
-	elif reply.get("id") in _clock_requests:
-		_sample_clock(reply.id, reply.get("time", 0.0))
 	elif reply.get("id") is String:
-		_session.input_answered(reply)
+		var answered: Callable = _requests.get(reply.id, _session.input_answered)
+		_requests.erase(reply.id)
+		if answered.is_valid():  # the world that asked may have been freed
+			answered.call(reply)
 	elif reply.msg == "hello":
-		if "hello" in _clock_requests:  # the first one on this connection
+		if not is_nan(_hello_at):
 			is_dev = reply.get("dev", false)
-			_sample_clock("hello", reply.get("time_ms", 0.0) / 1000)
+			_sample_clock(_hello_at, reply.get("time_ms", 0.0) / 1000)
+			_hello_at = NAN
 		_connection.wake_bytes = int(reply.get("wake_bytes", _connection.wake_bytes))
 		silence.keepalive_ms = int(reply.get("keepalive_ms", silence.keepalive_ms))
 		message_bytes = int(reply.get("limits", {}).get("message_bytes", message_bytes))
@@ -350,7 +364,10 @@ func _reply(reply: Dictionary) -> void:
 		_failure = reply.reason
 
 
-func _sample_clock(id: String, server_time: float) -> void:
+func _time_reply(reply: Dictionary, sent_at: float) -> void:
+	_sample_clock(sent_at, reply.get("time", 0.0))
+
+
+func _sample_clock(sent_at: float, server_time: float) -> void:
 	if server_time:
-		clock.sample(_clock_requests[id], server_time, ConnServerShared.clock.call())
-	_clock_requests.erase(id)
+		clock.sample(sent_at, server_time, ConnServerShared.clock.call())

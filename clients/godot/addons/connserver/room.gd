@@ -81,7 +81,7 @@ func _init(room_name: String, client: ConnServerClient, deferred: Array[Callable
 func call_method(method: String, fields := {}) -> ConnServerReply:
 	var reply := await _client.call_method(method, fields.merged({room = name}, true))
 	if reply.error == "forbidden" and _end_reason:
-		reply.reason = "no longer a member of %s: %s" % [name, _end_reason]
+		reply.reason = _not_a_member(reply.error).reason
 	return reply
 
 
@@ -90,9 +90,7 @@ func call_method(method: String, fields := {}) -> ConnServerReply:
 ## and the number is 0. Send the current state of the controls repeatedly, and use [method
 ## call_method] for anything that must not be lost. A rejected input shows as a warning.
 func input(method: String, args := {}) -> int:
-	var invalid := ConnServerClient._check(method, args.merged({"room": name}), Inputs.MAX_INPUT_BYTES)
-	if invalid:
-		_inputs.rejected(method, invalid.error, invalid.reason)
+	if not _accepts_input(method, args, name):
 		return 0
 	var frame: Variant = _inputs.begin(method, args, clock.call())
 	if frame == null:
@@ -146,13 +144,34 @@ func who() -> ConnServerReply:
 
 func leave() -> ConnServerReply:
 	if _end_reason:  # don't end a newer membership of the same room
-		return ConnServerReply.failed(
-			"not_found", "no longer a member of %s: %s" % [name, _end_reason]
-		)
+		return _not_a_member("not_found")
 	return await call_method("room.leave")
 
 
 # --- for the client ---
+
+
+## The result of a join that has failed.
+static func _failed(room_name: String, client: ConnServerClient, reply: ConnServerReply) -> ConnServerRoom:
+	var room := ConnServerRoom.new(room_name, client, client._session.deferred)
+	room.error = reply.error
+	room.reason = reply.reason
+	room.code = reply.code
+	room._end_reason = reply.error
+	return room
+
+
+func _not_a_member(of_error: String) -> ConnServerReply:
+	return ConnServerReply.failed(of_error, "no longer a member of %s: %s" % [name, _end_reason])
+
+
+## Whether an input can be sent to [param destination], this room or one of its zones. Warns if not.
+func _accepts_input(method: String, args: Dictionary, destination: String) -> bool:
+	var fields := args.merged({"room": destination})
+	var invalid := ConnServerClient._check(method, fields, Inputs.MAX_INPUT_BYTES)
+	if invalid:
+		_inputs.rejected(method, invalid.error, invalid.reason)
+	return not invalid
 
 
 ## Applies a join reply. [param is_fresh]: the join was sent only once, so buffered events predate

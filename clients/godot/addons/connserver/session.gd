@@ -21,6 +21,8 @@ var token := ""
 ## Why the session ended; null while it is alive.
 var over: ConnServerReply
 var rooms := {}
+## By name. A world that has ended stays, to absorb its late frames.
+var worlds := {}
 var calls := Calls.new()
 var events: Events
 var deferred: Array[Callable] = []  # signal emissions, deferred until a message is handled
@@ -167,6 +169,13 @@ func input_answered(reply: Dictionary) -> void:
 		rooms[name]._inputs.answered(reply, ConnServerShared.clock.call())
 
 
+## Handles room.rejected. For a world, it names a zone.
+func input_rejected(message: Dictionary) -> void:
+	var target: ConnServerRoom = rooms.get(message.room, rooms.get(message.room.get_slice(":", 0)))
+	if target:
+		target._inputs.rejected(message.method, message.error, message.reason)
+
+
 # --- rooms ---
 
 
@@ -223,9 +232,9 @@ func room_event(message: Dictionary) -> void:
 	var target: ConnServerRoom = rooms.get(name)
 	var joins := []
 	if not target or not target._is_member:
-		if calls.all.any(
-			func(call: Calls.Call) -> bool: return call.is_leave() and call.leads_to(name)
-		):
+		if _is_world_frame(message):
+			return _world_frame(name.get_slice(":", 0), message)
+		if _is_leaving(name):
 			return  # a late event of the membership that is being left
 		if not target and rooms.size() >= ROOMS:
 			return
@@ -249,6 +258,40 @@ func room_event(message: Dictionary) -> void:
 			call.target = target
 	if joins or target._end_reason:
 		_complete_joins(target)
+
+
+func _is_leaving(name: String) -> bool:
+	return calls.all.any(func(call: Calls.Call) -> bool: return call.is_leave() and call.leads_to(name))
+
+
+## Only the whole state of an ordinary room has a `key`.
+func _is_world_frame(message: Dictionary) -> bool:
+	if message.msg != "room.shared" or "key" in message:
+		return false
+	return "world" in message or message.room.get_slice(":", 0) in worlds
+
+
+## Handles a frame from a zone. To the session, a world is a room whose whole state is a whole frame.
+func _world_frame(name: String, frame: Dictionary) -> void:
+	var world: ConnServerWorld = worlds.get(name)
+	var is_whole: bool = frame.get("all", false)
+	if is_whole and _is_leaving(name):
+		return
+	if world and not world._has_ended():
+		if world._receive(frame) and is_whole:
+			room_event({msg = frame.msg, room = name, all = true, key = frame.avatar, live = true})
+	elif is_whole:
+		_refuse_joins(name)
+
+
+## Fails the joins that have taken a world for a room.
+func _refuse_joins(name: String) -> void:
+	var mistake := '%s is a world: use join_world("%s"), not join' % [name, name]
+	for call in calls.in_flight():
+		if call.is_join() and call.room == name:
+			calls.all.erase(call)
+			finish(call, ConnServerReply.failed("bad_argument", mistake))
+			begin("room.leave", {room = name}, 0)
 
 
 ## Completes the joins that resolved to a room, if its state has arrived or the membership has

@@ -67,4 +67,39 @@ static class Allocations
             ["shots_drawn"] = shotsDrawn, ["ack"] = room.Ack,
         });
     }
+
+    /// <summary>
+    /// Plays a world scenario, then draws it for a second with the same key held, and prints what that allocates.
+    /// </summary>
+    public static void InWorld()
+    {
+        var scenario = new WorldScenario();
+        foreach (Map step in Json.Read(Console.In.ReadToEnd()).GetList("steps"))
+            scenario.Play(step);
+        var gateway = scenario.Gateway;
+        var world = scenario.World;
+        world.UpkeepAt = 0;
+        var quiet = new List<long>();
+        double drawnSum = 0, startX = world.Me.X;
+        for (int frame = 0; frame < 100; frame++)
+        {
+            FakeGateway.Time += 0.01;
+            int sent = gateway.Sent.Count;
+            long before = GC.GetAllocatedBytesForCurrentThread();
+
+            gateway.Client.Update();
+            world.Steer(1, 0);
+            foreach (var entity in world.Entities)
+            {
+                drawnSum += entity.X + entity.Y + entity.Direction + entity.Fields.GetNumber("hp");
+                if (entity.IsMoving && !world.CurrentMap.IsSolid((int)entity.X, (int)entity.Y))
+                    drawnSum += world.CurrentMap.Tile(0, (int)entity.X, (int)entity.Y).Value + world.Find(entity.Id).X;
+            }
+
+            long bytes = GC.GetAllocatedBytesForCurrentThread() - before;
+            if (frame > 0 && gateway.Sent.Count == sent)
+                quiet.Add(bytes);
+        }
+        Program.Print(new Map { ["quiet"] = quiet, ["entities"] = world.Entities.Count, ["walked"] = world.Me.X - startX });
+    }
 }

@@ -12,12 +12,17 @@ sealed class FakeGateway : ISocket
 
     readonly Queue<byte[]> frames = new Queue<byte[]>();
 
-    /// <param name="hello">The fields of the reply to hello.</param>
-    public FakeGateway(Map hello)
+    /// <summary>Opens the client, and leaves the replies to the test.</summary>
+    public FakeGateway()
     {
         Shares.Clock = () => Time;
         Client.OpenSocket = _ => this;
         Client.Open("ann");
+    }
+
+    /// <param name="hello">The fields of the reply to hello.</param>
+    public FakeGateway(Map hello) : this()
+    {
         Deliver(new Map(hello) { ["msg"] = "hello", ["status"] = 0 });
         Deliver(new Map { ["msg"] = "login", ["status"] = 0, ["user"] = "ann", ["resume"] = "token" });
         Sent.Clear();
@@ -42,7 +47,7 @@ sealed class FakeGateway : ISocket
     }
 
     public bool IsOpen => true;
-    public bool IsClosed => false;
+    public bool IsClosed { get; set; }
     public int CloseCode => 0;
     public string CloseReason => "";
     public int Arrived { get; private set; }
@@ -50,7 +55,5 @@ sealed class FakeGateway : ISocket
     public byte[] Receive() => frames.Count > 0 ? frames.Dequeue() : null;
     public void Send(string frame) => Sent.Add(frame);
 
-    public void Close()
-    {
-    }
+    public void Close() => IsClosed = false;  // it also serves as the next socket
 }

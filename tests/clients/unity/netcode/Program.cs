@@ -11,7 +11,8 @@ static class Program
     {
         ["vectors"] = Vectors.Run, ["allocations"] = Allocations.Run, ["time"] = Time, ["clock"] = Clock,
         ["kept"] = KeptResults, ["mistakes"] = Mistakes, ["subscriptions"] = Subscriptions, ["volatile"] = Volatile,
-        ["connect"] = Connect,
+        ["connect"] = Connect, ["worlds"] = WorldScenario.Run, ["slide"] = WorldScenario.Slide,
+        ["world_allocations"] = Allocations.InWorld,
     };
 
     static void Main(string[] arguments) => Checks[arguments[0]]();

@@ -1,0 +1,66 @@
+class_name ConnServerWorldMap
+extends RefCounted
+## The map that the player's avatar is on. The chunks around the avatar load automatically.
+
+const Chunks := preload("chunks.gd")
+## What [method tile] returns until the chunk has loaded.
+const NOT_LOADED := -1
+
+var name: String
+## The name of the instance; empty for the shared copy of the map.
+var instance: String
+## A string that changes whenever the tiles do.
+var digest: String
+## The size in tiles.
+var size: Vector2i
+## The size of a tile in pixels.
+var tile_size: Vector2i
+## The names of the visible tile layers, from the bottom up.
+var layers: PackedStringArray
+## Dictionaries with [code]name[/code], [code]first_id[/code], [code]image[/code],
+## [code]columns[/code], [code]tile_size[/code], [code]margin[/code] and [code]spacing[/code].
+var tilesets: Array
+
+var _chunks: Chunks
+var _version: int
+
+
+func _init(description: Dictionary, chunks: Chunks) -> void:
+	name = description.name
+	instance = description.instance
+	digest = description.digest
+	size = Vector2i(description.width, description.height)
+	tile_size = Vector2i(description.tile_size[0], description.tile_size[1])
+	layers = description.layers
+	tilesets = description.tilesets
+	_chunks = chunks
+	_version = chunks.version_of(digest)
+
+
+## Whether a tile is inside the map, and its chunk has loaded.
+func is_loaded(cell: Vector2i) -> bool:
+	return _contains(cell) and _chunks.at(_version, cell) != null
+
+
+## Whether a tile is a wall or outside the map. False until its chunk has loaded.
+func is_solid(cell: Vector2i) -> bool:
+	if not _contains(cell):
+		return true
+	var chunk := _chunks.at(_version, cell)
+	return chunk != null and chunk.is_solid(cell)
+
+
+## The tile ID in the layer with this index in [member layers], including Tiled's flip flags: 0 for
+## no tile, and [constant NOT_LOADED] until its chunk has loaded.
+func tile(layer: int, cell: Vector2i) -> int:
+	if layer < 0 or layer >= layers.size():
+		push_error("the map %s has no layer %d; use an index into %s" % [name, layer, layers])
+		return 0
+	if not _contains(cell):
+		return 0
+	var chunk := _chunks.at(_version, cell)
+	return chunk.tile(layer, cell) if chunk else NOT_LOADED
+
+
+func _contains(cell: Vector2i) -> bool:
+	return Rect2i(Vector2i.ZERO, size).has_point(cell)

@@ -1,0 +1,167 @@
+using System;
+using System.Collections.Generic;
+
+namespace ConnServer
+{
+    /// <summary>
+    /// The inputs of an avatar and their prediction; see "Avatar inputs" and "Predicting the avatar" in
+    /// <c>docs/netcode.md</c>. Times are in seconds.
+    /// </summary>
+    internal sealed class AvatarInputs
+    {
+        public const string Walk = "avatar.walk";
+        const string Steer = "avatar.steer";
+        const double SteerS = 2;
+        const double SteerRepeatS = 1;
+        const double DiagonalRatio = 0.4142;
+
+        /// <summary>Where inputs go; null until the connection's first whole frame.</summary>
+        public string Zone;
+
+        readonly Client client;
+        readonly InputWriter writer;
+        readonly List<Input> pending = new List<Input>();
+        long lastNumber;
+        bool needsResend;
+        int heldX, heldY;
+        bool needsSteer;
+        double steeredAt = double.NegativeInfinity;
+
+        sealed class Input
+        {
+            public long Number;
+            public string Method;
+            public Map Args;
+            /// <summary>On the server's clock.</summary>
+            public double Time;
+            /// <summary>On the local clock.</summary>
+            public double SentAt;
+        }
+
+        public AvatarInputs(Client client)
+        {
+            this.client = client;
+            writer = new InputWriter(client);
+        }
+
+        bool IsOpen => Zone != null && client.State == ClientState.Ready;
+        bool IsHeld => heldX != 0 || heldY != 0;
+
+        /// <summary>Returns the input's number, or 0 if it was dropped. The time is the server's.</summary>
+        public long Send(string method, Map args, double time)
+        {
+            if (!IsOpen)
+                return 0;
+            Resend();
+            var input = new Input
+            {
+                Number = lastNumber + 1, Method = method, Args = (Map)Map.Copy(args ?? new Map()),
+                Time = Round(time * 1000) / 1000, SentAt = Shares.Clock(),
+            };
+            client.Connection.SendInput(writer.Checked(Frame(input), method));
+            pending.Add(input);
+            return ++lastNumber;
+        }
+
+        /// <summary>Holds the nearest of the eight directions. Returns whether that is a change.</summary>
+        public bool Hold(double x, double y)
+        {
+            int dx = Axis(x, y), dy = Axis(y, x);
+            if (dx == heldX && dy == heldY)
+                return false;
+            heldX = dx;
+            heldY = dy;
+            needsSteer = true;
+            return true;
+        }
+
+        /// <summary>Forgets the held direction, with or without stopping the avatar.</summary>
+        public void Release(bool stops)
+        {
+            heldX = heldY = 0;
+            needsSteer = stops;
+        }
+
+        /// <summary>Call it when the avatar's route may no longer follow the held direction.</summary>
+        public void SteerAgain() => needsSteer |= IsHeld;
+
+        /// <summary>Forgets the inputs of an earlier session, whose acknowledgements have ended with it.</summary>
+        public void Forget() => pending.Clear();
+
+        public void Acknowledge(long ack)
+        {
+            lastNumber = Math.Max(lastNumber, ack);
+            while (pending.Count > 0 && pending[0].Number <= ack)
+                pending.RemoveAt(0);
+        }
+
+        /// <summary>Handles a whole frame. Its zone may lack the inputs that went elsewhere.</summary>
+        public void Redirect(string zone)
+        {
+            Zone = zone;
+            needsResend = true;
+            SteerAgain();
+        }
+
+        /// <summary>Forgets the inputs that must have been lost, and sends what is due.</summary>
+        /// <returns>Whether the pending inputs have changed.</returns>
+        public bool Flush(double serverTime)
+        {
+            double now = Shares.Clock();
+            int count = pending.Count;
+            var lastMove = pending.FindLast(input => input.Method == Steer || input.Method == Walk);
+            while (pending.Count > 0 && now - pending[0].SentAt > Inputs.PendingS)
+                pending.RemoveAt(0);
+            // While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
+            if (lastMove?.Method == Steer)
+                needsSteer |= !pending.Contains(lastMove);
+            else if (now - steeredAt >= SteerRepeatS)
+                SteerAgain();
+            if (IsOpen)
+                Resend();
+            if (!IsOpen || !needsSteer)
+                return pending.Count < count;
+            Send(Steer, new Map { ["dx"] = heldX, ["dy"] = heldY }, serverTime);
+            needsSteer = false;
+            steeredAt = now;
+            return true;
+        }
+
+        /// <summary>The route that the server will have made of this one after the pending inputs.</summary>
+        public Route Predict(Route route, double speed, WorldMap map)
+        {
+            foreach (var input in pending)
+            {
+                if (input.Method != Steer)
+                    continue;
+                double start = Math.Max(input.Time, route.Start);
+                var from = route.Position(start);
+                double x = Hundredths(from.X) / 100, y = Hundredths(from.Y) / 100;
+                int dx = Math.Sign(input.Args.GetNumber("dx")), dy = Math.Sign(input.Args.GetNumber("dy"));
+                var numbers = new List<object> { Round(start * 1000), Round(speed * 100) };
+                foreach (double coordinate in Sliding.Slide(map.IsSolid, x, y, dx, dy, speed * SteerS))
+                    numbers.Add(Hundredths(coordinate));
+                route = new Route(numbers);
+            }
+            return route;
+        }
+
+        static int Axis(double along, double across) =>
+            Math.Abs(along) > DiagonalRatio * Math.Abs(across) ? Math.Sign(along) : 0;
+
+        static double Hundredths(double coordinate) => Math.Floor(coordinate * 100 + 0.000001);
+
+        static double Round(double number) => Math.Round(number, MidpointRounding.AwayFromZero);
+
+        string Frame(Input input) => writer.Frame(Zone, input.Number, input.Method, input.Args, input.Time);
+
+        void Resend()
+        {
+            if (!needsResend)
+                return;
+            needsResend = false;
+            foreach (var input in pending)
+                client.Connection.SendInput(Frame(input));
+        }
+    }
+}

@@ -1,0 +1,41 @@
+using System;
+using System.Text;
+
+namespace ConnServer
+{
+    /// <summary>Encodes inputs; see "Inputs" in <c>docs/protocol.md</c>.</summary>
+    internal sealed class InputWriter
+    {
+        const int InputBytes = 4096;
+        /// <summary>What a call needs beyond the size of the same input.</summary>
+        const int CallOverheadBytes = 40;
+
+        readonly Client client;
+        readonly StringBuilder text = new StringBuilder();
+
+        public InputWriter(Client client)
+        {
+            this.client = client;
+        }
+
+        /// <param name="time">The server time to which the input refers; 0 if there is none.</param>
+        public string Frame(string room, long number, string method, Map args, double time)
+        {
+            Json.Write(room, text.Clear().Append('['));
+            Json.Write(method, text.Append(',').Append(number).Append(','));
+            Json.Write(args, text.Append(','));
+            if (time > 0)
+                Json.Write(time, text.Append(','));
+            return text.Append(']').ToString();
+        }
+
+        /// <summary>Returns the frame, or throws if the gateway would not accept its size.</summary>
+        public string Checked(string frame, string method)
+        {
+            long limit = Math.Min(InputBytes, client.MaxBytes - CallOverheadBytes);
+            if (Encoding.UTF8.GetByteCount(frame) > limit)
+                throw new ArgumentException($"input {method} exceeds the limit of {limit} bytes; use Call instead");
+            return frame;
+        }
+    }
+}

@@ -1,0 +1,141 @@
+using System;
+using System.Collections.Generic;
+
+namespace ConnServer
+{
+    // Applies the frames of the avatar's zone; see "Worlds" in docs/protocol.md.
+    public sealed partial class WorldView
+    {
+        readonly List<WorldEntity> changed = new List<WorldEntity>();
+        /// <summary>The <c>world</c> of the last whole frame.</summary>
+        Map description;
+        long epoch = -1;
+        /// <summary>Whether the avatar has teleported since the last prediction.</summary>
+        bool hasTeleported;
+
+        /// <summary>Prepares for a new connection, on which frames of any epoch are accepted.</summary>
+        internal void Restart(bool isNewSession)
+        {
+            epoch = -1;
+            inputs.Zone = null;
+            chunks.Restart();
+            if (isNewSession)
+                inputs.Forget();
+        }
+
+        /// <summary>Applies a frame. Returns false if it is from a zone that the avatar has left.</summary>
+        internal bool Receive(Map frame)
+        {
+            bool isWhole = frame.GetFlag("all"), isNewPlace = false;
+            if (isWhole ? frame.GetInteger("epoch") < epoch : frame.GetText("room") != inputs.Zone)
+                return false;
+            inputs.Acknowledge(frame.GetInteger("ack"));
+            if (isWhole)
+            {
+                isNewPlace = Describe(frame.GetMap("world"));
+                epoch = frame.GetInteger("epoch");
+                inputs.Redirect(frame.GetText("room"));
+            }
+            AdvanceTime();
+            string avatar = isWhole ? frame.GetText("avatar") : Me.Id;
+            RemoveGone(frame, avatar);
+            SetRows(frame.GetMap("set"), avatar, isNewPlace);
+            foreach (List<object> items in frame.ReadList("events"))
+                Notify(Notification.EventReceived, new WorldEvent(items));
+            Update();
+            if (isWhole)
+                LoadChunks();
+            return true;
+        }
+
+        /// <summary>Takes a whole frame's description. Returns whether the map or instance is another.</summary>
+        bool Describe(Map world)
+        {
+            var map = new WorldMap(world.GetMap("map"), chunks);
+            description = world;
+            bool isNewPlace = map.Name != CurrentMap?.Name || map.Instance != CurrentMap.Instance;
+            if (isNewPlace || map.Digest != CurrentMap.Digest)
+                Notify(Notification.MapChanged, CurrentMap = map);
+            return isNewPlace;
+        }
+
+        void RemoveGone(Map frame, string avatar)
+        {
+            foreach (List<object> path in frame.ReadList("gone"))
+                Remove((string)path[1], avatar);
+            if (!frame.GetFlag("all"))
+                return;
+            var rows = frame.GetMap("set").GetMap("near");
+            foreach (string id in new List<string>(entities.Keys))
+            {
+                if (!rows.ContainsKey(id))
+                    Remove(id, avatar);
+            }
+        }
+
+        void Remove(string id, string avatar)
+        {
+            var entity = Find(id);
+            if (id != avatar && entities.Remove(id))
+                Notify(Notification.EntityLeft, entity);
+        }
+
+        void SetRows(Map values, string avatar, bool isNewPlace)
+        {
+            var previous = Me;
+            double? speed = Me?.Fields.GetNumber("speed");
+            changed.Clear();
+            foreach (var row in values.GetMap("near"))
+            {
+                if (row.Key != avatar)
+                    SetRow(row.Key, (List<object>)row.Value, false, isNewPlace);
+            }
+            if (values.Get("self") is List<object> self)
+                SetRow(avatar, self, true, isNewPlace);
+            Me = entities[avatar];
+            if (values.Get("own") is List<object> own && Me.SetFields(description.ReadList("own"), own, 0)
+                && Me == previous && !changed.Contains(Me))
+                changed.Add(Me);
+            if (Me.Fields.GetNumber("speed") != speed)
+                inputs.SteerAgain();
+            foreach (var entity in changed)
+                Notify(Notification.EntityChanged, entity);
+        }
+
+        void SetRow(string id, List<object> row, bool isAvatar, bool isNewPlace)
+        {
+            bool isKnown = entities.TryGetValue(id, out var entity), isPlaced = isNewPlace || !isKnown;
+            entity = entity ?? new WorldEntity(id, this);
+            var kind = (Map)description.ReadList("kinds")[(int)(double)row[0]];
+            entity.Kind = kind.GetText("name");
+            bool isNewRoute = isPlaced || !Map.IsSame(row[1], entity.Route.Numbers);
+            if (isNewRoute)
+                SetRoute(entity, new Route((List<object>)row[1]), isAvatar, isPlaced);
+            bool hasNewFields = entity.SetFields(kind.ReadList("fields"), row, 2);
+            if (!isKnown)
+                Notify(Notification.EntityEntered, entities[id] = entity);
+            else if (isNewRoute || hasNewFields)
+                changed.Add(entity);
+        }
+
+        /// <param name="isPlaced">The entity's earlier routes, if any, were on another map.</param>
+        void SetRoute(WorldEntity entity, Route route, bool isAvatar, bool isPlaced)
+        {
+            bool isTeleport = !isPlaced && route.IsTeleportFrom(entity.Route);
+            entity.Route = route;
+            if (isPlaced)
+            {
+                entity.Trajectory = new Trajectory(route);
+            }
+            else if (!isAvatar)
+            {
+                entity.Trajectory.Add(route, Math.Max(route.Start, RenderTime), RenderTime, isTeleport);
+            }
+            else if (isTeleport)
+            {
+                hasTeleported = true;
+                inputs.SteerAgain();
+            }
+        }
+    }
+}
