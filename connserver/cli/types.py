@@ -54,4 +54,5 @@ def types_command(context: click.Context, files: tuple[Path, ...]) -> None:
             case _:
                 text = write_typescript(game, file.name.removesuffix(".d.ts"))
         save(file, text.encode())
-        echo(f"{file}: methods: {len(game.methods)}, kinds of rooms: {len(game.rooms)}")
+        worlds = f", worlds: {len(game.worlds)}" if game.worlds else ""
+        echo(f"{file}: methods: {len(game.methods)}, kinds of rooms: {len(game.rooms)}{worlds}")

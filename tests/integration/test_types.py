@@ -48,6 +48,11 @@ async def play(me: Client) -> None:
     count = me.shared["coins"]
     await me.call("chat.say")  # wrong
     await (await me.join("lobby", history=3)).send(text="hi")
+    realm = await me.world("realm", chunks=False)
+    count = realm.me.fields["gold"] + realm.of_kind("cave-troll")[0].fields["hp"]
+    realm.of_kind("hero")[0].fields["gold"]  # wrong
+    count = realm.input("realm.hit", target="a") + (await realm.call("realm.sell", item="hat"))["result"]
+    realm.input("realm.sell", target="a")  # wrong
 """
 
 TYPESCRIPT = """\
@@ -81,11 +86,20 @@ await (await me.join("turn-based")).call("match.buy", { item: "hat" });
 (await me.call("chat.count")).result.toFixed();
 me.shared.coins.toFixed();
 await me.call("chat.say");  // wrong
+const realm = await me.world("realm", { chunks: false });
+realm.me.fields.gold + realm.me.fields.speed + realm.me.x + realm.input("realm.hit", { target: "a" });
+realm.on("enter", entity => entity.kind === "cave-troll" && entity.fields.hp.toFixed());
+realm.on("enter", entity => entity.kind === "hero" && entity.fields.gold);  // wrong
+realm.on("moved", () => 0);  // wrong
+(await realm.call("realm.sell", { item: "hat" })).result.toFixed();
+realm.input("realm.sell", { item: "hat" });  // wrong
 
 const plain: Plain = await Client.open(["127.0.0.1:9000"]);
 const lobby: Room = await plain.join("lobby", { history: 3 });
 const result: Fields = await plain.call("any.thing", { of: ["any", "kind"] });
 lobby.shared.anything.goes;
+const land = await plain.world("land");
+land.on("change", entity => land.input("any.thing", { of: entity.fields.any + land.me.fields.thing }));
 lobby.input("any.thing", { of: 1 });
 lobby.predict("any", { method: "any.thing", step(entry, { dx }) { entry.x += dx; } }).update().x;
 for await (const event of lobby.events()) if (event.kind === "RoomMessage") event.fields.text;

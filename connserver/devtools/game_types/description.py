@@ -1,19 +1,22 @@
-"""Reads a game's client-facing API from its plugins: methods, room kinds and shared fields."""
+"""Reads a game's client-facing API from its plugins: methods, room kinds, worlds and shared fields."""
 
 from __future__ import annotations
 
 import inspect
+import re
 import typing
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from connserver.devtools.game_types.shapes import ANY, Shapes, one_of, unique_name
 from connserver.plugin import Reply
-from connserver.plugin.rooms import RoomObject
+from connserver.plugin.room_declarations import declaration_of
+from connserver.plugin.rooms import RoomMethod, RoomObject
 from connserver.protocol.annotations import MapOf, Member, OneOf, Primitive, Record, Type
 from partition.callbacks.loader import load_plugins
+from partition.callbacks.world_table import EntityKind, WorldKind
 
 RESERVED_CLASS_NAMES: Final = frozenset(
     {"Any", "Client", "False", "Literal", "None", "NotRequired", "True", "TypedDict"}
@@ -33,8 +36,8 @@ RESERVED_RECORD_NAMES: Final = RESERVED_CLASS_NAMES | {
 class Method:
     """A method that clients can call. `result` describes the fields of its reply.
 
-    `accepts_more` is true if it takes `**kwargs`. `is_input` marks a fast room method, which can also be sent
-    with `room.input`.
+    `accepts_more` is true if it takes `**kwargs`. `is_input` marks a fast method of a room or an avatar,
+    which can also be sent as an input.
     """
 
     name: str
@@ -56,6 +59,20 @@ class RoomKind:
 
 
 @dataclass(frozen=True, slots=True)
+class World:
+    """A world. `entities` names the record of each kind's public fields, and `own` that of all the fields
+    that a player sees of its avatar, whose kind is `avatar`.
+    """
+
+    name: str
+    class_name: str
+    entities: dict[str, str]
+    avatar: str
+    own: str
+    methods: tuple[Method, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Game:
     """A game's client-facing API. `shared` names the record that users see of their own object."""
 
@@ -63,6 +80,7 @@ class Game:
     methods: tuple[Method, ...]
     rooms: tuple[RoomKind, ...]
     records: dict[str, tuple[Member, ...]]
+    worlds: tuple[World, ...] = ()
 
 
 def read_game(folders: Iterable[Path]) -> Game:
@@ -80,7 +98,13 @@ class _Reader:
             self._classes[kind] = unique_name(
                 class_name(kind), RESERVED_CLASS_NAMES | set(self._classes.values())
             )
-        self._shapes = Shapes(RESERVED_RECORD_NAMES | set(self._classes.values()))
+        self._world_classes: dict[str, str] = {}
+        for name in sorted(table.worlds):
+            taken = {*self._classes.values(), *self._world_classes.values()}
+            self._world_classes[name] = unique_name(f"{class_name(name)}World", taken)
+        self._shapes = Shapes(
+            RESERVED_RECORD_NAMES | {*self._classes.values(), *self._world_classes.values()}
+        )
 
     def read(self) -> Game:
         shapes, table = self._shapes, self._table
@@ -88,10 +112,38 @@ class _Reader:
         rooms = tuple(self._room(room) for _, room in sorted(table.rooms.items()))
         time = shapes.add("Time", (Member("time", Primitive("number")),))
         methods = [Method("ping", (), True, MapOf(ANY)), Method("time", (), False, time)]
+        chunk_methods = {f"{name}.chunk" for name in table.worlds}  # only the libraries call these
         for name, method in sorted(table.methods.items()):
-            if not method.room:
+            if not method.room and name not in chunk_methods:
                 methods.append(self._method(name, method.function, 2))
-        return Game(shared, tuple(methods), rooms, shapes.records)
+        worlds = tuple(self._world(world) for _, world in sorted(table.worlds.items()))
+        return Game(shared, tuple(methods), rooms, shapes.records, worlds)
+
+    def _world(self, world: WorldKind) -> World:
+        avatar = world.avatar
+        functions = {
+            declared.name: function
+            for attribute, function in inspect.getmembers(avatar.cls, inspect.isfunction)
+            if isinstance(declared := declaration_of(avatar.cls, attribute), RoomMethod)
+        }
+        methods = [
+            replace(self._method(name, functions[name], 2), is_input=method.fast and not method.guard)
+            for name, method in sorted(world.methods.items())
+        ]
+        return World(
+            name=world.name,
+            class_name=self._world_classes[world.name],
+            entities={kind.kind.name: self._entity(kind, "Entity", kind.public) for kind in world.kinds},
+            avatar=avatar.kind.name,
+            own=self._entity(avatar, "Own", (*avatar.public, *avatar.private)),
+            methods=tuple(methods),
+        )
+
+    def _entity(self, kind: EntityKind, suffix: str, fields: tuple[str, ...]) -> str:
+        """Register the record of these fields of a kind of entity, and return its name."""
+        hints = typing.get_type_hints(kind.cls)
+        members = tuple(Member(name, self._shapes.of(hints[name])) for name in dict.fromkeys(fields))
+        return self._shapes.add(class_name(kind.kind.name) + suffix, members).name
 
     def _room(self, room: Any) -> RoomKind:
         declared, hints = room.declared, typing.get_type_hints(room.declared.cls)
@@ -173,5 +225,5 @@ class _Reader:
 
 
 def class_name(name: str) -> str:
-    """Return the class name for a room kind: "turn-based" becomes TurnBased."""
-    return "".join(word[:1].upper() + word[1:] for word in name.replace("-", "_").split("_"))
+    """Return the class name for a kind or a world: "turn-based" becomes TurnBased."""
+    return "".join(word[:1].upper() + word[1:] for word in re.split(r"[\W_]", name))

@@ -7,7 +7,7 @@ import keyword
 from collections.abc import Iterable
 from typing import Final, assert_never
 
-from connserver.devtools.game_types.description import Game, Method, RoomKind
+from connserver.devtools.game_types.description import Game, Method, RoomKind, World
 from connserver.devtools.game_types.shapes import unique_name
 from connserver.protocol.annotations import (
     Choice,
@@ -54,9 +54,10 @@ PRIMITIVE_TYPES: Final = {
 def write_python(game: Game) -> str:
     """Return the module's source code."""
     blocks = [_record(name, members) for name, members in game.records.items()]
-    checked = [_room(room) for room in game.rooms] + [_client(game)]
+    checked = [*map(_room, game.rooms), *map(_world, game.worlds), _client(game)]
     blocks.append("if TYPE_CHECKING:\n\n" + "\n\n".join(map(_indented, checked)))
     names = [f"    {room.class_name} = client.Room" for room in game.rooms]
+    names += [f"    {world.class_name} = client.World" for world in game.worlds]
     blocks[-1] += "\n\nelse:\n" + "\n".join([*names, "    Client = client.Client"])
     return HEADER + "\n\n" + "\n\n\n".join(blocks) + "\n"
 
@@ -80,13 +81,22 @@ def _member(member: Member) -> str:
 
 
 def _room(room: RoomKind) -> str:
-    inputs = [
-        _signature("input", "method", method.name, method, "int")
-        for method in room.methods
-        if method.is_input
-    ]
-    body = "\n\n".join(filter(None, [_calls(room.methods), _overloads("input", "method", inputs)]))
+    body = "\n\n".join(filter(None, [_calls(room.methods), _inputs(room.methods)]))
     return f"class {room.class_name}(client.Room[{room.shared}]):\n" + (body or "    pass")
+
+
+def _world(world: World) -> str:
+    kinds = [
+        f"def of_kind(self, kind: Literal[{json.dumps(kind)}], /) -> list[client.Entity[{record}]]: ..."
+        for kind, record in world.entities.items()
+    ]
+    parts = [_overloads("of_kind", "kind", kinds), _calls(world.methods), _inputs(world.methods)]
+    return f"class {world.class_name}(client.World[{world.own}]):\n" + "\n\n".join(filter(None, parts))
+
+
+def _inputs(methods: Iterable[Method]) -> str:
+    inputs = [_signature("input", "method", each.name, each, "int") for each in methods if each.is_input]
+    return _overloads("input", "method", inputs)
 
 
 def _client(game: Game) -> str:
@@ -95,8 +105,13 @@ def _client(game: Game) -> str:
         for room in game.rooms
     ]
     joins.append("async def join(self, room: str, *, history: int = 0) -> client.Room[Any]: ...")
-    calls, rooms = _calls(game.methods), _overloads("join", "room", joins)
-    return f"class Client(client.Client[{game.shared}]):\n{calls}\n\n{rooms}"
+    worlds = [
+        f"async def world(self, name: Literal[{json.dumps(world.name)}], /, *, chunks: bool = True)"
+        f" -> {world.class_name}: ..."
+        for world in game.worlds
+    ]
+    parts = [_calls(game.methods), _overloads("join", "room", joins), _overloads("world", "name", worlds)]
+    return f"class Client(client.Client[{game.shared}]):\n" + "\n\n".join(filter(None, parts))
 
 
 def _calls(methods: Iterable[Method]) -> str:
@@ -138,8 +153,8 @@ def _overloads(function: str, first: str, signatures: list[str]) -> str:
 
 
 def _define(function: str) -> str:
-    """The start of a function's definition. An input has no reply to await."""
-    return f"def {function}" if function == "input" else f"async def {function}"
+    """The start of a function's definition. Only some have a reply to await."""
+    return f"def {function}" if function in ("input", "of_kind") else f"async def {function}"
 
 
 def _indented(text: str) -> str:

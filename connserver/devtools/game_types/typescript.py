@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable
 from typing import Final, assert_never
 
-from connserver.devtools.game_types.description import Game, Method, RoomKind
+from connserver.devtools.game_types.description import Game, Method, RoomKind, World
 from connserver.protocol.annotations import (
     Choice,
     ListOf,
@@ -47,8 +47,10 @@ def write_typescript(game: Game, module: str) -> str:
         lines += ["", f"export interface {name} {{", *(f"  {_member(member)};" for member in members), "}"]
     lines += ["", "export interface Game {", f"  shared: {game.shared};", *_methods(game.methods, "  ")]
     rooms = [line for room in game.rooms for line in _room(room)]
-    lines += ["  rooms: {", *rooms, "  };", "}"]
-    return "\n".join(lines) + "\n"
+    lines += ["  rooms: {", *rooms, "  };"]
+    if game.worlds:
+        lines += ["  worlds: {", *(line for world in game.worlds for line in _world(world)), "  };"]
+    return "\n".join([*lines, "}"]) + "\n"
 
 
 def _room(room: RoomKind) -> list[str]:
@@ -57,8 +59,23 @@ def _room(room: RoomKind) -> list[str]:
         f"      shared: {room.shared};",
         f"      join: {_fields(room.join)};",
     ]
-    inputs = " | ".join(json.dumps(method.name) for method in room.methods if method.is_input) or "never"
-    return [*head, *_methods(room.methods, "      "), f"      inputs: {inputs};", "    };"]
+    return [*head, *_methods_and_inputs(room.methods), "    };"]
+
+
+def _world(world: World) -> list[str]:
+    entities = "; ".join(f"{_key(kind)}: {record}" for kind, record in world.entities.items())
+    head = [
+        f"    {_key(world.name)}: {{",
+        f"      entities: {{ {entities} }};",
+        f"      avatar: {json.dumps(world.avatar)};",
+        f"      own: {world.own};",
+    ]
+    return [*head, *_methods_and_inputs(world.methods), "    };"]
+
+
+def _methods_and_inputs(methods: tuple[Method, ...]) -> list[str]:
+    inputs = " | ".join(json.dumps(method.name) for method in methods if method.is_input) or "never"
+    return [*_methods(methods, "      "), f"      inputs: {inputs};"]
 
 
 def _methods(methods: Iterable[Method], indent: str) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Literal, NotRequired, TypedDict
 
 from connserver import Context, Member, Object, Plugin, Ref, RoomObject, method, shared
+from connserver.world import Avatar, Entity, TileMap, World, nearby, own
 
 plugin = Plugin("typed", version="1")
 
@@ -73,3 +74,25 @@ class Match(Shop):
 @plugin.room("turn-based")
 class TurnBased(Shop):
     turn: int = shared(0)
+
+
+realm = World(plugin, "realm", TileMap.empty(32, 32))
+
+
+@realm.entity("cave-troll")
+class Troll(Entity):
+    hp: int = nearby(10)
+    secret: int = 0
+
+
+@realm.avatar("hero")
+class Hero(Avatar):
+    name: str = nearby("")
+    gold: int = own(0)
+
+    @method("realm.hit", fast=True)
+    def hit(self, ctx: Context, target: Ref[Troll]) -> None: ...
+
+    @method("realm.sell")
+    def sell(self, ctx: Context, item: str) -> int:
+        return len(item)
