@@ -12,7 +12,7 @@ import click
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.screen import program
 from connserver.devtools.scaffold import GAMES, RESERVED, Game, is_game_name, scaffold
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, PluginLoadError
 
 
 @click.command("new")
@@ -31,7 +31,8 @@ from connserver.errors import ClusterError
     show_default=True,
     help="gems: matches with bots, a lobby and a leaderboard. shooter: a top-down shooter with "
     "prediction and lag compensation. trade: accounts, a shop, private matches, "
-    "payments and moderated chat. plain: a single room, to start from scratch.",
+    "payments and moderated chat. world: a small MMO with monsters, trade, guilds and a dungeon. "
+    "plain: a single room, to start from scratch.",
 )
 @json_option
 def new_command(game: str, gateway_port: int, template: str, as_json: bool) -> None:
@@ -49,12 +50,23 @@ def new_command(game: str, gateway_port: int, template: str, as_json: bool) -> N
         return scaffold(values, folder, template)
 
     folder, written = write_folder(game, "GAME", write)
+    if template == "world":
+        _warn_of_missing_extra()
     if as_json:
         print_json({"game": folder.name, "files": [os.fspath(path) for path in written]})
         return
     for path in written:
         echo(f"  {path}")
     echo(f"\nNow try:\n  cd {folder}\n  {program(Path(folder))} dev")
+
+
+def _warn_of_missing_extra() -> None:
+    from connserver.world.maps.extra import import_libraries
+
+    try:
+        import_libraries()
+    except PluginLoadError as error:
+        echo(f"warning: this game cannot run yet: {error}", err=True)
 
 
 def write_folder(path: str, param_hint: str, write: Callable[[Path], list[Path]]) -> tuple[Path, list[Path]]:

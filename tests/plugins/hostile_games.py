@@ -203,6 +203,32 @@ def _shooter(folder: Path, provider: IdentityProvider) -> Stage:
     return stage
 
 
+def _world(folder: Path, provider: IdentityProvider) -> Stage:
+    """Three hurt members of a guild, with offers and invitations, between merchant, banker and loot."""
+    scaffold(Game(name="game", gateway_port=9000), folder / "world", "world")
+    island, loot = folder / "world/plugin/island.tmx", '<object id="999" type="loot" x="1760" y="2384"/>'
+    island.write_text(island.read_text().replace("</objectgroup>", f"{loot}</objectgroup>"))
+    stage = Stage(island.parent)
+    world, views = stage.world, [player.world("realm") for player in stage.players]
+    for view in views:
+        view.walk_to(54.7, 74.5)
+    world.advance(2)
+    stage.do(stage.bystander, "realm.found", room="realm", name="Owls")
+    stage.do(stage.bystander, "realm.bank", room="realm", give={"potion": 1}, want={})
+    stage.do(stage.bystander, "realm.offer", room="realm", give={"potion": 1}, want={"potion": 1})
+    for view in views:
+        world.put(view.me["id"], hp=1, guild="Owls", invitation="Owls")
+    stage.offer("object id", views[2].me["id"], *(loot["id"] for loot in views[0].entities("loot")))
+    stage.offer("guild", "Owls")
+    stage.offer("map", "island")
+    for name in ("give", "want", "buy", "sell"):
+        stage.offer(name, {"potion": 1})
+    stage.do(stage.staff, "account.register", name="Captain", password=PASSWORD)
+    stage.do(stage.guest, "moderation.report", name=stage.bystander.user, because="rude")
+    stage.offer("name", "Captain")
+    return stage
+
+
 def _plain(folder: Path, provider: IdentityProvider) -> Stage:
     stage = _template("plain", folder)
     stage.gather("field")
@@ -246,7 +272,8 @@ STAGES: Final[dict[str, Callable[[Path, IdentityProvider], Stage]]] = {
     "plain": _plain,
     "new_plugin": _new_plugin,
     "chat": _chat_sample,
-    "world": _world_sample,
+    "world": _world,
+    "world_sample": _world_sample,
     "classic_sample": _classic_sample,
 }
 assert GAMES.keys() <= STAGES.keys(), "each template needs a stage"

@@ -42,8 +42,8 @@ from tests.support.identity_provider import IdentityProvider
 SLOW_S: Final = 0.1
 """CPU time of this thread. Linear work on the largest message takes a fraction of it."""
 
-NEVER_SUCCEED: Final = {"trade": {"account.connect", "account.disconnect"}}
-"""Methods that a game declares but cannot serve: this one has no identity provider."""
+NEVER_SUCCEED: Final = dict.fromkeys(("trade", "world"), frozenset({"account.connect", "account.disconnect"}))
+"""Methods that a game declares but cannot serve: these have no identity provider."""
 
 FULL_GAME: Final = "parts"
 """The game in which the built-in methods and those of parts get all hostile values."""
@@ -197,6 +197,7 @@ def targets_of(game: str, stage: Stage) -> Iterator[Target]:
     plugins = stage.cluster.plugins
     for method in plugins.client_methods():
         rooms = [room for room in stage.plausible["room"] if plugins.room_kind(room).name == method.room]
+        rooms = [method.room] if method.room in plugins.worlds else rooms
         fixed = (("room", rooms[0] if rooms else ""),) if method.room else ()
         fixed += (*stage.undeclared.get(method.name, {}).items(),)
         handler = inspect.unwrap(method.function).__code__

@@ -53,13 +53,27 @@ GAMES: Final = {
         "trade/sea.js": "web/sea.js",
         "trade/style.css": "web/style.css",
     },
+    "world": {
+        "world/main.py": "plugin/main.py",
+        "world/island.tmx": "plugin/island.tmx",
+        "world/crypt.tmx": "plugin/crypt.tmx",
+        "world/tiles.tsx": "plugin/tiles.tsx",
+        "world/tiles.png": "plugin/tiles.png",
+        "world/test_game.py": "tests/test_GAME_MODULE.py",
+        "world/index.html": "web/index.html",
+        "world/game.js": "web/game.js",
+        "world/panels.js": "web/panels.js",
+        "world/scene.js": "web/scene.js",
+        "world/terrain.js": "web/terrain.js",
+        "world/sprites.js": "web/sprites.js",
+        "world/style.css": "web/style.css",
+    },
 }
 """The games that `--template` offers, each with its own templates. The first is the default."""
 
 ANONYMOUS: Final = 'provider = "anonymous"              # no passwords: only for development'
-LOGINS: Final = {
-    "trade": 'provider = "plugin"                 # each browser keeps a key, and is the same player again'
-}
+GUESTS: Final = 'provider = "plugin"                 # each browser keeps a key, and is the same player again'
+LOGINS: Final = {"trade": GUESTS, "world": GUESTS}
 """The login setting of each template that does not use ANONYMOUS."""
 
 PLUGIN_TEMPLATES: Final = {"plugin_alone.toml": "plugin.toml", "plugin_main.py": "main.py"}
@@ -121,9 +135,9 @@ def _write(templates: Mapping[str, str], game: Game, folder: Path) -> list[Path]
     folder.mkdir(parents=True)
     written = []
     for template, target in templates.items():
-        text = files(__package__).joinpath(f"{template}.template").read_text(encoding="utf-8")
+        content = files(__package__).joinpath(f"{template}.template").read_bytes()
         path = folder / game.fill(target)
         path.parent.mkdir(exist_ok=True)
-        path.write_text(game.fill(text), encoding="utf-8")
+        path.write_bytes(content if path.suffix == ".png" else game.fill(content.decode()).encode())
         written.append(path)
     return written

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from connserver.cli.new import new_command
 from connserver.devtools.scaffold import GAMES, Game, is_game_name, scaffold
 
 
@@ -13,7 +17,7 @@ from connserver.devtools.scaffold import GAMES, Game, is_game_name, scaffold
 def test_every_template_is_filled_completely(tmp_path: Path, template: str) -> None:
     written = scaffold(Game(name="my-game", gateway_port=9123), tmp_path / "my-game", template)
     for path in written:
-        text = path.read_text()
+        text = path.read_text(encoding="latin-1")  # one of them is an image
         assert not {"GAME_NAME", "GAME_MODULE", "GATEWAY_PORT"} & set(text.split()), path
         assert not any(mark in text for mark in ("GAME_", "GATEWAY_PORT", "GATEWAY_2", "GATEWAY_3")), path
     assert tmp_path / "my-game" / "tests" / "test_my_game.py" in written
@@ -25,3 +29,22 @@ def test_every_template_is_filled_completely(tmp_path: Path, template: str) -> N
 )
 def test_game_names_are_validated(name: str, is_valid: bool) -> None:
     assert bool(is_game_name(name)) is is_valid
+
+
+def test_the_world_template_is_short_and_passes_its_own_tests(tmp_path: Path) -> None:
+    game = tmp_path / "game"
+    scaffold(Game(name="game", gateway_port=9000), game, "world")
+    assert len((game / "plugin" / "main.py").read_text().splitlines()) <= 250
+    assert (game / "plugin" / "tiles.png").read_bytes().startswith(b"\x89PNG\r\n")
+    tests = subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=game, capture_output=True, text=True)
+    assert tests.returncode == 0, tests.stdout
+
+
+@pytest.mark.parametrize(("template", "warns"), [("world", True), ("plain", False)])
+def test_new_says_when_the_world_extra_is_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, template: str, warns: bool
+) -> None:
+    monkeypatch.setitem(sys.modules, "tcod.path", None)
+    result = CliRunner().invoke(new_command, [str(tmp_path / "game"), "--template", template])
+    assert result.exit_code == 0
+    assert ("connserver[world], which is not installed" in result.stderr) is warns
