@@ -134,6 +134,10 @@ static class Play
         await game.ChatAny(new Map { ["any"] = turn });
         turn = (await game.ChatCount()).Result + game.Shared.Coins;
         turn = hat + owner;  // wrong
+        var realm = await game.JoinRealm();
+        turn = realm.Own.Gold + realm.AsCaveTroll(realm.World.Me).Hp + realm.InputRealmHit("a");
+        turn = (await realm.RealmSell("hat")).Result;
+        turn = realm.AsHero(realm.World.Me).Gold;  // wrong
     }
 }
 """

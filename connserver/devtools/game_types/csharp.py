@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass, replace
 from typing import Final, assert_never
 
-from connserver.devtools.game_types.description import Game, Method, RoomKind
+from connserver.devtools.game_types.description import Game, Method, RoomKind, World
 from connserver.devtools.game_types.shapes import unique_name
 from connserver.protocol.annotations import (
     Choice,
@@ -137,7 +137,11 @@ PRIMITIVE_TYPES: Final = {
 def write_csharp(game: Game, name: str) -> str:
     """Return the source code. The class is named after `name`, the file's name without its extension."""
     records = {name: members for name, members in game.records.items() if name != "Done"}
-    classes = {*map(_class, records), *map(_room_class, game.rooms)}
+    classes = {
+        *map(_class, records),
+        *map(_room_class, game.rooms),
+        *(world.class_name for world in game.worlds),
+    }
     names = {*classes, *RESERVED}
     game_class = _name(name, names)
     shared = _class(game.shared)
@@ -148,8 +152,10 @@ def write_csharp(game: Game, name: str) -> str:
         f"public {game_class}(Client client)\n{{\n    Client = client;\n}}",
         *(_method(method, "Client", names) for method in game.methods),
         *(_join(room, names) for room in game.rooms),
+        *(_join_world(world, names) for world in game.worlds),
         HELPERS,
         *map(_room, game.rooms),
+        *map(_world, game.worlds),
         *(_record(name, members) for name, members in records.items()),
     ]
     return f"{HEADER % game_class}\n{_indented(_block(f'public sealed class {game_class}', parts))}\n}}\n"
@@ -212,9 +218,36 @@ def _room(room: RoomKind) -> str:
         f"public {shared} Shared => new {shared}(Room.Shared);",
         f"public {class_}(Room room)\n{{\n    Room = room;\n}}",
         *(_method(method, "Room", names) for method in room.methods),
-        *(_input(method, names) for method in room.methods if method.is_input),
+        *(_input(method, "Room", names) for method in room.methods if method.is_input),
     ]
     return _block(f"public sealed class {class_}", parts)
+
+
+def _world(world: World) -> str:
+    class_, own = world.class_name, _class(world.own)
+    names = {class_, "World", "Own", *RESERVED}
+    parts = [
+        "public readonly WorldView World;",
+        "/// <summary>The avatar's public and private fields.</summary>\n"
+        f"public {own} Own => new {own}(World.Me.Fields);",
+        f"public {class_}(WorldView world)\n{{\n    World = world;\n}}",
+        *(_method(method, "World", names) for method in world.methods),
+        *(_input(method, "World", names) for method in world.methods if method.is_input),
+        *(
+            "/// <summary>The entity's fields, or null if it is of another kind.</summary>\n"
+            f"public {_class(record)} {_name(f'as_{kind}', names)}(WorldEntity entity) =>\n"
+            f"    entity.Kind == {json.dumps(kind)} ? new {_class(record)}(entity.Fields) : null;"
+            for kind, record in world.entities.items()
+        ),
+    ]
+    return _block(f"public sealed class {class_}", parts)
+
+
+def _join_world(world: World, names: set[str]) -> str:
+    return (
+        f"public async Task<{world.class_name}> {_name(f'join_{world.name}', names)}() =>\n"
+        f"    new {world.class_name}(await Client.JoinWorld({json.dumps(world.name)}));"
+    )
 
 
 def _join(room: RoomKind, names: set[str]) -> str:
@@ -239,12 +272,12 @@ def _method(method: Method, target: str, names: set[str]) -> str:
     return f"public Task<Map> {name}({parameters}) =>\n    {call};"
 
 
-def _input(method: Method, names: set[str]) -> str:
+def _input(method: Method, target: str, names: set[str]) -> str:
     parameters, fields = _arguments(method)
     return (
         "/// <summary>Sends an input, which has no reply, and returns its number.</summary>\n"
         f"public long {_name(f'input_{method.name}', names)}({parameters}) =>\n"
-        f"    Room.Input({json.dumps(method.name)}, {fields});"
+        f"    {target}.Input({json.dumps(method.name)}, {fields});"
     )
 
 

@@ -6,7 +6,7 @@ import json
 import re
 from typing import Final, assert_never
 
-from connserver.devtools.game_types.description import Game, Method, RoomKind
+from connserver.devtools.game_types.description import Game, Method, RoomKind, World
 from connserver.devtools.game_types.shapes import unique_name
 from connserver.protocol.annotations import (
     Choice,
@@ -92,7 +92,8 @@ def write_gdscript(game: Game, path: str) -> str:
     names: list[str] = []
     calls = [_method(method, "client", names) for method in game.methods]
     calls += [_join(room, names) for room in game.rooms]
-    classes = [_room(room) for room in game.rooms]
+    calls += [_join_world(world, names) for world in game.worlds]
+    classes = [*map(_room, game.rooms), *map(_world, game.worlds)]
     classes += [_record(name, members) for name, members in game.records.items() if name != "Done"]
     return HEADER % path + "\n" + "\n\n".join([*own, *calls, HELPERS, *classes]) + "\n"
 
@@ -151,8 +152,34 @@ def _room(room: RoomKind) -> str:
     ]
     names: list[str] = []
     parts += [_indented(_method(method, "room", names)) for method in room.methods]
-    parts += [_indented(_input(method, names)) for method in room.methods if method.is_input]
+    parts += [_indented(_input(method, "room", names)) for method in room.methods if method.is_input]
     return "\n\n".join(parts)
+
+
+def _world(world: World) -> str:
+    own = _class(world.own)
+    parts = [
+        "var world: ConnServerWorld",
+        "## The avatar's public and private fields.\n"
+        f"var own: {own}:\n\tget:\n\t\treturn {own}.new(world.me.fields)",
+        "func _init(of: ConnServerWorld) -> void:\n\tworld = of",
+    ]
+    names = ["world", "own"]
+    # With `self`, because an argument can be named `world`.
+    parts += [_method(method, "self.world", names) for method in world.methods]
+    parts += [_input(method, "self.world", names) for method in world.methods if method.is_input]
+    parts += [
+        "## The entity's fields, or null if it is of another kind.\n"
+        f"func {_name(f'as_{kind}', names)}(entity: ConnServerEntity) -> {_class(record)}:\n"
+        f"\treturn {_class(record)}.new(entity.fields) if entity.kind == {json.dumps(kind)} else null"
+        for kind, record in world.entities.items()
+    ]
+    return "\n\n".join([f"class {world.class_name}:\n\textends RefCounted", *map(_indented, parts)])
+
+
+def _join_world(world: World, names: list[str]) -> str:
+    expression = f"{world.class_name}.new(await client.join_world({json.dumps(world.name)}))"
+    return f"func {_name(f'join_{world.name}', names)}() -> {world.class_name}:\n\treturn {expression}"
 
 
 def _indented(text: str) -> str:
@@ -174,10 +201,10 @@ def _method(method: Method, target: str, names: list[str]) -> str:
     return f"{result}func {_name(method.name, names)}({parameters}) -> ConnServerReply:\n\treturn {called}"
 
 
-def _input(method: Method, names: list[str]) -> str:
+def _input(method: Method, target: str, names: list[str]) -> str:
     parameters, fields = _arguments(method)
     name = _name(f"input_{method.name}", names)
-    return f"func {name}({parameters}) -> int:\n\treturn room.input({json.dumps(method.name)}, {fields})"
+    return f"func {name}({parameters}) -> int:\n\treturn {target}.input({json.dumps(method.name)}, {fields})"
 
 
 def _arguments(method: Method) -> tuple[str, str]:

@@ -25,6 +25,10 @@ func play(client: ConnServerClient) -> void:
 	print(duel.input_match_steer(1, 0) + 1)
 	game.chat_say("hi")
 	print(duel.shared.ends + game.shared.coins)
+	var realm := await game.join_realm()
+	for entity: ConnServerEntity in realm.world.entities.values():
+		if realm.as_cave_troll(entity).hp < realm.own.gold:
+			realm.input_realm_hit(entity.id)
 
 
 class Recorder:
