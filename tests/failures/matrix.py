@@ -8,14 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.failures import (
-    network,
-    trial,
-)
+from tests.failures import trial
 from tests.failures.faults import Fault
 from tests.failures.judge import Thresholds
 from tests.failures.load import STALL_S
 from tests.failures.nodes import World
+from tests.support import network
 
 FULL_S = 180.0
 
