@@ -5,6 +5,8 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
@@ -13,9 +15,10 @@ from connserver import telemetry
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.release import release
-from connserver.config import settings_of
-from connserver.config.active_settings import stored_settings
+from connserver.config import Overrides, load_cluster, settings_of
+from connserver.config.active_settings import NodeSettings, store_settings, stored_settings
 from connserver.config.shared import read_at_start, shared_text, with_shared
+from connserver.errors import ConfigError
 from connserver.protocol.ids import PARTITIONS
 from gossip.membership.membership import MembershipTiming
 from gossip.peers.admission import NodeIdentity
@@ -76,12 +79,28 @@ def read_startup_state(
         timing=timing,
         crashes=crash_notes.unreported_crashes(folder.path, PARTITIONS),
         settings=StartupSettings(
-            stored=stored_settings(folder.path),
+            stored=_stored_settings(config, node, folder),
             running=shared_text(config),
             uses=lambda text: read_at_start(with_shared(config, text)) == read_at_start(config),
             is_fixed=config.local.open_login,
         ),
     )
+
+
+def _stored_settings(config: ClusterConfig, node: str, folder: NodeFolder) -> NodeSettings:
+    """Read the node's settings, and record it if cluster.toml has caught up with the active ones.
+
+    A file that was deployed without a restart would otherwise count as stale when an edit reverts a value.
+    """
+    stored = stored_settings(folder.path)
+    active = stored.in_force.text
+    if active and stored.file and stored.file != active:
+        with suppress(ConfigError, OSError):
+            flags = Overrides(node=node, state_dir=config.local.state_dir)
+            if shared_text(load_cluster(config.file, flags=flags)) == active:
+                stored = replace(stored, file=active, base=active, is_edited=False)
+                store_settings(folder.path, stored)
+    return stored
 
 
 def identity_of(config: ClusterConfig, node: str, boot: int) -> NodeIdentity:
