@@ -196,6 +196,8 @@ ARCHIVE_LAGGING_MS = 2_000
 # --- plugins ------------------------------------------------------------------------------------
 OBJECT_BYTES = 1 << 20
 """Packed size of one object: it is checked and packed completely at every change."""
+NEARBY_BYTES = 2_048
+"""The packed size of the fields of an entity that nearby players see."""
 MAX_REWIND_S = 2.0
 """Largest `rewind_s` of a fast field, and largest age of `ctx.render_time`."""
 SNAPSHOT_BYTES = 8 << 20

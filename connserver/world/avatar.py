@@ -67,6 +67,13 @@ class Avatar(Entity):
     def on_leave(self, ctx: Context) -> None:
         """Called before the avatar disappears, `linger_s` after its player has left or disconnected."""
 
+    def on_delete(self, ctx: Context) -> None:
+        """Called before the avatar is deleted with its user. Remove what it owns here, with `ctx.call`.
+
+        A later user with the same login name gets the same `ref`. Instances that are named by the avatar's
+        `ref` are cleared without this handler.
+        """
+
     @method("avatar.walk", fast=True, rate_hz=20)
     def walk(self, ctx: Context, x: float, y: float) -> None:
         """Walk to the point that the player has clicked."""

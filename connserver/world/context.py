@@ -42,6 +42,9 @@ class EntityActions(Protocol):
     def wake(self, entity: Entity) -> None:
         """See `Entity.wake`."""
 
+    def clear_instance(self, world: str, place: str) -> None:
+        """See `World.clear_instance`."""
+
     def export(self, entity: Entity) -> dict[str, Any]:
         """Return the fields that the game has declared, except sensitive ones."""
 

@@ -85,5 +85,24 @@ class FixedZoneGrid(ChangeableOption):
             f"world {self.world.name}: the map {self.map_name!r} has {columns} × {rows} zones of {size} "
             f"tiles, which cannot change while entities exist; keep zone_size={size}, a width of "
             f"{(columns - 1) * size + 1} to {columns * size} and a height of {(rows - 1) * size + 1} to "
-            f"{rows * size} tiles, or give the map a new name, which starts it afresh"
+            f"{rows * size} tiles, or give the map a new name, which leaves its "
+            "entities behind"
+        )
+
+
+@dataclass(frozen=True)
+class FixedWorld(ChangeableOption):
+    """Keeps a reload from renaming a world, whose name is part of its zones' names and its avatars' IDs."""
+
+    name: str
+
+    def stored(self) -> Any:
+        """Return the world's name."""
+        return self.name
+
+    def objection(self, stored: Any, now: float) -> str:
+        """Refuse every change."""
+        return (
+            f"world {self.name}: its kinds have stored entities in the world {stored!r}; keep that name, "
+            "or give the kinds of the new world other names"
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from math import ceil, inf
 from typing import Any, Final, TypeVar
 
@@ -17,7 +17,13 @@ from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 from connserver.world.avatar import Avatar
 from connserver.world.context import running
-from connserver.world.declarations import HANDOVER_MARGIN, EntityDeclaration, FixedZoneGrid, WorldDeclaration
+from connserver.world.declarations import (
+    HANDOVER_MARGIN,
+    EntityDeclaration,
+    FixedWorld,
+    FixedZoneGrid,
+    WorldDeclaration,
+)
 from connserver.world.entity import Entity, create_entity
 from connserver.world.maps import CHUNK_TILES, TileMap
 from connserver.world.places import Point, checked_place
@@ -97,7 +103,6 @@ class World:
         respawn_s: float | None = None,
         lasts_s: float | None = None,
         schema: int = 1,
-        index: Iterable[str] = (),
     ) -> Callable[[type[E]], type[E]]:
         """Register a subclass of `Entity` as a kind.
 
@@ -107,7 +112,7 @@ class World:
         * `respawn_s`: how long after the removal of its entity a spawn point gets a new one. By default
           never.
         * `lasts_s`: each entity is removed this long after it was spawned.
-        * `schema`, `index`: as in `@plugin.kind`.
+        * `schema`: as in `@plugin.kind`.
         """
         source = caller()
         for option, seconds in (("respawn_s", respawn_s), ("lasts_s", lasts_s)):
@@ -122,7 +127,7 @@ class World:
                 source.refuse(f"entity {name}: write class {getattr(cls, '__name__', 'X')}(Entity)")
             if issubclass(cls, Avatar):
                 source.refuse(f"entity {name}: declare a subclass of Avatar with @world.avatar")
-            self._register(cls, declared, schema, index)
+            self._register(cls, declared, schema)
             return cls
 
         return declare
@@ -144,7 +149,7 @@ class World:
             if self._avatar is not None:
                 source.refuse(f"world {self.name} already has the avatar {self._avatar.__name__}; keep one")
             self._avatar = cls
-            self._register(cls, declared, schema, ())
+            self._register(cls, declared, schema)
             self._add_handlers(cls)
             return cls
 
@@ -164,16 +169,21 @@ class World:
         place = checked_place(self._declared, map or next(iter(self.maps)), instance)
         return create_entity(kind, place, at, fields)
 
+    def clear_instance(self, map: str, instance: str) -> None:
+        """Delete the entities of an instance, so that it is as new. Players who are in it stay."""
+        if not instance:
+            raise ValueError("clear_instance needs the name of an instance; the shared map cannot be cleared")
+        running.get().entities.clear_instance(self.name, checked_place(self._declared, map, instance))
+
     def avatar_of(self, user: Target) -> Ref[Any]:
         """Return a reference to a user's avatar, for `ctx.call`. A user who never joined has none."""
         return Ref(avatar_id(self.name, Ref(user).oid))
 
-    def _register(
-        self, cls: type[Entity], declared: EntityDeclaration, schema: int, index: Iterable[str]
-    ) -> None:
+    def _register(self, cls: type[Entity], declared: EntityDeclaration, schema: int) -> None:
         cls.DECLARATION = declared
-        fixed = {f"{self.name}:{name}": FixedZoneGrid(self._declared, name) for name in self.maps}
-        self._plugin.kind(declared.name, schema=schema, index=index, undo="protect", fixed=fixed)(cls)
+        fixed: dict[str, object] = {"world": FixedWorld(self.name)}
+        fixed |= {f"{self.name}:{name}": FixedZoneGrid(self._declared, name) for name in self.maps}
+        self._plugin.kind(declared.name, schema=schema, undo="protect", fixed=fixed)(cls)
 
     def _add_handlers(self, avatar: type[Avatar]) -> None:
         """Declare the method with which clients load the maps, and the handlers for users' data."""
@@ -189,7 +199,11 @@ class World:
 
         def delete_avatar(ctx: Context, user: str) -> None:
             if oid := running.get().entities.avatar_of(self.name, ctx.objects.user(user)):
+                # Separate calls, so that the avatar is deleted even if the game's handler fails.
+                ctx.call(oid, avatar.on_delete)
                 ctx.call(oid, avatar._remove)
+                for map_name in self.maps:
+                    self.clear_instance(map_name, Ref(oid))
 
         def export_avatar(ctx: Context, me: Object) -> dict[str, Any]:
             oid = running.get().entities.avatar_of(self.name, me)

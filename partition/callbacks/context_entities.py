@@ -12,7 +12,7 @@ from connserver.protocol.references import Ref
 from connserver.world import Entity
 from connserver.world.entity import SERVER_FIELDS
 from partition.callbacks.context_objects import with_references
-from partition.callbacks.effects import EmitEvent, SendToEntity, WakeEntity
+from partition.callbacks.effects import ClearInstance, EmitEvent, SendToEntity, WakeEntity
 from partition.callbacks.environment import Zones
 from partition.objects.references import oid_of
 
@@ -99,6 +99,10 @@ class RunEntities:
         """See `Entity.wake`."""
         self._require_own(entity, "be woken")
         self._context.add(WakeEntity(entity.zone, str(entity.entity_id)))
+
+    def clear_instance(self, world: str, place: str) -> None:
+        """See `World.clear_instance`."""
+        self._context.add(ClearInstance(f"{world}:{place}"))
 
     def export(self, entity: Entity) -> dict[str, Any]:
         """Return the fields that the game has declared, except sensitive ones."""

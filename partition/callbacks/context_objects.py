@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from connserver.errors import InvalidName
+from connserver.errors import InvalidName, WrongPartition
 from connserver.limits import USER_NAME_CHARS
 from connserver.plugin.context import Objects, Target
 from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
@@ -42,7 +42,17 @@ class RunObjects(Objects):
 
     def get(self, target: Target, kind: type[Any] | None = None) -> Any:
         self._context.require_open()
-        live = self._transaction.get(self._context.stored_id(target))
+        oid, me = self._context.stored_id(target), self._context.me
+        if (
+            partition_of(oid) != self._transaction.partition
+            and me
+            and isinstance(self._transaction.get(me), Entity)
+        ):
+            raise WrongPartition(
+                "an entity moves between partitions, so its handlers cannot read other objects or set their "
+                "timers: use ctx.call, or find and neighbors for entities"
+            )
+        live = self._transaction.get(oid)
         if (
             isinstance(live, Entity)
             and live._oid != self._context.me

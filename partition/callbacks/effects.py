@@ -213,6 +213,12 @@ class EmitEvent(Struct, frozen=True):
     fields: bytes
 
 
+class ClearInstance(Struct, frozen=True):
+    """`world.clear_instance(…)`: deletes the entities of the instance that is this zone."""
+
+    zone: str
+
+
 class WakeEntity(Struct, frozen=True):
     """`entity.wake()`: runs the entity's brain at the next tick."""
 
@@ -240,6 +246,7 @@ CallEffect: TypeAlias = (
     | SendToEntity
     | EmitEvent
     | WakeEntity
+    | ClearInstance
 )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 from zlib import crc32
@@ -26,7 +27,7 @@ from partition.callbacks.room_assembly import refuse_taken
 from partition.callbacks.world_table import EntityKind, SpawnPoint, WorldKind
 from partition.objects.kinds import MISFIT_ERRORS, Kind
 
-HOOKS: Final = ("on_spawn", "think", "on_join", "on_leave")
+HOOKS: Final = ("on_spawn", "think", "on_join", "on_leave", "on_delete")
 """The handlers with the parameters `(self, ctx)` that the server calls."""
 AREA_HOOKS: Final = ("on_enter_area", "on_exit_area")
 
@@ -93,6 +94,7 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
         public=public,
         private=visible_fields(cls, public=False),
         hooks=hooks,
+        has_containers=any(kind.fields[name].type.container for name in public),
         read_only_class=_read_only_class(cls, kind, public),
     )
 
@@ -222,7 +224,7 @@ def _read_only_class(cls: type[Entity], kind: Kind, public: tuple[str, ...]) -> 
 
 def _spawn_points(world: WorldDeclaration, map_name: str, kinds: list[EntityKind]) -> tuple[SpawnPoint, ...]:
     by_name, tiles = {kind.kind.name: kind for kind in kinds if not kind.is_avatar}, world.maps[map_name]
-    points = []
+    points, counts = [], Counter[str]()
     for shape in tiles.objects:
         kind = by_name.get(shape.type)
         if kind is not None:
@@ -230,7 +232,10 @@ def _spawn_points(world: WorldDeclaration, map_name: str, kinds: list[EntityKind
             x, y = shape.center
             if not (0 <= x < tiles.width and 0 <= y < tiles.height) or tiles.nearest_free(x, y) is None:
                 world.source.refuse(f"{label}: it is outside the map or deep inside a wall; move it")
-            points.append(SpawnPoint(shape.id, x, y, kind, _spawn_fields(shape, kind, label)))
+            name = f"{shape.type}@{int(x)},{int(y)}"
+            counts[name] += 1
+            name += f"+{counts[name]}" if counts[name] > 1 else ""
+            points.append(SpawnPoint(name, x, y, kind, _spawn_fields(shape, kind, label)))
     return tuple(points)
 
 

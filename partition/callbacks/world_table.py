@@ -21,6 +21,7 @@ class EntityKind(Struct, frozen=True, kw_only=True, eq=False):
     * `number`: its index in the world's kinds, which rows carry.
     * `public`, `private`: the fields that everyone nearby sees, and those that only an avatar's player sees.
     * `hooks`: the handlers that the class overrides, by name. "areas" runs those for areas.
+    * `has_containers`: whether a public field can hold a list or map.
     * `read_only_class`: the class of the copies that other entities see.
     """
 
@@ -32,13 +33,17 @@ class EntityKind(Struct, frozen=True, kw_only=True, eq=False):
     public: tuple[str, ...]
     private: tuple[str, ...]
     hooks: Mapping[str, Method]
+    has_containers: bool
     read_only_class: type[Entity]
 
 
 class SpawnPoint(Struct, frozen=True, eq=False):
-    """A map object that spawns an entity with these `fields`. `id` is the object's."""
+    """A map object that spawns an entity with these `fields`.
 
-    id: int
+    `name` identifies it by kind and tile, so that it depends neither on zones nor on the other objects.
+    """
+
+    name: str
     x: float
     y: float
     kind: EntityKind

@@ -224,7 +224,7 @@ class Group:
         self.timers.release()
         self.scheduler.periodic_tasks.plugins_changed()
         self.room_services.members.load()
-        self.worlds.load()
+        self.worlds.plugins_changed(former)
         self._end_orphans()
 
     def set_level(self, level: int) -> None:

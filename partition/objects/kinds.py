@@ -17,13 +17,14 @@ from msgspec import Struct
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.limits import OBJECT_BYTES
+from connserver.limits import NEARBY_BYTES, OBJECT_BYTES
 from connserver.plugin.declarations import UndoPolicy
 from connserver.plugin.rooms import Shared
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
 from connserver.protocol.packing import reusable_packer
 from connserver.world import Entity
+from connserver.world.fields import visible_fields
 from partition.objects.fields import FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
 from partition.objects.migration_fields import MigrationFields
@@ -128,6 +129,8 @@ class Kind(Struct, eq=False):
     """Names of the fields that hold deadlines, which are postponed by the group's downtime."""
     rewinds: Mapping[str, float] = msgspec.field(default_factory=dict)
     """The `rewind_s` of the fast fields that have one."""
+    public: tuple[str, ...] = ()
+    """The fields of an entity that everyone nearby sees."""
     differs: bool = False
     """Whether the stored form of a shared field can differ from what clients see. It is set once an object
     has invisible keys, or lacks keys that have a default.
@@ -143,6 +146,7 @@ class Kind(Struct, eq=False):
         self.shared = tuple(field for field in fields if field.shared and not field.transient)
         self.fast = tuple(field for field in fields if field.shared and field.transient)
         self.deadlines = tuple(field.name for field in self.shared if field.shared and field.shared.deadline)
+        self.public = visible_fields(self.cls, public=True) if issubclass(self.cls, Entity) else ()
         self.rewinds = {
             fast.name: fast.shared.rewind_s for fast in self.fast if fast.shared and fast.shared.rewind_s
         }
@@ -201,6 +205,16 @@ class Kind(Struct, eq=False):
         if len(data) > OBJECT_BYTES:
             raise self.too_large(data)
         return data
+
+    def check_public_size(self, entity: Object) -> None:
+        """Raise ValueError if an entity's public fields would take too much of its viewers' byte budget."""
+        size = len(_pack([entity.__dict__[name] for name in self.public]))
+        if size > NEARBY_BYTES:
+            raise ValueError(
+                f"entity {self.name}: its `nearby` fields have {size} bytes, and at most {NEARBY_BYTES} are "
+                "possible, because every change sends them to all players nearby; keep large data in a field "
+                "without `nearby`, and return it from a method"
+            )
 
     def too_large(self, data: bytes) -> ValueError:
         """The error for an object whose stored form, `data`, exceeds the size limit."""

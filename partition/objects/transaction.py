@@ -214,6 +214,8 @@ class Transaction:
             changes.append(storing.store_new(kind, live, known))
         if changed and self._read_only_reason:
             raise ValueError(self._read_only_reason)
+        if changed and self._kinds.has_entities:
+            self._check_public_sizes()
         if changes:
             _check_size(changes)
             self._check_unique(changes)
@@ -233,6 +235,22 @@ class Transaction:
         for field in kind.fast:
             if field.name in entries:
                 self._store.fast_changed(oid, {field.name: entries[field.name]})
+
+    def _check_public_sizes(self) -> None:
+        """Check the entities whose public fields have changed. One that a reload made too large can still
+        move.
+        """
+        for draft in self._touched.values():
+            kind, attributes = self._kinds.by_class.get(type(draft.live)), draft.live.__dict__
+            for name in kind.public if kind is not None else ():
+                if kind is not None and (
+                    attributes[name] is not draft.before[name] or name in (draft.updates or ())
+                ):
+                    kind.check_public_size(draft.live)
+                    break
+        for kind, live in self._created.values():
+            if kind.public:
+                kind.check_public_size(live)
 
     def _report_entities(self) -> None:
         used = [draft.live for draft in self._touched.values()]

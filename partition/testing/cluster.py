@@ -513,3 +513,9 @@ class Cluster:
         for client, state in checkpoint.clients:
             client._restore(state)
             self.clients[client.connection] = client
+        if self.plugins.worlds:
+            for group in self.groups:
+                group.worlds.load()  # from the restored positions
+                group.router.deliver_local()
+            self.settle()  # the zones exchange their ghosts
+            del self.steps[checkpoint.steps :]

@@ -28,14 +28,16 @@ class Options:
     respawn_s: float | None = 5
     linger_s: float = 2
     roams: bool = False
-    version: str = "1"
+    has_cave: bool = True
 
 
 def realm(tiles=None, *, options=None, **world_options):
     """Return a namespace with a new `plugin`, its `world` and its classes."""
     options = options or Options()
-    plugin = Plugin("game", options.version)
+    plugin = Plugin("game", "1")
     maps = {"land": tiles or field(start=[(10, 10)]), "cave": field(16, 16, start=[(2, 2)], monster=[(4, 4)])}
+    if not options.has_cave:
+        del maps["cave"]
     world = World(plugin, "realm", maps, **{"zone_size": ZONE, "sight": SIGHT, **world_options})
     thoughts = []
 

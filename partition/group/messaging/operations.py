@@ -574,6 +574,12 @@ class SetController(Operation, tag="avatar.controller"):
     controller: Controller | None
 
 
+class ClearZone(Operation, tag="zone.clear"):
+    """Deletes the entities of an instance."""
+
+    zone: str
+
+
 class GhostRow(Row, gc=False):
     """What a neighboring zone learns about an entity; see `partition.group.worlds.entries`."""
 
@@ -637,7 +643,7 @@ Known: TypeAlias = (
     | InitialStateSent | Answered | TellUser
     | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
     | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
-    | Handover | CallEntity | SyncAvatar | SetController | Ghosts | GhostsWanted | EntityMessage
+    | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
 )  # fmt: skip
 
 

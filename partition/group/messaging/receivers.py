@@ -39,7 +39,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.user
         case op.SetController():
             return operation.body
-        case op.Ghosts() | op.GhostsWanted() | op.EntityMessage():
+        case op.ClearZone() | op.Ghosts() | op.GhostsWanted() | op.EntityMessage():
             return named_id("room", operation.zone)
         case op.Sweep():
             return object_id(operation.partition, 0)

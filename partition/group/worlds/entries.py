@@ -95,7 +95,8 @@ class Entry(Struct, eq=False, gc=False):
             ("__dict__", attributes),
         ):
             object.__setattr__(copy, name, value)
-        self.copy = copy
+        if not kind.has_containers:  # or a handler could change a list or map for all later ones
+            self.copy = copy
         return copy
 
 

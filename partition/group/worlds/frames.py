@@ -24,7 +24,7 @@ from connserver.protocol.packing import array_header, map_header, reusable_packe
 from connserver.world.places import split_place
 from partition.group.messaging.operations import ZoneEvent
 from partition.group.turn import TurnBuilder
-from partition.group.worlds.entries import Entry, Player
+from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.zone import AROUND, IN_VIEW, Zone, out_of_view
 
 T = TypeVar("T")
@@ -37,7 +37,12 @@ EVENTS_PART: Final = 0.5
 
 SHARED_BURST_S: Final = 0.3
 PLAYER_BURST_S: Final = 1.0
-"""For how long unused budget accumulates. A whole frame gets the player's full burst."""
+"""For how long unused budget accumulates. A player who arrives in a zone has the full burst."""
+
+WHOLE_OVERDRAFT_S: Final = 3.0
+"""How far a whole frame can overdraw the budget. What it omits disappears from the screen until it is
+sent.
+"""
 
 _FRAME: Final = OutputKind.FRAME
 
@@ -135,7 +140,9 @@ class Publication:
             else:
                 audience.players.append(player)
             if player.needs_whole:
-                player.backlog, player.credit = [], self._max_credit
+                player.backlog = []
+                if player.cell == NOWHERE:
+                    player.credit = self._max_credit
                 self._add_to_backlog(player, zone.entries_in(audience.cells))
             elif player.cell != cell:
                 self._move_view(player, former.get(player.cell), audience)
@@ -278,6 +285,8 @@ class Publication:
     def _catch_up(self, player: Player, shared: _Content) -> list[bytes]:
         """Take the items of the nearest entries out of a player's backlog, as far as its credit allows."""
         backlog, items, credit = player.backlog, [], player.credit - len(shared.rows)
+        if player.needs_whole:
+            credit += self._zone.world.declared.bytes_per_s * WHOLE_OVERDRAFT_S
         while backlog and credit > 0:
             entry = backlog.pop()
             if entry.cell - player.cell in IN_VIEW and entry.id not in shared.included:

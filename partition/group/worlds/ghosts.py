@@ -110,6 +110,14 @@ class GhostExchange:
                 link.heard_at, link.expected = inf, (0, 0)
                 _drop_ghosts(zone, link.region.name, set())
 
+    def connect(self, zone: Zone) -> None:
+        """Ask for the ghosts of a zone that has just been loaded, without waiting for the neighbors'
+        ticks.
+        """
+        self.send(zone)  # first, because it wakes the neighbors
+        for link in self._borders(zone).links.values():
+            self._router.send_volatile(link.region.address, GhostsWanted(link.region.name, zone.name))
+
     def stop(self, zone: Zone) -> None:
         """End the streams of a zone that is asleep, and drop its ghosts."""
         if zone.borders is not None:

@@ -2,7 +2,8 @@
 
 A spawn point is in its zone's partition, which is therefore the home of its entity. It is *occupied* while
 that entity has a body or a locator there, and *vacant* while it has a `Vacancy`. Any other point has never
-spawned, so a map can gain points in a reload.
+spawned, so a map can gain points in a reload. The entity of a point that the map no longer has is removed, or
+moving a point would duplicate it.
 
 Invariant: a spawn point has at most one entity, because a vacancy ends in the entry that spawns the next.
 """
@@ -18,9 +19,11 @@ from connserver.protocol.ids import partition_of
 from connserver.world.entity import create_entity
 from connserver.world.places import split_place
 from partition.callbacks.context import RunContext
-from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, ClearInstance
 from partition.callbacks.world_table import SpawnPoint
 from partition.group.core import Core
+from partition.group.messaging.operations import CallObject, ClearZone
+from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.worlds.layout import is_instance, region_named, world_of, zone_address
 from partition.group.worlds.records import Locator, StoredInstance, Vacancy, record_id
 from partition.group.worlds.zone import Zone
@@ -56,7 +59,10 @@ class Spawner:
         self._store = core.dispatcher.store
         self._objects = core.objects
         self._outcomes = core.outcomes
+        self._router = core.router
         self._turn = core.turn
+        core.outcomes.handle(ClearInstance, self._request_clearing)
+        core.router.handle(ClearZone, lambda clear: self._clear(clear.zone))
         self.instances: dict[str, float] = {}
         """When each instance that can expire last had a player. A failover starts the wait again."""
 
@@ -86,36 +92,59 @@ class Spawner:
         self._outcomes.apply(outcome, SYSTEM_CALLER)
 
     def _take_census(self, zone: Zone) -> Population:
-        region, partition = zone.region, partition_of(zone.region.address)
+        region = zone.region
         population = Population(
             {
-                f"{zone.name}#{point.id}": point
+                f"{zone.name}#{point.name}": point
                 for point in zone.world.spawn_points[split_place(region.place)[0]]
                 if region.left <= point.x < region.right and region.top <= point.y < region.bottom
             }
         )
-        known = {locator.spawn_point for _, locator in self._objects.in_partition(Locator, partition)}
-        for kind in zone.world.kinds:
-            # Read from the images, so that an entity that cannot be loaded still occupies its point.
-            for body in self._store.of_kind(kind.kind, partition):
-                known.add((self._objects.read(body, kind.kind.name) or {}).get("spawn_point", ""))
-        for _, vacancy in self._objects.in_partition(Vacancy, partition):
-            known.add(vacancy.spawn_point)
-            population.schedule(vacancy)
+        occupants = self._occupants(zone)
+        known = set(occupants)
+        for oid, vacancy in self._vacancies(zone.name):
+            if vacancy.spawn_point in population.points:
+                known.add(vacancy.spawn_point)
+                population.schedule(vacancy)
+            else:
+                self._objects.delete(oid, Vacancy.KIND)
+        kinds = {kind.kind.name: kind for kind in zone.world.kinds}
+        for name in sorted(occupants.keys() - population.points.keys()):
+            # An entity whose kind is no longer declared stays stored, like any other object.
+            if (kind := kinds.get(name.rpartition("#")[2].partition("@")[0])) is not None:
+                remove = f"{kind.kind.plugin}.{kind.kind.name}._remove"
+                self._router.send(occupants[name], CallObject(occupants[name], remove, {}, SYSTEM_CALLER, 0))
         population.due += [(0.0, name) for name in population.points if name not in known]
         heapify(population.due)
         return population
 
+    def _occupants(self, zone: Zone) -> dict[str, int]:
+        """Return the entities that a zone's spawn points have, wherever they are, by the point's name."""
+        partition = partition_of(zone.region.address)
+        occupants = {
+            each.spawn_point: each.entity for _, each in self._objects.in_partition(Locator, partition)
+        }
+        for kind in zone.world.kinds:
+            # Read from the images, so that an entity that cannot be loaded still occupies its point.
+            for body in self._store.of_kind(kind.kind, partition):
+                occupants[(self._objects.read(body, kind.kind.name) or {}).get("spawn_point", "")] = body
+        return {name: entity for name, entity in occupants.items() if _zone_of(name) == zone.name}
+
+    def _vacancies(self, zone: str) -> list[tuple[int, Vacancy]]:
+        records = self._objects.in_partition(Vacancy, partition_of(zone_address(zone)))
+        return [(oid, vacancy) for oid, vacancy in records if _zone_of(vacancy.spawn_point) == zone]
+
     def vacate(self, spawn_point: str) -> None:
         """Note that the entity of a spawn point has been removed."""
-        name = spawn_point.rpartition("#")[0]
+        name = _zone_of(spawn_point)
+        population = self._zones.loaded[name].population if name in self._zones.loaded else None
         if is_instance(name) and _instance_id(name) not in self._store:
             return
-        vacancy = Vacancy(spawn_point, self._turn.now)
-        self._objects.put(_vacancy_id(spawn_point), vacancy)
-        zone = self._zones.loaded.get(name)
-        if zone is not None and zone.population is not None:
-            zone.population.schedule(vacancy)
+        if population is None or spawn_point in population.points:
+            vacancy = Vacancy(spawn_point, self._turn.now)
+            self._objects.put(_vacancy_id(spawn_point), vacancy)
+            if population is not None:
+                population.schedule(vacancy)
 
     # --- instances ---
 
@@ -144,26 +173,38 @@ class Spawner:
             if zone is not None and zone.players:
                 self.instances[name] = now
             elif now - occupied_at >= self._kept_s(name):
-                self._delete_instance(name)
+                self._clear(name)
                 return True
         return False
 
-    def _delete_instance(self, name: str) -> None:
-        del self.instances[name]
-        zone, partition = self._zones.get(name), partition_of(zone_address(name))
-        assert zone is not None
+    def _request_clearing(
+        self, effect: ClearInstance, caller: Caller, request: PendingRequest | None
+    ) -> None:
+        self._router.send(zone_address(effect.zone), ClearZone(effect.zone))
+
+    def _clear(self, name: str) -> None:
+        """Delete an instance's entities, except avatars, and forget its vacancies."""
+        zone = self._zones.get(name) if _instance_id(name) in self._store else None
+        self.instances.pop(name, None)
+        if zone is None:
+            return
         self._objects.delete(
             _instance_id(name), StoredInstance.KIND
         )  # first, so that removals leave no vacancies
-        for body in [entry.body for entry in zone.entries.values() if entry.body]:
+        for body in [
+            entry.body for entry in zone.entries.values() if entry.body and not entry.kind.is_avatar
+        ]:
             self._outcomes.apply(
                 self._dispatcher.admin_delete(body, SYSTEM_CALLER, "instance end"), SYSTEM_CALLER
             )
-        for oid, vacancy in self._objects.in_partition(Vacancy, partition):
-            if vacancy.spawn_point.rpartition("#")[0] == name:
-                self._objects.delete(oid, Vacancy.KIND)
-        del self._zones.loaded[name]
-        self._zones.awake.pop(name, None)
+        for oid, _ in self._vacancies(name):
+            self._objects.delete(oid, Vacancy.KIND)
+        zone.population = None
+        if zone.players:
+            self.note_arrival(name)
+        else:
+            del self._zones.loaded[name]
+            self._zones.awake.pop(name, None)
 
 
 def _spawn(zone: Zone, points: list[tuple[str, SpawnPoint]], ctx: RunContext) -> None:
@@ -172,8 +213,12 @@ def _spawn(zone: Zone, points: list[tuple[str, SpawnPoint]], ctx: RunContext) ->
         create_entity(point.kind.cls, place, position, dict(point.fields), zone=zone.name, spawn_point=name)
 
 
+def _zone_of(spawn_point: str) -> str:
+    return spawn_point.rpartition("#")[0]
+
+
 def _vacancy_id(spawn_point: str) -> int:
-    return record_id(Vacancy.KIND, spawn_point, zone_address(spawn_point.rpartition("#")[0]))
+    return record_id(Vacancy.KIND, spawn_point, zone_address(_zone_of(spawn_point)))
 
 
 def _instance_id(zone: str) -> int:

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import re
+
 from connserver.limits import Limits
+from connserver.util.quantities import counted
+from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
 from partition.group.inputs.runs import InputRuns
 from partition.group.worlds.entity_calls import EntityCalls
@@ -20,10 +25,11 @@ class WorldServices:
     """Runs the zones of a group, and is the home of the entities in its partitions."""
 
     def __init__(self, core: Core, runs: InputRuns, limits: Limits) -> None:
+        self._dispatcher = core.dispatcher
         zones = self.zones = ZoneRegistry(core)
         self._spawner = Spawner(core, zones)
         homes = Homes(core, zones, self._spawner)
-        ghosts = GhostExchange(core, zones)
+        ghosts = self._ghosts = GhostExchange(core, zones)
         self._calls = EntityCalls(core)
         self.players = Players(core, zones, homes)
         self.inputs = AvatarInputs(core, zones, runs, limits)
@@ -36,6 +42,27 @@ class WorldServices:
         self.inputs.clear()
         self._spawner.load()
         self.players.load()
+        for zone in list(self.zones.awake.values()):
+            self._ghosts.connect(zone)
+
+    def plugins_changed(self, former: PluginTable) -> None:
+        """Rebuild the zones, and report the entities that the new plugins leave behind on removed maps."""
+        self.load()
+        for name, world in self._dispatcher.plugins.worlds.items():
+            maps = former.worlds[name].declared.maps.keys() if name in former.worlds else ()
+            for map_name in sorted(set(maps) - world.declared.maps.keys()):
+                if count := self._count_on_map(world, map_name):
+                    self._dispatcher.report(
+                        f"world {name} no longer has the map {map_name!r}, on which this group stores "
+                        f"{counted(count, 'object')}; they stay stored, and return if the map does"
+                    )
+
+    def _count_on_map(self, world: WorldKind, map_name: str) -> int:
+        """Count by the zone's name in the packed images, which is much faster than reading them."""
+        zones = re.compile(re.escape(f"{world.name}:{map_name}".encode()) + b"[:/]")
+        kinds = [kind.kind.name for kind in world.kinds if not kind.is_avatar]
+        images = (image for kind in kinds for image in self._dispatcher.store.images(kind))
+        return sum(1 for image in images if zones.search(image.data or b""))
 
     def gateway_connected(self, gateway: int) -> None:
         """Send whole frames to a gateway's players, because its former stream may have lost some."""

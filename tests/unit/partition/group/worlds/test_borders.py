@@ -176,6 +176,38 @@ def test_ghosts_return_after_either_side_has_crashed():
         assert [hero["y"] for hero in ann.entities()] == [11 + number] and len(bob.entities()) == 1
 
 
+@pytest.mark.parametrize("groups", [1, 4])
+def test_a_neighbor_across_a_border_is_seen_right_after_a_reload_and_in_each_run_of_steps_of(groups):
+    tiles = field(start=[(30, 10)], monster=[(34, 10)])
+    world, game = start(tiles, groups)
+    ann, game = enter(world, "ann"), realm(tiles)
+    game.scripts["look"] = lambda me, ctx: setattr(me, "rings", len(me.neighbors(game.Monster, 5)))
+    world.use([game.plugin])
+    steps = [
+        world.fields(ann.me["id"])["rings"]
+        for _ in world.steps_of(lambda: ann.call("realm.run", script="look"))
+    ]
+    assert set(steps) == {1}
+    world.use([game.plugin])
+    for _ in range(6):
+        world.advance(0.05)
+        assert len(ann.entities()) == 1
+
+
+def test_dense_scenery_stays_in_view_at_a_crossing():
+    fences = {(x, y) for x in range(28, 44) for y in range(2, 18)}
+    world = TestWorld([realm(field(start=[(20, 1)], monster=fences), bytes_per_s=4_000).plugin], 1)
+    ann = enter(world, "ann", (30, 10))
+    ann.walk_to(35.5, 10)
+    world.advance(6)
+    zone, count = ann._state.zone, len(ann.entities())
+    ann.walk_to(36.2, 10)
+    for _ in range(10):
+        world.advance(0.05)
+        assert len(ann.entities()) == count > 200
+    assert ann._state.zone != zone
+
+
 def test_splits_divide_the_map_into_compact_halves():
     declared = realm(TileMap.empty(8 * ZONE, 8 * ZONE)).world._declared
     for count, columns, rows in ((2, 4, 8), (4, 4, 4), (8, 2, 4)):

@@ -42,6 +42,21 @@ def test_without_respawn_a_spawn_point_stays_empty_and_a_reload_can_add_points()
     assert [monster["y"] for monster in ann.entities("monster")] == [12.5]
 
 
+@pytest.mark.parametrize("moved_to", [(14, 10), (34, 10)])
+def test_editing_the_map_neither_duplicates_nor_resets_other_entities(moved_to):
+    world = TestWorld([realm(field(start=[(28, 10)], monster=[(27, 10), (27, 12)])).plugin], 4)
+    enter(world, "ann")
+    kept = next(key for key, monster in world.all("monster").items() if monster["y"] == 12.5)
+    world.use([realm(field(start=[(28, 10)], monster=[(1, 1), moved_to, (27, 12)])).plugin])
+    world.advance(10)
+    monsters = world.all("monster")
+    assert sorted((int(each["x"]), int(each["y"])) for each in monsters.values()) == sorted(
+        [(1, 1), moved_to, (27, 12)]
+    )
+    assert kept in monsters
+    world.check()
+
+
 def test_brains_sleep_while_unseen():
     game = realm(field(start=[(2, 2)], monster=[(28, 2)]))
     world = TestWorld([game.plugin])
@@ -117,6 +132,66 @@ def test_each_instance_has_its_own_entities_until_it_is_abandoned():
     world.check()
 
 
+def test_a_cleared_instance_is_as_new_and_keeps_its_players():
+    game = realm(options=Options(respawn_s=None))
+    game.scripts["reset"] = lambda me, ctx: game.world.clear_instance("cave", "a")
+    world = TestWorld([game.plugin], 4)
+    ann = enter(world, "ann")
+    ann.input("realm.jump", x=2, y=2, map="cave", instance="a")
+    world.advance(0.5)
+    kill(world, ann)
+    ann.call("realm.run", script="reset")
+    world.advance(0.5)
+    assert (ann.map, [entity["kind"] for entity in ann.entities()]) == ("cave", ["monster"])
+    world.check()
+
+
+def test_the_instance_of_an_erased_user_does_not_go_to_the_next_of_that_name():
+    game = realm(instance_kept_s=math.inf)
+    game.scripts["erase"] = lambda me, ctx: ctx.erase_user(me)
+    game.Hero.on_delete = lambda self, ctx: game.thoughts.append(self.name)
+    world = TestWorld([game.plugin], 4)
+    client = world.login("ann")
+    ann = client.world("realm")
+    ann.input("realm.jump", x=2, y=2, map="cave", instance=ann.me["id"])
+    ann.call("realm.drop", gold=50)
+    client.call("game.run", script="erase")
+    world.advance(1)
+    assert world.all("loot") == {} and "ann" in game.thoughts
+    world.check()
+
+
+def test_a_change_to_a_list_of_another_entity_has_no_effect():
+    plugin, seen = Plugin("game", "1"), []
+
+    @World(plugin, "realm", TileMap.empty(8, 8)).avatar("hero")
+    class Hero(Avatar):
+        tags: list[str] = nearby([])
+
+        def think(self, ctx: Context) -> float:
+            for other in self.neighbors(Avatar, 4):
+                seen.append(len(other.tags))
+                other.tags.append("phantom")
+            return 0.1
+
+    world = TestWorld([plugin])
+    enter(world, "ann"), enter(world, "bob")
+    assert set(seen) == {0}
+
+
+def test_a_reload_cannot_rename_a_world_and_reports_entities_on_a_removed_map():
+    game = realm()
+    world = TestWorld([game.plugin], 1)
+    enter(world, "ann").input("realm.jump", x=2, y=2, map="cave", instance="a")
+    world.advance(0.5)
+    plugin = Plugin("game", "2")
+    World(plugin, "other", TileMap.empty(8, 8)).avatar("hero")(type("Hero", (Avatar,), {}))
+    with pytest.raises(PluginLoadError, match="stored entities in the world 'realm'"):
+        world.use([plugin])
+    world.use([realm(options=Options(has_cave=False)).plugin])
+    assert "no longer has the map 'cave', on which this group stores 1 object" in str(world.incidents)
+
+
 def test_any_handler_can_spawn_and_an_entity_can_expire():
     game = realm()
     game.scripts["gift"] = lambda me, ctx: game.world.spawn(game.Loot, at=(11, 11), gold=3).ref
@@ -157,6 +232,8 @@ def test_a_failed_handler_spawns_nothing():
         (lambda me, ctx: me.nearest(Entity, 5).remove(), "another entity cannot be removed"),
         (lambda me, ctx: ctx.objects.get(me.nearest(Entity, 5)), "cannot reach entities"),
         (lambda me, ctx: ctx.objects.where(type(me)), "cannot reach entities"),
+        (lambda me, ctx: ctx.objects.get(me.user), "an entity moves between partitions"),
+        (lambda me, ctx: setattr(me, "name", "x" * 3000), "its `nearby` fields have 3"),
         (lambda me, ctx: me.neighbors(Entity, 9), "from 0 to the world's `sight`"),
         (lambda me, ctx: me.spawn(type(me)), "is an avatar"),
         (lambda me, ctx: me.teleport((99, 0)), "outside the map"),
