@@ -1,10 +1,9 @@
 """Sends each player the changes in the cells around the avatar, within the world's byte budget.
 
-A row is packed once per change, the changed rows of a cell are joined once per tick, and a frame concatenates
-those of its cells. The players in one cell form an *audience*, which shares one selection of rows, and one
-frame unless a player has news of its own. In a crowd the audience has a backlog, from which it takes the rows
-that are nearest and have waited longest. What only one player lacks, because it has moved or has just
-arrived, is sent from the rest of that player's budget.
+A row is packed once per change, and a frame concatenates rows. The players in one cell form an *audience*,
+which shares one selection of rows, and one frame unless a player has news of its own. In a crowd the audience
+has a backlog, from which it takes the rows that are nearest and have waited longest. What only one player
+lacks, because it has moved or has just arrived, is sent from the rest of that player's budget.
 
 Invariant: a client gets no entity outside the cells around its avatar, and no private field but its avatar's.
 """
@@ -88,9 +87,6 @@ class Publication:
         self._max_shared_credit = budget * SHARED_PART * SHARED_BURST_S
         self._max_credit = budget * PLAYER_BURST_S
         self._head = _pack({"msg": "room.shared", "room": zone.name, "t": round(now, 3)})[1:]
-        # By cell. The first two have every cell that a player sees, as `Audience.in_view` requires.
-        self._rows = dict.fromkeys(zone.watchers, b"")
-        self._counts = dict.fromkeys(zone.watchers, 0)
         self._changed: defaultdict[int, list[Entry]] = defaultdict(list)
         self._left: defaultdict[int, list[Entry]] = defaultdict(list)
         self._events: defaultdict[int, list[ZoneEvent]] = defaultdict(list)
@@ -107,17 +103,17 @@ class Publication:
         self._form_audiences()
         for audience in zone.audiences.values():
             self._serve(audience)
+        zone.changed_items.update(dict.fromkeys(self._changed, ()))
         zone.published_at = self._now
         zone.end_publication()
 
     def _sort_changes(self) -> None:
-        zone, rows = self._zone, self._rows
+        zone = self._zone
         for entry in zone.unpublished.values():
             cell, before = entry.cell, entry.published_cell
-            if cell in rows:
+            if cell in zone.watchers:
                 self._changed[cell].append(entry)
-                self._counts[cell] += 1
-                rows[cell] += entry.item
+                zone.changed_items[cell] += (entry.item,)
             if before != cell:
                 self._left[before].append(entry)
                 for offset in out_of_view(before, cell):
@@ -198,15 +194,15 @@ class Publication:
     def _select(self, audience: Audience) -> tuple[_Content, list[ZoneEvent]]:
         """Return what the whole audience gets, and the events that depend on a player's exact position."""
         credit = min(audience.credit + self._allowance * SHARED_PART, self._max_shared_credit)
-        count, rows = sum(audience.in_view(self._counts)), b"".join(audience.in_view(self._rows))
-        content = _Content(count, rows, self._zone.unpublished, self._gone[audience.cell], [])
+        items: tuple[bytes, ...] = sum(audience.in_view(self._zone.changed_items), ())
+        content = _Content(len(items), b"".join(items), self._zone.unpublished, self._gone[audience.cell], [])
         exact_events: list[ZoneEvent] = []
         if self._events and (events := _in_cells(self._events, audience.cells)):
             events, size = self._affordable_events(audience, events, credit * EVENTS_PART)
             credit -= size
             for event in events:
                 (exact_events if event.radius else content.events).append(event)
-        if audience.backlog or len(rows) > credit:
+        if audience.backlog or len(content.rows) > credit:
             urgent = self._most_urgent(audience, _in_cells(self._changed, audience.cells), credit)
             content.count, content.rows, content.included = len(urgent), b"".join(urgent.values()), urgent
         audience.credit = credit - len(content.rows)

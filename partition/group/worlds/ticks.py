@@ -2,13 +2,16 @@
 
 All zones of a world are simulated before any sends its frames, so a change crosses a border within the group
 in the same tick. The work is a generator that is resumed in time slices, so requests run in between, and
-under overload all zones slow down together.
+under overload all zones slow down together. Brains can delay the frames only by a part of a tick. The others
+think after the frames, so that a burst of them, or overload, slows the monsters before the players.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator
 from heapq import heappop
+from itertools import islice
 from math import floor, inf, isfinite
 from typing import Final
 
@@ -35,6 +38,12 @@ UNLOAD_S: Final = 60.0
 
 FAILED_BRAIN_S: Final = 5.0
 """The pause after `think` has failed."""
+
+BRAINS_PART: Final = 0.2
+"""The part of a tick for which frames wait for brains."""
+
+LATE_BRAIN_S: Final = 1.0
+"""A world is reported as slow if a brain has been waiting for this long."""
 
 MESSAGE_ROUNDS: Final = 4
 """Enough for a message and its answer to cross a border within the group."""
@@ -71,12 +80,15 @@ class WorldTicks:
         """The next tick of each world."""
         self._rates: dict[str, float] = {}
         """The recent rate of each world, as a fraction of its `hz`."""
+        self._due_brains: deque[tuple[Zone, Entry, float]] = deque()
+        """The entities that wait to think, and since when."""
         self._sweep_at = 0.0
         self._keys: dict[tuple[str, str], int] = {}
 
     def clear(self) -> None:
         """Abandon the current tick, because the plugins have changed."""
         self._work = None
+        self._due_brains.clear()
         self._keys.clear()
 
     def next_due(self) -> float:
@@ -110,12 +122,14 @@ class WorldTicks:
         return self._sweep_at > self._turn.now + SWEEP_INTERVAL_S
 
     def slow(self) -> list[dict[str, str]]:
-        """The worlds that tick much less often than declared."""
+        """The worlds that tick much less often than declared, or whose brains are late."""
+        oldest = islice(self._due_brains, 1)
+        late = {zone.world.name for zone, _, since in oldest if self._turn.now - since > LATE_BRAIN_S}
         worlds = {zone.world.name: zone.world for zone in self._zones.awake.values()}
         return [
             {"method": f"{name}.tick", "plugin": world.avatar.kind.plugin}
             for name, world in sorted(worlds.items())
-            if self._rates.get(name, 1.0) < SLOW
+            if self._rates.get(name, 1.0) < SLOW or name in late
         ]
 
     # --- one tick; each `yield` names the zone that has worked, and lets requests run ---
@@ -128,7 +142,11 @@ class WorldTicks:
         zones = [zone for zone in self._zones.awake.values() if zone.world.name in due_worlds]
         self._settle()
         for zone in zones:
-            yield from self._simulate(zone)
+            self._simulate(zone)
+            yield zone
+        worlds = self._dispatcher.plugins.worlds
+        fastest_hz = max((world.declared.hz for world in worlds.values()), default=1.0)
+        yield from self._run_brains(self._turn.now + BRAINS_PART / fastest_hz)
         yield from self._deliver_messages()
         for zone in zones:
             self._ghosts.send(zone)
@@ -139,6 +157,7 @@ class WorldTicks:
         if self._turn.now >= self._sweep_at:
             self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
             yield from self._sweep()
+        yield from self._run_brains(min((self._due[name] for name in worlds), default=0.0))
 
     def _take_due_worlds(self) -> set[str]:
         now, names = self._turn.now, set()
@@ -156,7 +175,7 @@ class WorldTicks:
                     self._rates[name] = 0.9 * self._rates[name] + 0.1 * rate if name in self._rates else 1.0
         return names
 
-    def _simulate(self, zone: Zone) -> Iterator[Zone]:
+    def _simulate(self, zone: Zone) -> None:
         if zone.players:
             self._zones.wake(zone)
         moving = zone.moving.values() if any("areas" in kind.hooks for kind in zone.world.kinds) else ()
@@ -167,17 +186,19 @@ class WorldTicks:
         self._hand_over_leaving(zone)
         self._spawner.spawn_due(zone)
         self._router.deliver_local()
-        yield zone
         # Brains that become due during this tick wait for the next, or one that returns 0 would never let it
         # end.
-        brains, now, due = zone.brains, self._turn.now, []
+        brains, now = zone.brains, self._turn.now
         while brains and brains[0][0] <= now:
             think_at, key = heappop(brains)
             thinker = zone.entries.get(key)
             if thinker is not None and thinker.think_at == think_at and not thinker.is_asleep:
                 thinker.think_at = -inf
-                due.append(thinker)
-        for entry in due:
+                self._due_brains.append((zone, thinker, now))
+
+    def _run_brains(self, until: float) -> Iterator[Zone]:
+        while self._due_brains and self._turn.now < until:
+            zone, entry, _ = self._due_brains.popleft()
             if entry.think_at == -inf:  # a request may have removed it since
                 self._think(zone, entry)
                 yield zone
@@ -222,8 +243,9 @@ class WorldTicks:
         if not self._enter(method.name, zone.name):
             return None
         outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now)
-        self._outcomes.apply(outcome, caller)
-        self._router.deliver_local()  # while the crash guard still has its key
+        if outcome.images or outcome.effects or self._store.changed_entities:  # most thoughts change nothing
+            self._outcomes.apply(outcome, caller)
+            self._router.deliver_local()  # while the crash guard still has its key
         self._guard.enter(0)
         return outcome
 

@@ -87,6 +87,8 @@ class Zone:
         self.audiences: dict[int, Audience] = {}
         self.unpublished: dict[str, Entry] = {}
         """The entries that have changed since the last frames."""
+        self.changed_items: defaultdict[int, tuple[bytes, ...]] = defaultdict(tuple)
+        """Their items by cell, while frames are sent. Cells stay in it, because a miss is much slower."""
         self.unshared: dict[str, Entry] = {}
         """The own entries that have changed since the neighbors were last told."""
         self.events: list[ZoneEvent] = []

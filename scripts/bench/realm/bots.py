@@ -95,6 +95,16 @@ class Counts:
     errors: Counter[str] = field(default_factory=Counter)
     to_others: list[float] = field(default_factory=list)
     to_self: list[float] = field(default_factory=list)
+    reports: set[str] = field(default_factory=set)
+
+    def thoughts_per_s(self, since: float) -> float:
+        """Return how often all monsters have thought, from the replies to `Bots.count` since a Unix time."""
+        by_worker: dict[float, list[tuple[float, float]]] = {}
+        for worker, at, thoughts in (map(float, report.split()) for report in self.reports if report):
+            if at >= since:
+                by_worker.setdefault(worker, []).append((at, thoughts))
+        spans = [(min(reports), max(reports)) for reports in by_worker.values()]
+        return sum((last[1] - first[1]) / (last[0] - first[0]) for first, last in spans if last[0] > first[0])
 
 
 class Bots:
@@ -160,6 +170,11 @@ class Bots:
         left, top, right, bottom = self._area
         for bot in self.all:
             self.visit(bot, self._random.uniform(left, right), self._random.uniform(top, bottom))
+
+    def count(self) -> None:
+        """Ask the workers, through the observers' avatars, how often their monsters have thought."""
+        for bot in self.all[:OBSERVERS]:
+            self._input(bot, b'"realm.count",{}', time.monotonic())
 
     def visit(self, bot: Bot, x: float, y: float) -> None:
         """Teleport a bot."""
@@ -248,6 +263,7 @@ class Bots:
         if values is not None and values.own is not None:
             counts.gold += values.own[1] - bot.gold
             bot.gold = values.own[1]
+            counts.reports.add(values.own[2])
         if bot.routes is not None:
             self._observe(bot, bot.routes, frame)
 

@@ -1,5 +1,7 @@
 """Heroes who hunt monsters and pick up their gold. scripts/bench/world writes map.txt."""
 
+import os
+from collections import Counter
 from pathlib import Path
 
 from connserver import Context, Plugin, Result, method
@@ -12,6 +14,7 @@ REACH = 4
 plugin = Plugin("realm", "1.0.0")
 tiles = TileMap.from_text(Path(__file__).with_name("map.txt").read_text(), objects={"m": "monster"})
 realm = World(plugin, "realm", tiles)
+in_this_worker: Counter[str] = Counter()
 
 
 @realm.entity("loot", lasts_s=60)
@@ -33,6 +36,7 @@ class Hero(Avatar):
     name: str = nearby("")
     hp: int = nearby(100, fast=True)
     gold: int = own(0)
+    report: str = own("", fast=True)
 
     def on_spawn(self, ctx: Context) -> None:
         """Start anywhere."""
@@ -43,6 +47,11 @@ class Hero(Avatar):
     def visit(self, ctx: Context, x: float, y: float) -> None:
         """Teleport, to form a crowd or to populate a distant zone."""
         self.teleport((x, y))
+
+    @method("realm.count", fast=True)
+    def count(self, ctx: Context) -> None:
+        """Report how often this worker's monsters have thought, which shows whether they keep up."""
+        self.report = f"{os.getpid()} {ctx.now} {in_this_worker['thoughts']}"
 
     @method("realm.act", fast=True, rate_hz=5)
     def act(self, ctx: Context) -> None:
@@ -70,6 +79,7 @@ class Monster(Entity):
 
     def think(self, ctx: Context) -> float:
         """Wander, chase or hit, once a second."""
+        in_this_worker["thoughts"] += 1
         hero = self.nearest(Hero, REACH)
         if hero is None:
             self.wander(4, speed=1)

@@ -68,6 +68,22 @@ def test_brains_sleep_while_unseen():
     assert len(game.thoughts) == 5
 
 
+def test_frames_do_not_wait_for_a_burst_of_slow_brains():
+    game = realm(field(start=[(10, 10)], monster=[(x, 12) for x in range(8, 14)]))
+
+    def think(self, ctx):
+        group = world._cluster.groups[0]
+        game.thoughts.append(group.worlds.zones.awake[self.zone].published_at)
+        group.set_time(group.now + 0.012)
+
+    game.Monster.think = think
+    world = TestWorld([game.plugin], 1)
+    enter(world, "ann")
+    world.advance(1)
+    before_frames, after_frames = sorted(set(game.thoughts))
+    assert game.thoughts == 2 * [before_frames] + 4 * [after_frames]
+
+
 def test_a_failing_brain_is_rolled_back_and_paused():
     game = realm(field(**ARENA))
 
