@@ -131,6 +131,25 @@ async def check_shooter(driver: InJavaScript, folder: Path) -> None:
     assert result["stepped"] == pytest.approx(ship)
 
 
+async def check_realm(driver: InJavaScript, folder: Path) -> None:
+    """The sample shows the template's tiles, moves without the server, and hits the monster beside it."""
+    scaffold(Game(name="realm", gateway_port=9000), folder, "world")
+    tiles = re.findall(r'<tile id="\d+" type="(\w+)"', (folder / "plugin/tiles.tsx").read_text())
+    route, fields = [0, 0, 1050, 1050], ["name", "hp", "max_hp"]
+    rows = {"self": [0, route, "Ann", 50, 60], "near": {"slime": [1, route, "slime", 12, 12]}}
+    state = world_scenarios.whole({**rows, "own": [5, {"gold": 30}]})
+    kinds = [{"name": name, "fields": fields} for name in ("hero", "monster")]
+    state["world"] |= {"kinds": kinds, "own": ["speed", "bag"]}
+    async with scripted(driver, state) as script:
+        script.results["room.join"] = world_scenarios.JOINED
+        script.results["realm.chunk"] = world_scenarios.chunk(31)["fields"]
+        shown = await script.do("realm", gateways=[script.address])
+    assert (shown["figures"], shown["status"]) == (["slime", "me"], "50 / 60 hp, 30 gold")
+    assert (shown["tiles"], shown["corner"]) == (tiles, "bridge")
+    inputs = [frame[2:4] for frame in script.received if isinstance(frame, list)]
+    assert ["avatar.steer", {"dx": 1, "dy": 0}] in inputs and ["realm.hit", {"target": "slime"}] in inputs
+
+
 def test_in_the_engine(cluster: Cluster, tmp_path: Path) -> None:
     files = {
         **DRIVER,
@@ -150,6 +169,7 @@ def test_in_the_engine(cluster: Cluster, tmp_path: Path) -> None:
                     await check_vectors(driver)
                     await check_worlds(driver, printed)
                     await check_shooter(driver, tmp_path / "shooter")
+                    await check_realm(driver, tmp_path / "realm")
                     await meet_the_sample(cluster, driver)
                     await driver.do({"do": "add", "file": "res://readme.gd"})
                     assert await said_in_lobby(cluster) == "Hello from Godot!"

@@ -58,6 +58,8 @@ class Script:
 
     def __init__(self, driver: Driver, state: Step) -> None:
         self.hello: Step = {}
+        self.results: dict[str, Step] = {}
+        """By method, the fields that replace those of its usual reply."""
         self.resumed = asyncio.Event()
         self._driver = driver
         self._state = state
@@ -76,7 +78,7 @@ class Script:
     async def _answer(self, request: Step) -> None:
         if request["msg"] == "hello" and "client" in request:
             self.hello = request
-        await self.send(answer_to(request))
+        await self.send(answer_to(request) | self.results.get(request["msg"], {}))
         if request["msg"] == "room.join":
             await self.send(self._state)
         if request["msg"] == "session.resume":

@@ -35,6 +35,8 @@ func _carry_out(step: Dictionary) -> void:
 		answer = await _sample(step.gateways)
 	elif step["do"] == "shooter":
 		answer = await _shooter(step)
+	elif step["do"] == "realm":
+		answer = await _realm(step.gateways)
 	else:
 		answer = await _do(step, _clients[step["as"]])
 	answer.number = step.number
@@ -102,6 +104,32 @@ func _shooter(step: Dictionary) -> Dictionary:
 	sample.queue_free()
 	for move: Dictionary in step.moves:
 		sample.Rules.step(step.ship, move)
+	return {ok = result}
+
+
+## Holds two keys in the world sample until its hero has moved, and returns what it shows.
+func _realm(gateways: Array) -> Dictionary:
+	var sample: Node2D = load("res://realm/realm.tscn").instantiate()
+	sample.get_node("Client").gateways = PackedStringArray(gateways)
+	add_child(sample)
+	while not sample.figures or not sample.world.map.is_loaded(Vector2i.ZERO):
+		await get_tree().process_frame
+	var start: Vector2 = sample.figures.me.position
+	Input.action_press("ui_right")
+	Input.action_press("ui_accept")
+	while sample.figures.me.position.x <= start.x:
+		await get_tree().process_frame
+	var terrain := sample.get_node("Terrain")
+	var result := {
+		figures = sample.figures.keys(),
+		status = sample.get_node("%Status").text,
+		tiles = terrain.COLORS.keys(),
+		corner = terrain.COLORS.keys()[terrain.get_child(0).get_cell_atlas_coords(Vector2i.ZERO).x],
+	}
+	Input.action_release("ui_right")
+	Input.action_release("ui_accept")
+	await sample.client.call_method("ping")  # the gateway has the inputs now
+	sample.queue_free()
 	return {ok = result}
 
 
