@@ -12,6 +12,7 @@ from connserver.protocol.references import Ref
 from connserver.protocol.routes import PRECISION, pack_route, read_route, to_units
 from connserver.world.context import running
 from connserver.world.entity import Entity
+from connserver.world.places import Position
 
 STEER_S: Final = 2.0
 """How long one `avatar.steer` keeps an avatar walking. Clients repeat it while a key is held."""
@@ -56,6 +57,7 @@ class Avatar(Entity):
     user: Ref[Object]
     input_ack: int = transient(0)
     input_source: str = transient("")
+    teleported_at: float = transient(0.0)
 
     def on_join(self, ctx: Context) -> None:
         """Called before the avatar appears in the world. Raise `Refused` to keep the player out.
@@ -77,6 +79,8 @@ class Avatar(Entity):
     @method("avatar.walk", fast=True, rate_hz=20)
     def walk(self, ctx: Context, x: float, y: float) -> None:
         """Walk to the point that the player has clicked."""
+        if ctx.render_time < self.teleported_at:
+            return  # the player clicked on the place that the avatar has left
         tiles = self.tiles
         if 0 <= x < tiles.width and 0 <= y < tiles.height:
             goal = (x, y) if tiles.is_free(x, y) else tiles.nearest_free(x, y, CLICK_RANGE)
@@ -92,6 +96,11 @@ class Avatar(Entity):
         x, y = (to_units(coordinate) / PRECISION for coordinate in self._free_position(time))
         speed = self._checked_speed(None)
         self.route = pack_route(time, speed, self.tiles.slide(x, y, dx, dy, speed * STEER_S))
+
+    def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
+        """Like `Entity.teleport`. Clicks that the player made before seeing it are ignored."""
+        super().teleport(to, map=map, instance=instance)
+        self.teleported_at = running.get().now
 
     def _export(self, ctx: Context) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""

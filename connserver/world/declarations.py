@@ -20,6 +20,9 @@ CELL_HYSTERESIS: Final = 0.5
 VIEW_CELLS: Final = 2
 """A player sees this many cells in each direction around the avatar's cell."""
 
+AVATAR_OF: Final = "avatar of the world"
+"""The fixed option by which a group remembers which kind is a world's avatar."""
+
 START: Final = "start"
 """The type of the map objects at which avatars start."""
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from math import hypot, isfinite
-from typing import Any, ClassVar, Final, Self, TypeVar
+from typing import Any, ClassVar, Final, Self, TypeVar, cast
 
 from connserver.plugin.context import Callback, Context, Target
 from connserver.protocol.ids import ObjectId
@@ -99,7 +100,7 @@ class Entity(Object):
         """Called when the entity has walked into a shape of the map. Arriving by teleport does not count."""
 
     def on_exit_area(self, ctx: Context, area: MapObject) -> None:
-        """Called when the entity has walked out of a shape of the map."""
+        """Called when the entity has walked or teleported out of a shape of the map."""
 
     # --- identity and position ---
 
@@ -236,12 +237,12 @@ class Entity(Object):
         return points is not None
 
     def follow(self, target: Position, *, speed: float | None = None, distance: float = 1.0) -> bool:
-        """Walk towards an entity, or stop if it is within `distance`. Call it at every `think`.
+        """Walk towards an entity, or stop if it is visible and within `distance`. Call it at every `think`.
 
         Returns False if there is no path.
         """
         x, y = goal = _point_of(target)
-        if self.distance_to(goal) <= distance:
+        if self.distance_to(goal) <= distance and self.can_see(goal):
             self.stop()
             return True
         end_x, end_y = read_route(self.route).destination
@@ -274,7 +275,9 @@ class Entity(Object):
         place = checked_place(world, map or self.map, instance) if map or instance else self.place
         tiles = world.maps[split_place(place)[0]]
         x, y = landing_point(tiles, to if to is None or isinstance(to, str) else _point_of(to))
-        self.place, self.route = place, pack_route(running.get().now, 0, (x, y))
+        handler = running.get()
+        self._exit_areas(cast(Context, handler), ())
+        self.place, self.route = place, pack_route(handler.now, 0, (x, y))
         self.area_ids = area_ids(tiles, x, y)
 
     def _free_position(self, time: float) -> Point:
@@ -297,24 +300,35 @@ class Entity(Object):
 
     def _cross_areas(self, ctx: Context) -> None:
         """Run the handlers of the areas that the entity has left and entered."""
-        tiles, place, route = self.tiles, self.place, self.route
-        before, self.area_ids = self.area_ids.split(), area_ids(tiles, *self.position)
-        after = self.area_ids.split()
-        for number in before:
-            if number not in after and (area := objects_by_id(tiles).get(number)) is not None:
-                self.on_exit_area(ctx, area)
-        for area in tiles.objects_at(*read_route(route).position(ctx.now)):
-            if (
-                str(area.id) not in before and self.place == place
-            ):  # an earlier handler may have teleported it
+        place, position = self.place, self.position
+        areas = self.tiles.objects_at(*position)
+        self._exit_areas(ctx, [str(area.id) for area in areas])
+        for area in areas:
+            if self.place != place or self.distance_to(position) > 1:
+                return  # a handler has teleported it
+            if str(area.id) not in self.area_ids.split():
+                self.area_ids += f" {area.id}"
                 self.on_enter_area(ctx, area)
+        if self.place == place and self.distance_to(position) <= 1:
+            self.area_ids = area_ids(self.tiles, *position)
+
+    def _exit_areas(self, ctx: Context, kept: Collection[str]) -> None:
+        """Run `on_exit_area` for the entity's areas, except those with these IDs."""
+        current = self.area_ids.split()
+        # First, so that a handler that teleports does not leave them again.
+        self.area_ids = " ".join(number for number in current if number in kept)
+        maps = self.DECLARATION.world.maps
+        objects = objects_by_id(maps[self.map]) if self.map in maps else {}
+        for number in current:
+            if number not in kept and number in objects:
+                self.on_exit_area(ctx, objects[number])
 
 
 resolve_markers(Entity)
 
 SERVER_FIELDS: Final = frozenset(
     {"entity_id", "zone", "epoch", "spawn_point", "spawn_x", "spawn_y", "place", "route", "area_ids"}
-    | {"user", "input_ack", "input_source"}
+    | {"user", "input_ack", "input_source", "teleported_at"}
 )
 """The fields of `Entity` and `Avatar` that only the server sets."""
 

@@ -18,6 +18,7 @@ from connserver.protocol.references import Ref
 from connserver.world.avatar import Avatar
 from connserver.world.context import running
 from connserver.world.declarations import (
+    AVATAR_OF,
     HANDOVER_MARGIN,
     EntityDeclaration,
     FixedWorld,
@@ -182,6 +183,8 @@ class World:
     def _register(self, cls: type[Entity], declared: EntityDeclaration, schema: int) -> None:
         cls.DECLARATION = declared
         fixed: dict[str, object] = {"world": FixedWorld(self.name)}
+        if issubclass(cls, Avatar):
+            fixed[AVATAR_OF] = self.name
         fixed |= {f"{self.name}:{name}": FixedZoneGrid(self._declared, name) for name in self.maps}
         self._plugin.kind(declared.name, schema=schema, undo="protect", fixed=fixed)(cls)
 

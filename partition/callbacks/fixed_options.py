@@ -12,6 +12,7 @@ from typing import TypedDict
 
 from connserver.errors import PluginLoadError
 from connserver.plugin.fixed_options import ChangeableOption, option_text
+from connserver.world.declarations import AVATAR_OF
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.kinds import Kind
 
@@ -48,6 +49,12 @@ def refuse_changed_options(
     """
     for name, old in remembered.items():
         kind = new.kinds.by_name.get(name)
+        world = new.worlds.get(json.loads(old["options"].get(AVATAR_OF, '""')))
+        if world is not None and world.avatar.kind.name != name and any(counts.get(name, {}).values()):
+            raise PluginLoadError(
+                f"world {world.name}: its avatars are stored as the kind {name!r}, and their players could "
+                f"not join any more; keep @world.avatar({name!r})"
+            )
         if kind is None or kind.schema != old["schema"] or not any(counts.get(name, {}).values()):
             continue
         for option, text in old["options"].items():

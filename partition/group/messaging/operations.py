@@ -598,6 +598,7 @@ class ZoneEvent(Row, gc=False):
     y: float
     radius: float
     data: bytes
+    entity: str
 
 
 class Ghosts(Operation, tag="zone.ghosts", kw_only=True):
@@ -627,13 +628,17 @@ class GhostsWanted(Operation, tag="zone.ghosts.wanted"):
 
 
 class EntityMessage(Operation, tag="entity.message"):
-    """An `entity.send` to an entity that `zone` knows. It is volatile."""
+    """An `entity.send` to an entity that `zone` knows. It is volatile.
+
+    `allowance` is how many further messages it may lead to.
+    """
 
     zone: str
     target: str
     method: str
     arguments: Fields
     caller: Caller
+    allowance: int
     hops: int = 0
 
 

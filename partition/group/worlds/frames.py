@@ -10,7 +10,7 @@ Invariant: a client gets no entity outside the cells around its avatar, and no p
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Container, Iterable
 from math import hypot
 from operator import itemgetter
@@ -211,12 +211,19 @@ class Publication:
     def _affordable_events(
         self, audience: Audience, events: list[ZoneEvent], credit: float
     ) -> tuple[list[ZoneEvent], int]:
-        """Return the events that fit, in their order, and their size. The farthest are dropped first."""
+        """Return the events that fit, in their order, and their size. The farthest are dropped first, and
+        those of the entities that emit most.
+        """
         size = sum([len(event.data) for event in events])
         if size <= credit:
             return events, size
         (x, y), size, kept = self._center_of(audience), 0, set[int]()
-        for index, event in sorted(enumerate(events), key=lambda item: hypot(item[1].x - x, item[1].y - y)):
+        emitted, ranks = Counter[str](), []
+        for index, event in enumerate(events):
+            emitted[event.entity] += len(event.data)
+            ranks.append((emitted[event.entity] * (1 + hypot(event.x - x, event.y - y)), index))
+        for _, index in sorted(ranks):
+            event = events[index]
             if size >= credit:
                 break
             size += len(event.data)
@@ -231,7 +238,10 @@ class Publication:
             backlog.setdefault(entry, since)
         x, y = self._center_of(audience)
         items = {}
-        for entry in sorted(backlog, key=lambda e: (backlog[e] - now) / (1 + hypot(e.x - x, e.y - y))):
+        # Dividing by the size keeps a few large rows from delaying many small ones.
+        for entry in sorted(
+            backlog, key=lambda e: (backlog[e] - now) / ((1 + hypot(e.x - x, e.y - y)) * len(e.item))
+        ):
             if credit <= 0:
                 break
             del backlog[entry]

@@ -23,13 +23,13 @@ from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import replace
 from connserver.protocol.routes import pack_route, read_route
 from connserver.world import Avatar, Entity
-from connserver.world.declarations import HANDOVER_MARGIN
-from connserver.world.places import start_objects
+from connserver.world.declarations import HANDOVER_MARGIN, WorldDeclaration
+from connserver.world.places import area_ids, split_place, start_objects
 from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
 from partition.group.core import Core
 from partition.group.messaging.operations import Controller, Handover, TimerInTransit
 from partition.group.worlds.entries import Entry
-from partition.group.worlds.layout import region_at, zone_address
+from partition.group.worlds.layout import region_at, region_named, zone_address
 from partition.group.worlds.population import Spawner
 from partition.group.worlds.records import Locator, StoredPlayer, body_id, locator_id, player_id
 from partition.group.worlds.zone import Zone
@@ -38,6 +38,9 @@ from partition.objects.conversion import TransientValues
 
 HANDOVER = "world.handover"
 """The cause of a handover's changes in the history."""
+
+IN_TRANSIT_S = 1.0
+"""An avatar that `on_join` has teleported into a new instance arrives within this time."""
 
 _pack = reusable_packer()
 
@@ -88,13 +91,8 @@ class Homes:
         changes: dict[str, Any] = {}
         if region is None and isinstance(entity, Avatar):
             # A reload has removed its map. Other entities wait there, in case the map returns.
-            place, tiles = next(iter(world.maps.items()))
-            starts = start_objects(tiles)
-            x, y = starts[0].center if starts else (tiles.width / 2, tiles.height / 2)
-            region, changes = (
-                region_at(world, place, x, y),
-                {"place": place, "route": pack_route(now, 0, (x, y))},
-            )
+            changes = self._at_start(world, next(iter(world.maps)))
+            region = region_at(world, changes["place"], *read_route(changes["route"]).origin)
         if region is not None:
             self._depart(entity, region.name, changes)
 
@@ -193,11 +191,14 @@ class Homes:
     def _arrive(self, handover: Handover) -> None:
         assert handover.data is not None
         body = handover.body
-        fields = msgpack.unpackb(handover.data) | {"zone": handover.zone, "epoch": handover.epoch}
+        fields, transients = msgpack.unpackb(handover.data), msgpack.unpackb(handover.transients)
+        if handover.zone:
+            self._spawner.note_arrival(handover.zone)
+            if handover.user and not fields["zone"]:
+                transients |= self._restart_in_new_instance(handover, read_route(transients["route"]).start)
+        fields |= {"zone": handover.zone, "epoch": handover.epoch}
         self._objects.place(Image(body, handover.kind, handover.schema, _pack(fields)))
-        self._transients.adopt(
-            body, TransientValues(msgpack.unpackb(handover.transients), handover.transient_schema)
-        )
+        self._transients.adopt(body, TransientValues(transients, handover.transient_schema))
         for timer in handover.timers:
             self._timers.apply(
                 SetTimer(
@@ -205,12 +206,36 @@ class Homes:
                 )
             )
         if handover.zone:
-            self._spawner.note_arrival(handover.zone)
             if handover.user:
                 player = StoredPlayer(body, handover.user, handover.zone, handover.controller, self._turn.now)
                 self._objects.put(player_id(body), player)
             self._index_arrival(body)
         self._record_cause()
+
+    def _restart_in_new_instance(self, handover: Handover, parked_at: float) -> dict[str, Any]:
+        """Move an avatar to the start if its instance was reset while it was parked, or it could skip a
+        dungeon.
+        """
+        world = self._dispatcher.plugins.worlds.get(handover.world)
+        region = region_named(world.declared, handover.zone) if world is not None else None
+        if (
+            world is None
+            or region is None
+            or parked_at >= self._spawner.created_at(handover.zone) - IN_TRANSIT_S
+        ):
+            return {}
+        return self._at_start(world.declared, region.place)
+
+    def _at_start(self, world: WorldDeclaration, place: str) -> dict[str, Any]:
+        """Return the transient fields that put an entity at the start of a place."""
+        tiles = world.maps[split_place(place)[0]]
+        starts = start_objects(tiles)
+        x, y = starts[0].center if starts else (tiles.width / 2, tiles.height / 2)
+        return {
+            "place": place,
+            "route": pack_route(self._turn.now, 0, (x, y)),
+            "area_ids": area_ids(tiles, x, y),
+        }
 
     def _index_arrival(self, body: int) -> None:
         entity = self._zones.read(body)

@@ -8,7 +8,7 @@ from typing import Final
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import replace
 from connserver.protocol.routes import to_units
-from partition.callbacks.effects import Caller, EmitEvent, SendToEntity, WakeEntity
+from partition.callbacks.effects import Caller, EmitEvent, Outcome, SendToEntity, WakeEntity
 from partition.group.core import Core
 from partition.group.messaging.operations import EntityMessage, ZoneEvent
 from partition.group.sessions.pending_requests import PendingRequest
@@ -18,6 +18,11 @@ from partition.group.worlds.zones import ZoneRegistry
 
 MAX_QUEUED_MESSAGES: Final = 16_384
 """Further messages are dropped, so that entities that keep answering each other cannot exhaust the memory."""
+
+MAX_CHAIN: Final = 256
+"""How many messages one message can lead to in all, so that handlers that answer each other come to an
+end.
+"""
 
 MAX_HOPS: Final = 2
 """A message goes to the zone of its target's ghost, and on once more if the target has just left that
@@ -34,6 +39,8 @@ class Messages:
 
     def __init__(self, core: Core, zones: ZoneRegistry, ghosts: GhostExchange) -> None:
         self.queue: deque[EntityMessage] = deque()
+        self._allowance = MAX_CHAIN
+        """The allowance of the messages that are being sent."""
         self._zones = zones
         self._ghosts = ghosts
         self._dispatcher = core.dispatcher
@@ -45,7 +52,11 @@ class Messages:
         core.outcomes.handle(WakeEntity, self._wake)
 
     def _send(self, effect: SendToEntity, caller: Caller, request: PendingRequest | None) -> None:
-        self._enqueue(EntityMessage(effect.zone, effect.target, effect.method, effect.arguments, caller))
+        self._enqueue(
+            EntityMessage(
+                effect.zone, effect.target, effect.method, effect.arguments, caller, self._allowance
+            )
+        )
 
     def _enqueue(self, message: EntityMessage) -> None:
         if len(self.queue) < MAX_QUEUED_MESSAGES:
@@ -66,15 +77,32 @@ class Messages:
                 message.method, message.arguments, me=entry.body, caller=caller, now=self._outcomes.now
             )
             outcome.has_stored_cause = False
+            self._share_allowance(message, outcome)
             self._outcomes.apply(outcome, caller)
+            self._allowance = MAX_CHAIN
             if outcome.error is not None:
                 self._dispatcher.report_unheard(message.method, entry.body, caller, outcome.error)
+
+    def _share_allowance(self, message: EntityMessage, outcome: Outcome) -> None:
+        """Divide a message's allowance among those that its handler has sent, or drop them if it is used
+        up.
+        """
+        others = [effect for effect in outcome.effects if not isinstance(effect, SendToEntity)]
+        count = len(outcome.effects) - len(others)
+        if count > message.allowance:
+            outcome.effects = others
+            self._dispatcher.report(
+                f"{message.method}: its messages were dropped, because one `send` can lead to at most "
+                f"{MAX_CHAIN} others; end the chain sooner, for example with a counter in its arguments"
+            )
+        elif count:
+            self._allowance = (message.allowance - count) // count
 
     def _emit(self, effect: EmitEvent, caller: Caller, request: PendingRequest | None) -> None:
         zone = self._zones.awake.get(effect.zone)
         if zone is not None and effect.place == zone.region.place and len(zone.events) < MAX_EVENTS_PER_TICK:
             head = _pack([effect.name, effect.entity, to_units(effect.x), to_units(effect.y), None])
-            event = ZoneEvent(effect.x, effect.y, effect.radius, head[:-1] + effect.fields)
+            event = ZoneEvent(effect.x, effect.y, effect.radius, head[:-1] + effect.fields, effect.entity)
             zone.events.append(event)
             self._ghosts.share_event(zone, event)
 

@@ -152,9 +152,14 @@ class Spawner:
         """Record that a zone has an entity, if it is an instance."""
         if is_instance(name):
             if _instance_id(name) not in self._store:
-                self._objects.put(_instance_id(name), StoredInstance(name))
+                self._objects.put(_instance_id(name), StoredInstance(name, self._turn.now))
             if self._kept_s(name) < inf:
                 self.instances[name] = self._turn.now
+
+    def created_at(self, name: str) -> float:
+        """Return when an instance was created or last cleared, or 0 for another zone."""
+        stored = self._objects.get(_instance_id(name), StoredInstance) if is_instance(name) else None
+        return 0.0 if stored is None else stored.created_at
 
     def _kept_s(self, name: str) -> float:
         world = self._dispatcher.plugins.worlds.get(world_of(name))

@@ -48,6 +48,7 @@ class StoredInstance(StoredRecord):
     KIND: ClassVar[str] = "cs.entity.instance"
 
     zone: str
+    created_at: float
 
 
 def body_id(entity: int, near: int) -> int:

@@ -106,6 +106,11 @@ class ZoneRegistry:
         entry = zone.update(entity, kind, self._turn.now)
         if is_new and "think" in kind.hooks:
             zone.schedule_brain(entry, self._turn.now + think_in_s)
+        if "areas" in kind.hooks:
+            if is_new:  # it may have walked into an area while the zone was not running
+                zone.moving[entry.id], entry.check_at = entry, 0.0
+            if self._turn.now < entry.route.end:
+                self.wake(zone, entry.route.end)
         if is_new and kind.is_avatar:
             self.attach(zone, zone.players[entry.id])
 
@@ -140,9 +145,9 @@ class ZoneRegistry:
         player.ack = entity.__dict__["input_ack"] = number
         self._store.transients_changed(body, _INPUT_FIELDS)
 
-    def wake(self, zone: Zone) -> None:
-        """Keep a zone ticking for the next AWAKE_S."""
-        zone.awake_until = self._turn.now + AWAKE_S
+    def wake(self, zone: Zone, until: float = 0.0) -> None:
+        """Keep a zone ticking until AWAKE_S from now, or after `until`."""
+        zone.awake_until = max(zone.awake_until, max(self._turn.now, until) + AWAKE_S)
         self.awake[zone.name] = zone
 
     def own_entry(self, zone_name: str, key: str) -> tuple[Zone, Entry] | None:

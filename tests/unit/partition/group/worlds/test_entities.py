@@ -127,6 +127,73 @@ def test_an_area_is_entered_once_even_if_a_handover_happens_inside_it():
     assert ann.me["visits"] == ["in", "out"]
 
 
+def test_a_teleport_leaves_an_area():
+    world = TestWorld([realm(field(start=[(10, 10)], shrine=[(12, 10)])).plugin])
+    ann = enter(world, "ann")
+    ann.walk_to(12.5, 10.5)
+    world.advance(1)
+    ann.input("realm.jump", x=5, y=5)
+    world.advance(0.3)
+    assert ann.me["visits"] == ["in", "out"]
+
+
+def test_an_avatar_that_has_walked_into_an_area_during_an_outage_enters_it():
+    world = TestWorld([realm(field(start=[(10, 10)], shrine=[(14, 10)])).plugin])
+    ann = enter(world, "ann")
+    ann.walk_to(14.5, 10.5)
+    world.advance(0.6)
+    world.restart(seconds=1)
+    world.advance(0.3)
+    assert ann.me["visits"] == ["in"]
+
+
+def test_areas_work_without_a_player_nearby():
+    game = realm(field(shrine=[(8, 5)]))
+    game.Loot.on_enter_area = lambda self, ctx, area: game.thoughts.append(area.type)
+    game.scripts["cart"] = lambda me, ctx: game.world.spawn(game.Loot, at=(1.5, 5.5)).walk_to(
+        12.5, 5.5, speed=1
+    )
+    world = TestWorld([game.plugin])
+    world.login("god").call("game.run", script="cart")
+    world.advance(12)
+    assert game.thoughts == ["shrine"]
+
+
+@pytest.mark.parametrize(("away_s", "x"), [(5, 14), (20, 2.5)])
+def test_a_player_returns_to_the_start_of_an_instance_that_was_reset_meanwhile(away_s, x):
+    world = TestWorld([realm(instance_kept_s=10).plugin])
+    ann = enter(world, "ann")
+    ann.input("realm.jump", x=14, y=14, map="cave", instance="a")
+    ann.leave()
+    world.advance(away_s)
+    assert world.login("ann").world("realm").me["x"] == x
+
+
+def test_handlers_that_keep_answering_each_other_are_stopped_with_an_incident():
+    game = realm()
+
+    def hurt(self, ctx, by, damage):
+        game.thoughts.append(by)
+        for _ in range(2):
+            self.send(by, self.hurt, by=self, damage=1)
+
+    game.Hero.hurt = hurt
+    world = TestWorld([game.plugin])
+    ann, bob = enter(world, "ann"), enter(world, "bob")
+    ann.input("realm.hit", target=bob.me["id"])
+    world.advance(1)
+    assert 100 < len(game.thoughts) <= 257 and "can lead to at most 256" in str(world.incidents)
+
+
+def test_a_reload_cannot_rename_the_kind_of_the_avatars():
+    world = TestWorld([realm().plugin])
+    enter(world, "ann")
+    plugin = Plugin("game", "2")
+    World(plugin, "realm", field(), zone_size=32, sight=8).avatar("knight")(type("Knight", (Avatar,), {}))
+    with pytest.raises(PluginLoadError, match="stored as the kind"):
+        world.use([plugin])
+
+
 def test_each_instance_has_its_own_entities_until_it_is_abandoned():
     world = TestWorld([realm(field(start=[(10, 10)], portal=[(12, 10)]), instance_kept_s=5).plugin], 4)
     ann, bob = enter(world, "ann"), enter(world, "bob")

@@ -90,6 +90,17 @@ def test_events_reach_players_within_their_radius_also_across_a_border():
     assert heard == [["hello", "psst"], ["hello", "psst"], ["hello"]]
 
 
+def test_one_player_cannot_drown_out_the_events_of_another():
+    world = TestWorld([realm().plugin])
+    eve, bob, ann = enter(world, "eve"), enter(world, "bob"), enter(world, "ann", (12, 12))
+    for _ in range(10):
+        for _ in range(5):
+            eve.input("realm.say", text="x" * 900)
+        ann.input("realm.say", text="hi")
+        world.advance(0.1)
+    assert [event.fields["text"] for event in bob.events()].count("hi") >= 9
+
+
 def test_a_crowd_stays_within_the_budget_and_the_nearest_are_updated_most():
     budget, rng = 4_000, random.Random(1)
     crowd = {(x, y) for x in range(4, 20) for y in range(4, 20)} - {(10, 10)}

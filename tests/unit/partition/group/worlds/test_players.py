@@ -148,6 +148,17 @@ def test_a_bad_input_is_rejected_and_acknowledged(world, method, fields, error):
     assert ann._unacknowledged == []
 
 
+def test_a_click_from_before_a_teleport_is_ignored(world):
+    client = world.login("ann")
+    ann = client.world("realm")
+    ann.call("realm.jump", x=20, y=20)
+    client._cluster.send_input(
+        client, [ann._state.zone, 1, "avatar.walk", {"x": 12, "y": 12}, world.now - 0.1]
+    )
+    world.advance(1)
+    assert ann.me["x"] == 20
+
+
 def test_steering_cannot_gain_distance_by_claiming_earlier_times(world):
     client = world.login("ann")
     ann = client.world("realm")
