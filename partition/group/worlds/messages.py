@@ -8,7 +8,7 @@ from typing import Final
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import replace
 from connserver.protocol.routes import to_units
-from partition.callbacks.effects import Caller, EmitEvent, Outcome, SendToEntity, WakeEntity
+from partition.callbacks.effects import CallEffect, Caller, EmitEvent, Outcome, SendToEntity, WakeEntity
 from partition.group.core import Core
 from partition.group.messaging.operations import EntityMessage, ZoneEvent
 from partition.group.sessions.pending_requests import PendingRequest
@@ -87,7 +87,9 @@ class Messages:
         """Divide a message's allowance among those that its handler has sent, or drop them if it is used
         up.
         """
-        others = [effect for effect in outcome.effects if not isinstance(effect, SendToEntity)]
+        others: list[CallEffect] = [
+            effect for effect in outcome.effects if not isinstance(effect, SendToEntity)
+        ]
         count = len(outcome.effects) - len(others)
         if count > message.allowance:
             outcome.effects = others
