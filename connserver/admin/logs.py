@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from connserver.admin.client import Admin
-from connserver.admin.log_files import TAIL_BYTES, Line, LogFile, lines, parse
 from connserver.admin.operations import Effect, Limit, Name, operation
 from connserver.admin.roles import VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ClusterError
+from connserver.runtime.log_files import TAIL_BYTES, Line, LogFile, lines, parse
 
 POLL_INTERVAL_S: Final = 0.1
 INCIDENT_EVENT: Final = "plugin.incident"

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from connserver.admin.log_files import LogFile, parse
+from connserver.runtime.log_files import LogFile, parse
 from connserver.telemetry.lines import json_line, prepare, timestamp
 
 EVENT: Final = "operator.did"

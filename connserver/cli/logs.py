@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from connserver.admin.log_files import TIME_PREFIX, Line, parse
 from connserver.cli.find import load
 from connserver.cli.output import echo, json_option, on_one_line, print_json
+from connserver.runtime.log_files import TIME_PREFIX, Line, parse
 
 if TYPE_CHECKING:
     from connserver.admin.logs import LogFields

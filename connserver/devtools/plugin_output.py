@@ -17,7 +17,7 @@ from heapq import merge
 from pathlib import Path
 from typing import Any, Final
 
-from connserver.admin.log_files import LogFile, parse
+from connserver.runtime.log_files import LogFile, parse
 
 MIN_REPEAT_INTERVAL_S: Final = 1.0
 MAX_REPEAT_INTERVAL_S: Final = 64.0

@@ -9,11 +9,11 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from connserver.admin.client import Admin
-from connserver.admin.log_files import LogFile, parse
 from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ClusterError
+from connserver.runtime.log_files import LogFile, parse
 from connserver.storage.lock import LOCK_FILE, holder, is_locked
 from connserver.supervisor.plan import group_of_worker
 

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from connserver.admin.host.startup_progress import progress, shown_endpoint
-from connserver.admin.log_files import LogFile, lines, parse
 from connserver.cli import main
 from connserver.cli.output import console, echo, print_json, table
 from connserver.cli.screen import SLOW_S, Screen, as_typed, show_table
 from connserver.cluster.messages import ProcessRecord
+from connserver.runtime.log_files import LogFile, lines, parse
 from connserver.runtime.process import describe_exit
 from connserver.runtime.web_files import find
 from connserver.storage.lock import StateLock
