@@ -35,6 +35,7 @@ from connserver.transport.driver import Port, create_process_loop, open_context
 from connserver.transport.pipes import PipeServer
 from connserver.transport.sockets import SendResult
 from gossip import metrics, startup_failure
+from gossip.admin.incidents import IncidentReader
 from gossip.archive_eras import ArchiveEras
 from gossip.effects import (
     ForgetCrash,
@@ -170,7 +171,10 @@ class Daemon:
             self,
             self._timers,
         )
-        self._node = GossipNode(startup, self._logs, self._eras, loop.time(), PortProbe().problem)
+        incidents = IncidentReader(lambda: locations.log_dir)
+        self._node = GossipNode(
+            startup, self._logs, self._eras, loop.time(), PortProbe().problem, incidents.read
+        )
         self._node.disk_problems = self._logs.problems
         self._web_files = WebFileSync(loop, options.config, node)
         local = sockets.router(context)

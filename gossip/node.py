@@ -16,6 +16,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from connserver.cluster.admin_api.base import Empty
+from connserver.cluster.admin_api.incidents import ReadIncidents
 from connserver.cluster.admin_api.server import Handlers
 from connserver.cluster.admin_api.topology import FinishUpgrade, PrepareGroup, SpreadGroups, UpgradeFinished
 from connserver.cluster.feature_levels import FeatureLevel
@@ -36,6 +37,7 @@ from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
 from gossip.admin.answers import AdminAnswers
+from gossip.admin.incidents import IncidentHandler, no_incidents
 from gossip.admin.replica_commands import Archive, ReplicaCommands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
 from gossip.alerts.local import local_alerts
@@ -81,6 +83,7 @@ class GossipNode:
         archive: Archive,
         now: float,
         probe: Probe = lambda endpoint: "",
+        read_incidents: IncidentHandler = no_incidents,
     ) -> None:
         identity = self.identity = startup.identity
         timing = startup.timing
@@ -105,6 +108,7 @@ class GossipNode:
             *self.admin_answers.handlers(),
             *self.settings.handlers(lambda: self.admin_answers.cluster),
             *ReplicaCommands(identity.node, lambda: self.admin_answers.cluster, logs, archive).handlers(),
+            ReadIncidents.handled_by(read_incidents),
             FinishUpgrade.handled_by(self._finish_upgrade),
             SpreadGroups.handled_by(self._spread_groups),
             PrepareGroup.handled_by(self._prepare_group),

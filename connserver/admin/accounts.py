@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.methods import find_parts, part_name
@@ -13,9 +12,6 @@ from connserver.errors import NotFound
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.names import ACCOUNT_NAME_KIND, TAKE_ACCOUNT_NAME, folded
-
-CURSOR_PREFIX: Final = "accounts."
-"""Marks a pagination cursor that continues a search of account names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,30 +48,11 @@ def find_account(admin: Admin, account_name: str) -> Account | None:
 
 def account_of(admin: Admin, user: str) -> Account | None:
     """Return the account of the user with this login name, or None. This scans all accounts."""
-    cursor = CURSOR_PREFIX
-    while cursor:
-        accounts, cursor = _search(admin, user, cursor, ADMIN_ROWS)
-        for account in accounts:
-            if account.user == user:
+    for part in find_parts(admin, 0, TAKE_ACCOUNT_NAME):
+        for stored in admin.rows(ListObjects(kind=name_kind(part), search=user, limit=ADMIN_ROWS)):
+            if (account := _account(part, stored)).user == user:
                 return account
     return None
-
-
-def search_accounts(admin: Admin, text: str, cursor: str, limit: int) -> tuple[list[Account], str]:
-    """Return a page of the accounts whose names contain `text`, and the next page's cursor or ""."""
-    text = folded(text)
-    accounts, cursor = _search(admin, text, cursor, limit)
-    return [account for account in accounts if text in account.name], cursor
-
-
-def _search(admin: Admin, text: str, cursor: str, limit: int) -> tuple[list[Account], str]:
-    """Like `search_accounts`, but `text` may occur in any field."""
-    parts = find_parts(admin, 0, TAKE_ACCOUNT_NAME) if text else []
-    if not parts:
-        return [], ""
-    part, after = parts[0], cursor.removeprefix(CURSOR_PREFIX)  # only one part can check logins
-    page = admin.call(ListObjects(kind=name_kind(part), search=text, after=after, limit=limit))
-    return [_account(part, row) for row in page.rows], CURSOR_PREFIX + page.next if page.next else ""
 
 
 def _account(part: str, stored: StoredObject) -> Account:

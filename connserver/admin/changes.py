@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from connserver.admin.client import Admin
 from connserver.admin.objects import parse_object
 from connserver.admin.operations import Effect, Limit, Name, operation
 from connserver.admin.roles import VIEWER
 from connserver.admin.times import parse_past_time
-from connserver.admin.users import login_name_of
-from connserver.protocol.ids import named_id
+from connserver.admin.users import identify_user
+from connserver.protocol.ids import format_oid, named_id
 
 if TYPE_CHECKING:
     from connserver.admin.history.records import ChangeList
@@ -21,7 +23,7 @@ if TYPE_CHECKING:
 def object_history(
     admin: Admin, oid: Name, at: Name | None = None, limit: Limit = 50
 ) -> ChangeList | StoredObject:
-    """List the last changes of an object. With `at`, return the object as it was at that time."""
+    """List the last changes of an object or entity. With `at`, return the object as it was at that time."""
     from connserver.admin.history.reading import open_history
     from connserver.admin.history.records import change_list, object_at
 
@@ -29,7 +31,9 @@ def object_history(
     moment = None if at is None else parse_past_time(at)
     with admin.retrying() as retrying, open_history(retrying) as history:
         if moment is not None:
-            return object_at(history, number, moment)
+            oids = history.stored_ids(number)
+            body = next((oid for oid in oids if history.state(oid, moment) is not None), number)
+            return replace(object_at(history, body, moment), oid=format_oid(number))
         return change_list(*history.last_changes(number, limit))
 
 
@@ -43,7 +47,7 @@ def user_history(
 
     moment, start = (None if text is None else parse_past_time(text) for text in (at, since))
     with admin.retrying() as retrying, open_history(retrying) as history:
-        oid = named_id("user", login_name_of(retrying, user))
+        oid = named_id("user", identify_user(retrying, user))
         if moment is not None:
             return object_at(history, oid, moment)
         return change_list(*history.last_actions(oid, start, limit))

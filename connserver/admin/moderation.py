@@ -7,7 +7,6 @@ such a part, each of them records the penalty.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from itertools import islice
 from typing import Final, Generic, Literal, TypeVar
 
@@ -17,6 +16,7 @@ from connserver.admin.client import Admin
 from connserver.admin.methods import call_method, call_named, find_parts, parse_reply, part_name
 from connserver.admin.operations import Effect, Limit, Name, Seconds, Text, operation
 from connserver.admin.roles import MODERATOR, VIEWER
+from connserver.admin.times import iso_time
 from connserver.admin.users import login_name_of
 from connserver.cluster.admin_api.base import AdminRecord, GameFields, GameValue
 from connserver.errors import ClusterError, NotFound
@@ -132,7 +132,7 @@ def set_penalty(
         raise NotFound(f"no user has logged in as {name} yet; check the name") from None
     results = [parse_reply(reply, Penalty[float]) for reply in replies]
     last, had = results[-1], any(result.had for result in results)
-    until = None if last.until is None else _iso_time(last.until)
+    until = None if last.until is None else iso_time(last.until)
     return Penalty(last.user, last.penalty, until, last.because, last.by, had)
 
 
@@ -174,7 +174,7 @@ def _read_cases(admin: Admin) -> Iterator[Case[str]]:
             page = parse_reply(reply, _CasePage)
             for case in page.reports:
                 reports = [
-                    Report(each.by, each.because, _iso_time(each.at), each.said) for each in case.reports
+                    Report(each.by, each.because, iso_time(each.at), each.said) for each in case.reports
                 ]
                 yield Case(case.name, case.count, reports, case.said or (reports[-1].said if reports else []))
             after = page.next
@@ -196,7 +196,3 @@ def _moderating_parts(admin: Admin, user: str = "") -> list[str]:
             "as docs/chat.md shows"
         )
     return parts
-
-
-def _iso_time(unix_time: float) -> str:
-    return f"{datetime.fromtimestamp(unix_time, UTC):%Y-%m-%dT%H:%M:%SZ}"

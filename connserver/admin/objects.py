@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from connserver.admin.accounts import find_account, name_kind
 from connserver.admin.client import Admin
+from connserver.admin.entities import read_object, stored_id
 from connserver.admin.methods import call_method
 from connserver.admin.operations import Effect, Limit, Name, Text, operation
 from connserver.admin.paging import PAGE_TIMEOUT_S
@@ -15,7 +16,6 @@ from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord, Empty, GameFields, GameValue
 from connserver.cluster.admin_api.objects import (
     DeleteObject,
-    GetObject,
     ListObjects,
     ObjectPage,
     ObjectWritten,
@@ -64,7 +64,7 @@ def count_kinds(admin: Admin) -> KindCounts:
 @operation("object.get", VIEWER, Effect.READS)
 def get_object(admin: Admin, oid: Name) -> StoredObject:
     """Read an object, given by id or as KIND:NAME. Raises NotFound."""
-    return admin.call(GetObject(oid=format_oid(parse_object(oid)[0])))
+    return read_object(admin, parse_object(oid)[0])
 
 
 @operation("object.list", VIEWER, Effect.READS)
@@ -96,14 +96,15 @@ def put_object(
     admin: Admin, oid: Name, kind: Name, fields: GameFields, near: Name | None = None
 ) -> ObjectWritten:
     """Write fields of an object. If `oid` is "new", create one, optionally in the partition of `near`."""
-    target, operator = "" if oid == "new" else oid, admin.operator.name
-    return admin.call(PutObject(kind=kind, fields=fields, oid=target, near=near or "", operator=operator))
+    target, operator = "" if oid == "new" else _follow(admin, oid), admin.operator.name
+    written = admin.call(PutObject(kind=kind, fields=fields, oid=target, near=near or "", operator=operator))
+    return ObjectWritten(format_oid(parse_oid(oid))) if target else written
 
 
 @operation("object.delete", OPERATOR, Effect.DISRUPTS)
 def delete_object(admin: Admin, oid: Name) -> Empty:
     """Delete an object. Raises NotFound."""
-    return admin.call(DeleteObject(oid=oid, operator=admin.operator.name))
+    return admin.call(DeleteObject(oid=_follow(admin, oid), operator=admin.operator.name))
 
 
 @operation("object.call", OPERATOR, Effect.DISRUPTS)
@@ -113,4 +114,9 @@ def call_object(admin: Admin, object: Name, method: Name, fields: GameFields = {
     account = find_account(admin, name) if name and method.endswith(f".{RESET_PASSWORD}") else None
     if account is not None and oid == named_id(name_kind(account.part), name):
         oid, name = account.oid, account.name  # account names are stored case-folded
-    return call_method(admin, oid, method, fields, name)
+    return call_method(admin, oid if name else parse_oid(stored_id(admin, oid)), method, fields, name)
+
+
+def _follow(admin: Admin, oid: str) -> str:
+    """Return the id under which an object is stored. The cluster rejects a malformed id."""
+    return stored_id(admin, parse_oid(oid)) if is_oid(oid) else oid

@@ -10,7 +10,7 @@ from connserver.admin.client import Admin
 from connserver.admin.methods import call_method, parse_reply
 from connserver.admin.operations import Effect, Name, operation
 from connserver.admin.roles import OPERATOR
-from connserver.admin.users import get_user
+from connserver.admin.users import identify_user, require_user
 from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import CallMethodIfExists
 from connserver.cluster.admin_api.players import EraseUser, Erasure, ListErasures
@@ -68,7 +68,7 @@ def export_user(admin: Admin, user: Name) -> Export:
     from partition.callbacks.arguments import NAME_ARGUMENT
     from partition.callbacks.exports import COLLECT, value_of
 
-    oid = named_id("user", get_user(admin, user).user)
+    oid = named_id("user", require_user(admin, identify_user(admin, user)).user)
     if admin.call(GetStatus()).level < FeatureLevel.PRIVACY:
         raise ClusterError(
             "users cannot be exported during an upgrade: run `cs-cluster upgrade --finish` first"
@@ -99,7 +99,7 @@ def erase_user(
     on_change: Callable[[Erasure], None] = lambda erasure: None,
 ) -> FinishedErasure | UnfinishedErasure:
     """Erase a user, and wait as `wait_for_erasure` does. Without `must_exist`, `user` is a login name."""
-    name = get_user(admin, user).user if must_exist else user
+    name = require_user(admin, user).user if must_exist else user
     admin.call(EraseUser(group=admin.group_of("user", name), user=name, operator=admin.operator.name))
     return wait_for_erasure(admin, name, timeout_s, on_change)
 

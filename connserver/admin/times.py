@@ -54,3 +54,8 @@ def format_time(moment: datetime) -> str:
 def action_start(action: UUID) -> datetime:
     """Return the time at which an action began, which is part of its id."""
     return datetime.fromtimestamp((action.int >> 80) / 1000, UTC)
+
+
+def iso_time(unix_time: float) -> str:
+    """Format a Unix time as ISO 8601, to the second."""
+    return f"{datetime.fromtimestamp(unix_time, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -1,39 +1,58 @@
 """Operations on users: finding them, their roles and their credentials.
 
-An operator names a user by login name or, in a game with `Accounts`, by account name.
+Operations that read accept a login name, an account name or a display name (`identify_user`). Those that
+change a user do not accept display names (`login_name_of`): the command line and the console resolve one
+first, and show the operator whom it means.
 """
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict, replace
 
-from connserver.admin.accounts import CURSOR_PREFIX, account_of, find_account, search_accounts
+from connserver.admin.accounts import account_of, find_account
 from connserver.admin.client import Admin
 from connserver.admin.methods import call_method, parse_reply
 from connserver.admin.operations import Effect, Limit, Name, Text, operation
 from connserver.admin.paging import FIRST_PAGE, PAGE_TIMEOUT_S, read_page
+from connserver.admin.part_kinds import PartKinds, read_part_kinds
+from connserver.admin.player_names import (
+    AmbiguousName,
+    NameScan,
+    PlayerNames,
+    find_by_chosen_name,
+    name_scans,
+    read_names,
+)
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.admin.tokens import sign_tokens
-from connserver.auth.player_keys import player_of
+from connserver.auth.player_keys import is_player_name, player_of
 from connserver.client.keeping import new_key
 from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.admin_api.objects import GetObject, ListObjects
 from connserver.cluster.admin_api.players import ChangeRoles, ListUsers, UserRow
 from connserver.errors import ClusterError, NotFound
-from connserver.protocol.names import RESET_PASSWORD, name_forms
+from connserver.limits import ADMIN_ROWS, USER_NAME_CHARS
+from connserver.protocol.ids import format_oid, named_id
+from connserver.protocol.names import RESET_PASSWORD, folded, name_forms
 
 DAY_S: Final = 86_400
+_parse_name_cursor = re.compile(r"names\.([0-9]{1,3})\.([0-9a-f]{0,16})").fullmatch
+"""A cursor that continues a search of chosen names has the number of a `NameScan`, and an object id."""
 
 
 class User(UserRow):
-    """A stored user, and the group that owns it. `account` is set if a search matched the account name."""
+    """A stored user, and the group that owns it. The chosen names are set if the user has them."""
 
     group: int
     account: str | UnsetType = UNSET
+    display_name: str | UnsetType = UNSET
 
 
 class Users(AdminRecord):
@@ -80,65 +99,159 @@ def login_name_of(admin: Admin, user: str) -> str:
 
     `user` is a login name in any Unicode normalization form, or else a registered account name.
     """
-    names = name_forms(user)
-    for name in names:
-        if admin.call(ChangeRoles(group=admin.group_of("user", name), user=name)).known:
-            return name
+    if (stored := _find_login(admin, user)) is not None:
+        return stored.user
     account = find_account(admin, user)
-    return account.user if account is not None else names[-1]
+    return account.user if account is not None else name_forms(user)[-1]
+
+
+def identify_user(admin: Admin, user: str) -> str:
+    """Like `login_name_of`, but `user` can also be a display name. Raises `AmbiguousName`."""
+    return resolve_user(admin, user).user
+
+
+def resolve_user(admin: Admin, name: str, *, is_strict: bool = False) -> PlayerNames:
+    """Return the only player with this name of any sort, or else a user with that login name who need not
+    exist. Raises `AmbiguousName`.
+
+    A login name takes precedence over chosen names. With `is_strict`, only a generated one does, because a
+    player could misbehave under a readable login name of another player.
+    """
+    if is_player_name(name):
+        return PlayerNames(name)
+    stored = _find_login(admin, name)
+    if stored is not None and not is_strict:
+        return PlayerNames(stored.user)
+    login = stored.user if stored is not None else name_forms(name)[-1]
+    kinds = read_part_kinds(admin, admin.group_of("user", login))
+    users = find_by_chosen_name(admin, kinds, name)
+    if not users:
+        return PlayerNames(login)
+    if stored is not None or _has_remnant(admin, kinds, login):
+        users = [*dict.fromkeys([login, *users])]
+    candidates = [*read_names(admin, kinds, users).values()]
+    if len(candidates) > 1:
+        raise AmbiguousName(name, candidates)
+    return candidates[0]
+
+
+def _has_remnant(admin: Admin, kinds: PartKinds, login: str) -> bool:
+    """Whether moderators can still judge an erased user with this login name."""
+    for kind in kinds.tombstones:
+        with suppress(NotFound):
+            admin.call(GetObject(oid=format_oid(named_id(kind, format_oid(named_id("user", login))))))
+            return True
+    return False
+
+
+def _find_login(admin: Admin, login: str) -> User | None:
+    if not login:  # `ListUsers` would list everybody
+        raise ClusterError("the name of a user must not be empty")
+    for name in name_forms(login):
+        group = admin.group_of("user", name)
+        for row in admin.rows(ListUsers(group=group, user=name)):
+            return User(**asdict(row), group=group)
+    return None
 
 
 def find_user(admin: Admin, user: str) -> User | None:
     """Return the stored user with this login name or account name, or None."""
-    name = login_name_of(admin, user)
-    group = admin.group_of("user", name)
-    rows = admin.rows(ListUsers(group=group, user=name))
-    return next((User(**asdict(row), group=group) for row in rows), None)
+    return _find_login(admin, login_name_of(admin, user))
 
 
 @operation("user.get", VIEWER, Effect.READS)
 def get_user(admin: Admin, user: Name) -> User:
-    """Describe a user. Raises NotFound."""
+    """Describe a user. Raises NotFound or `AmbiguousName`."""
+    stored = require_user(admin, identify_user(admin, user))
+    return _with_names(admin, read_part_kinds(admin, stored.group), [stored])[0]
+
+
+def require_user(admin: Admin, user: str) -> User:
+    """Like `find_user`, but raises NotFound."""
     stored = find_user(admin, user)
     if stored is None:
         raise NotFound(f"there is no user {user}; guests are deleted with their sessions")
     return stored
 
 
+def _with_names(admin: Admin, kinds: PartKinds, users: list[User]) -> list[User]:
+    names = read_names(admin, kinds, [user.user for user in users])
+    return [
+        replace(
+            user,
+            account=names[user.user].account or user.account,
+            display_name=names[user.user].display_name or user.display_name,
+        )
+        for user in users
+    ]
+
+
 @operation("user.list", VIEWER, Effect.READS)
 def list_users(admin: Admin, search: Text = "", after: Text = "", limit: Limit = 100) -> Users:
     """Return a page of the stored users.
 
-    A search lists the user with exactly that login name, then the users whose account names contain the text,
-    and then those whose login names contain it.
+    A search lists the user with exactly that login name, and then the users whose account names, display
+    names and login names contain the text, in that order.
     """
-    users: list[User] = []
+    kinds, users = read_part_kinds(admin), list[User]()
     if search and not after:
-        exact_match = find_user(admin, search)
-        if exact_match is not None and exact_match.user in name_forms(search):
-            users.append(exact_match)
-        after = CURSOR_PREFIX
-    deadline = time.monotonic() + PAGE_TIMEOUT_S
-    while after.startswith(CURSOR_PREFIX):
-        if len(users) >= limit or time.monotonic() > deadline:
+        exact_match = _find_login(admin, search) if len(search) <= USER_NAME_CHARS else None
+        users += _with_names(admin, kinds, [exact_match] if exact_match else [])
+        after = "names.0."
+    scans, deadline = name_scans(kinds, search), time.monotonic() + PAGE_TIMEOUT_S
+    while cursor := _parse_name_cursor(after):
+        number = int(cursor[1])
+        if number >= len(scans):
+            after = FIRST_PAGE
+        elif len(users) >= limit or time.monotonic() > deadline:
             return Users(users, after)
-        accounts, after = search_accounts(admin, search, after, limit - len(users))
-        for account in accounts:
-            is_listed_later = search.lower() in account.user.lower()
-            if not is_listed_later and (owner := find_user(admin, account.user)) is not None:
-                users.append(replace(owner, account=account.name))
+        else:
+            page = _search_names(admin, kinds, scans[number], search, cursor[2], limit - len(users))
+            users += page.users
+            after = f"names.{number}.{page.next}" if page.next else f"names.{number + 1}."
     if len(users) >= limit:
         return Users(users, FIRST_PAGE)
-    page = read_page(
+    logins = read_page(
         admin,
         lambda group, cursor, count: ListUsers(group=group, search=search, after=cursor, limit=count),
         after,
         limit - len(users),
     )
-    users += [
-        User(**asdict(row), group=group) for group, row in page.rows if not search or row.user != search
+    rows = [
+        User(**asdict(row), group=group) for group, row in logins.rows if not search or row.user != search
     ]
-    return Users(users, page.next)
+    return Users([*users, *_with_names(admin, kinds, rows)], logins.next)
+
+
+def _search_names(
+    admin: Admin, kinds: PartKinds, scan: NameScan, search: str, after: str, limit: int
+) -> Users:
+    """Return one page of a scan, without the users that another part of the search lists."""
+    text = folded(" ".join(search.split()))
+    page = admin.call(ListObjects(kind=scan.kind, search=scan.search, after=after, limit=ADMIN_ROWS))
+    users, cursor = list[User](), page.next
+    for stored in page.rows:
+        login, chosen = scan.read(stored)
+        is_match = login and text in folded(chosen) and search.lower() not in login.lower()
+        if is_match and (user := _find_login(admin, login)) is not None:
+            users.append(
+                replace(user, account=chosen) if scan.is_account else replace(user, display_name=chosen)
+            )
+        if len(users) == limit:
+            cursor = stored.oid
+            break
+    named = _with_names(admin, kinds, users)
+    if scan.is_account:
+        return Users(named, cursor)
+    # A guest whose display name differs from the scanned one has replaced the default name.
+    return Users(
+        [
+            user
+            for user, scanned in zip(named, users, strict=True)
+            if user.display_name == scanned.display_name and text not in (user.account or "")
+        ],
+        cursor,
+    )
 
 
 # --- roles and credentials ---

@@ -20,6 +20,7 @@ from connserver.cli.output import (
     print_json,
     record_table,
 )
+from connserver.cli.user_argument import choose_user, login_option
 from connserver.util.quantities import counted
 
 COLUMNS: Final[list[Column[BoardRow]]] = [
@@ -78,10 +79,11 @@ def show_command(
 @click.argument("player")
 @_previous_option
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@login_option
 @json_option
 @click.pass_context
 def remove_command(
-    context: click.Context, name: str, player: str, previous: bool, yes: bool, as_json: bool
+    context: click.Context, name: str, player: str, previous: bool, yes: bool, is_login: bool, as_json: bool
 ) -> None:
     """Remove PLAYER from the Leaderboard or Ranking NAME.
 
@@ -93,6 +95,7 @@ def remove_command(
       cs-cluster board remove week mallory --previous
     """
     with admin(context) as cluster:
+        player = choose_user(cluster, player, is_login=is_login, harms=True, is_irreversible=True)
         board = Board(cluster, name, previous=previous)
         with TerminalProgress() as progress:
             row = board.find(player, lambda rows: progress.show(f"searched {counted(rows, 'row')}"))

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 
-from connserver.cli.find import load
-from connserver.cli.output import echo, json_option, on_one_line, print_json
-from connserver.runtime.log_files import TIME_PREFIX, Line, parse
-
-if TYPE_CHECKING:
-    from connserver.admin.logs import LogFields
+from connserver.cli.find import admin, load
+from connserver.cli.output import console, echo, json_option, on_one_line, print_json, table
+from connserver.limits import ADMIN_ROWS
+from connserver.runtime.log_files import TIME_PREFIX, LogFields, parse
 
 
 @click.command("logs")
@@ -32,7 +28,10 @@ if TYPE_CHECKING:
     show_default=True,
     help="Number of lines to show.",
 )
-@click.option("--incident", metavar="N", help="Show one incident with its traceback.")
+@click.option("--incident", metavar="N", help="Show one incident of any machine, with its traceback.")
+@click.option(
+    "--incidents", "lists_incidents", is_flag=True, help="List the plugin failures of all machines."
+)
 @json_option
 @click.pass_context
 def logs_command(
@@ -41,6 +40,7 @@ def logs_command(
     follow: bool,
     count: int,
     incident: str | None,
+    lists_incidents: bool,
     as_json: bool,
 ) -> None:
     """Show the latest log lines of all processes on this host, merged by time.
@@ -49,27 +49,53 @@ def logs_command(
     Examples:
       cs-cluster logs --follow
       cs-cluster logs --process w-n1-0 -n 20
+      cs-cluster logs --incidents
       cs-cluster logs --incident n1-7
     """
-    from connserver.admin.logs import incident_lines, tail
+    from connserver.admin.client import Admin
+    from connserver.admin.incidents import incident_lines
+    from connserver.admin.logs import tail
     from connserver.config import Locations
 
-    folder = Locations(load(context)).log_dir
-    if incident is not None:
-        for line, fields in incident_lines(folder, incident):
-            _print_incident(line, fields, as_json=as_json)
+    if lists_incidents:
+        _print_incidents(context, count, as_json=as_json)
         return
-    for line in tail(folder, process, count, follow=follow):
+    config = load(context)
+    locations = Locations(config)
+    if incident is not None:
+        with Admin(config, locations, lazy=True) as cluster:
+            for fields in incident_lines(cluster, incident):
+                _print_incident(fields, as_json=as_json)
+        return
+    for line in tail(locations.log_dir, process, count, follow=follow):
         if as_json:
             print_json({"process": line.process, **parse(line.text)}, pretty=False)
         else:
             echo(line.text if TIME_PREFIX.match(line.text) else f"[{line.process}] {line.text}")
 
 
-def _print_incident(line: Line, fields: LogFields, *, as_json: bool) -> None:
+def _print_incidents(context: click.Context, count: int, *, as_json: bool) -> None:
+    from connserver.admin.incidents import list_incidents
+
+    if not 1 <= count <= ADMIN_ROWS:
+        raise click.BadParameter(f"must be from 1 to {ADMIN_ROWS} with --incidents", param_hint="--lines")
+    with admin(context) as cluster:
+        listed = list_incidents(cluster, count)
+    for reason in listed.missing:
+        echo(f"warning: the list is incomplete: {reason}", err=True)
+    if as_json:
+        print_json(listed)
+    elif listed.incidents:
+        rows = [(each.time, each.incident, each.process, each.what) for each in listed.incidents]
+        console().print(table(("time", "incident", "process", "error"), rows))
+    else:
+        echo("there are no incidents")
+
+
+def _print_incident(fields: LogFields, *, as_json: bool) -> None:
     if as_json:
         print_json(fields, pretty=False)
         return
     traceback = fields.pop("traceback", "")
     echo("\n".join(f"{key}: {on_one_line(value)}" for key, value in fields.items()))
-    echo(f"\n{traceback}" if traceback else f"({line.process} logged no traceback)")
+    echo(f"\n{traceback}" if traceback else f"({fields['process']} logged no traceback)")

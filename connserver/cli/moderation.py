@@ -21,6 +21,7 @@ from connserver.admin.moderation import (
 from connserver.cli.find import admin
 from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
 from connserver.cli.time_options import Duration, readable_time
+from connserver.cli.user_argument import choose_user, login_option
 
 MODERATOR_NAME: Final = "operator"
 """What a penalty records as its author. The game can read it, so it is not the name of a system account."""
@@ -44,10 +45,11 @@ _because = click.option("--because", metavar="TEXT", default="", help="The reaso
 @click.argument("user", metavar="NAME")
 @_for
 @_because
+@login_option
 @json_option
 @click.pass_context
 def ban_command(
-    context: click.Context, user: str, duration: timedelta | None, because: str, as_json: bool
+    context: click.Context, user: str, duration: timedelta | None, because: str, is_login: bool, as_json: bool
 ) -> None:
     """Ban user NAME: end their sessions and reject new logins.
 
@@ -58,15 +60,17 @@ def ban_command(
       cs-cluster user ban alice --for 2h --because "spam in the lobby"
     """
     with admin(context) as cluster:
+        user = choose_user(cluster, user, is_login=is_login, harms=True)
         penalty = ban_user(cluster, user, _seconds(duration), because, by=MODERATOR_NAME)
     _print_imposed(penalty, as_json=as_json)
 
 
 @click.command("unban")
 @click.argument("user", metavar="NAME")
+@login_option
 @json_option
 @click.pass_context
-def unban_command(context: click.Context, user: str, as_json: bool) -> None:
+def unban_command(context: click.Context, user: str, is_login: bool, as_json: bool) -> None:
     """Lift the ban on user NAME, so that they can log in again.
 
     \b
@@ -74,6 +78,7 @@ def unban_command(context: click.Context, user: str, as_json: bool) -> None:
       cs-cluster user unban alice
     """
     with admin(context) as cluster:
+        user = choose_user(cluster, user, is_login=is_login)
         penalty = unban_user(cluster, user, by=MODERATOR_NAME)
     _print_lifted(penalty, as_json=as_json)
 
@@ -82,10 +87,11 @@ def unban_command(context: click.Context, user: str, as_json: bool) -> None:
 @click.argument("user", metavar="NAME")
 @_for
 @_because
+@login_option
 @json_option
 @click.pass_context
 def mute_command(
-    context: click.Context, user: str, duration: timedelta | None, because: str, as_json: bool
+    context: click.Context, user: str, duration: timedelta | None, because: str, is_login: bool, as_json: bool
 ) -> None:
     """Mute user NAME, who can still play but cannot chat.
 
@@ -94,15 +100,17 @@ def mute_command(
       cs-cluster user mute alice --for 30m --because "please be friendly"
     """
     with admin(context) as cluster:
+        user = choose_user(cluster, user, is_login=is_login, harms=True)
         penalty = mute_user(cluster, user, _seconds(duration), because, by=MODERATOR_NAME)
     _print_imposed(penalty, as_json=as_json)
 
 
 @click.command("unmute")
 @click.argument("user", metavar="NAME")
+@login_option
 @json_option
 @click.pass_context
-def unmute_command(context: click.Context, user: str, as_json: bool) -> None:
+def unmute_command(context: click.Context, user: str, is_login: bool, as_json: bool) -> None:
     """Lift the mute on user NAME.
 
     \b
@@ -110,6 +118,7 @@ def unmute_command(context: click.Context, user: str, as_json: bool) -> None:
       cs-cluster user unmute alice
     """
     with admin(context) as cluster:
+        user = choose_user(cluster, user, is_login=is_login)
         penalty = unmute_user(cluster, user, by=MODERATOR_NAME)
     _print_lifted(penalty, as_json=as_json)
 
@@ -148,9 +157,10 @@ def reports_command(context: click.Context, limit: int, as_json: bool) -> None:
 
 @click.command("dismiss")
 @click.argument("user", metavar="NAME")
+@login_option
 @json_option
 @click.pass_context
-def dismiss_command(context: click.Context, user: str, as_json: bool) -> None:
+def dismiss_command(context: click.Context, user: str, is_login: bool, as_json: bool) -> None:
     """Dismiss the reports against user NAME without a penalty.
 
     \b
@@ -158,6 +168,7 @@ def dismiss_command(context: click.Context, user: str, as_json: bool) -> None:
       cs-cluster user dismiss alice
     """
     with admin(context) as cluster:
+        user = choose_user(cluster, user, is_login=is_login)
         result = dismiss_reports(cluster, user)
     if as_json:
         print_json(result)

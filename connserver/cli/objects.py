@@ -8,15 +8,23 @@ import shlex
 import click
 
 from connserver.admin.changes import object_history
-from connserver.admin.objects import call_object, delete_object, list_objects, parse_object, put_object
+from connserver.admin.client import Admin
+from connserver.admin.objects import (
+    call_object,
+    delete_object,
+    get_object,
+    list_objects,
+    parse_object,
+    put_object,
+)
 from connserver.cli import output
 from connserver.cli.find import admin
 from connserver.cli.history import print_history
 from connserver.cli.output import echo, json_option, on_one_line, print_json
 from connserver.cli.time_options import PastTime
 from connserver.cluster.admin_api.base import GameFields
-from connserver.cluster.admin_api.objects import GetObject
-from connserver.protocol.ids import named_id, parse_oid
+from connserver.cluster.admin_api.objects import GetObject, StoredObject
+from connserver.protocol.ids import is_oid, named_id, parse_oid
 from connserver.protocol.model import unique_map
 
 
@@ -40,14 +48,14 @@ def object_command() -> None:
 def get_command(context: click.Context, oid: str, as_json: bool) -> None:
     """Show an object.
 
-    OID is the object id: 16 hex digits, or partition:local.
+    OID is the object id: 16 hex digits, or partition:local. The id of an entity finds it in any zone.
 
     \b
     Example:
       cs-cluster object get 00fe800000000001
     """
     with admin(context) as cluster:
-        stored = cluster.call(GetObject(oid=oid))
+        stored = _read(cluster, oid)
     # Always JSON: a table would not show an object better.
     print_json(stored, pretty=not as_json)
 
@@ -139,7 +147,7 @@ def delete_command(context: click.Context, oid: str, as_json: bool) -> None:
         if as_json or not output.at_terminal():
             print_json(delete_object(cluster, oid), pretty=not as_json)
             return
-        target = cluster.call(GetObject(oid=oid))
+        target = _read(cluster, oid)
         delete_object(cluster, oid)
     print_json(target)
     # A user is recognized by id, because a plugin may give the kind of users another name.
@@ -209,6 +217,11 @@ def history_command(context: click.Context, oid: str, at: str | None, limit: int
     with admin(context) as cluster:
         history = object_history(cluster, oid, at, limit)
     print_history(history, as_json=as_json)
+
+
+def _read(cluster: Admin, oid: str) -> StoredObject:
+    """Read an object. The cluster rejects a malformed id."""
+    return get_object(cluster, oid) if is_oid(oid) else cluster.call(GetObject(oid=oid))
 
 
 def _parse_fields(text: str) -> GameFields:

@@ -15,9 +15,11 @@ from connserver.admin.users import User, find_user, login_name_of
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import echo, json_option, print_json
+from connserver.cli.user_argument import choose_user, login_option
 from connserver.cluster.admin_api.players import ERASURE_PHASES, Erasure
 from connserver.errors import ClusterError
 from connserver.protocol.conversion import to_text
+from connserver.protocol.names import name_forms
 
 MAX_SUMMARY_CHARS: Final = 200
 MAX_LISTED_ERASURES: Final = 10
@@ -26,8 +28,9 @@ ONLY_LOGIN_NAMES: Final = "A deleted user can be found only by login name, not b
 
 @click.command("export")
 @click.argument("user", metavar="NAME")
+@login_option
 @click.pass_context
-def export_command(context: click.Context, user: str) -> None:
+def export_command(context: click.Context, user: str, is_login: bool) -> None:
     """Print everything that is stored about a user, as JSON.
 
     \b
@@ -35,6 +38,7 @@ def export_command(context: click.Context, user: str) -> None:
       cs-cluster user export alice > alice.json
     """
     with admin(context) as cluster:
+        user = choose_user(cluster, user, is_login=is_login, is_irreversible=True)
         export = export_user(cluster, user)
     print_json(export)
 
@@ -54,10 +58,11 @@ def export_command(context: click.Context, user: str) -> None:
     metavar="SECONDS",
     help="How long to wait for the erasure, which continues in any case.",
 )
+@login_option
 @json_option
 @click.pass_context
 def delete_command(
-    context: click.Context, user: str, yes: bool, force: bool, wait_s: float, as_json: bool
+    context: click.Context, user: str, yes: bool, force: bool, wait_s: float, is_login: bool, as_json: bool
 ) -> None:
     """Erase a user and all of their data, for good.
 
@@ -69,6 +74,8 @@ def delete_command(
       cs-cluster user delete alice
     """
     with admin(context) as cluster:
+        if not _names_erased_user(cluster, user, force=force):
+            user = choose_user(cluster, user, is_login=is_login, harms=True, is_irreversible=True)
         name = login_name_of(cluster, user)
         stored = find_user(cluster, name)
         is_resuming = stored is None and find_erasure(cluster, name) is not None
@@ -94,6 +101,13 @@ def delete_command(
 
 
 COMMANDS: Final = (export_command, delete_command)
+
+
+def _names_erased_user(cluster: Admin, name: str, *, force: bool) -> bool:
+    """Whether `name` means what is left of a user, although another player may display it by now."""
+    if find_user(cluster, name) is not None:
+        return False
+    return force or find_erasure(cluster, name_forms(name)[-1]) is not None
 
 
 def _print_phase(erasure: Erasure) -> None:

@@ -9,6 +9,7 @@ import click
 from connserver.admin.sessions import KickedUser, NoSession, Session, all_sessions, kick_user
 from connserver.cli.find import admin
 from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
+from connserver.cli.user_argument import choose_user, login_option
 from connserver.errors import ClusterError
 
 COLUMNS: Final[list[Column[Session]]] = [
@@ -33,9 +34,10 @@ def session_command() -> None:
 
 @session_command.command("list")
 @click.option("--user", metavar="NAME", help="List only this user's sessions.")
+@login_option
 @json_option
 @click.pass_context
-def list_sessions_command(context: click.Context, user: str | None, as_json: bool) -> None:
+def list_sessions_command(context: click.Context, user: str | None, is_login: bool, as_json: bool) -> None:
     """List sessions, including disconnected ones that can resume.
 
     \b
@@ -43,7 +45,7 @@ def list_sessions_command(context: click.Context, user: str | None, as_json: boo
       cs-cluster session list --user alice
     """
     with admin(context) as cluster:
-        sessions = all_sessions(cluster, user)
+        sessions = all_sessions(cluster, user and choose_user(cluster, user, is_login=is_login))
     if as_json:
         print_json({"sessions": sessions})
     else:
@@ -52,9 +54,10 @@ def list_sessions_command(context: click.Context, user: str | None, as_json: boo
 
 @session_command.command("kick")
 @click.argument("user")
+@login_option
 @json_option
 @click.pass_context
-def kick_command(context: click.Context, user: str, as_json: bool) -> None:
+def kick_command(context: click.Context, user: str, is_login: bool, as_json: bool) -> None:
     """End all sessions of USER, who can log in again.
 
     \b
@@ -63,6 +66,7 @@ def kick_command(context: click.Context, user: str, as_json: bool) -> None:
     """
     try:
         with admin(context) as cluster:
+            user = choose_user(cluster, user, is_login=is_login, harms=True)
             kicked = kick_user(cluster, user)
     except NoSession as error:
         if not as_json:

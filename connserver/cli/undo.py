@@ -15,6 +15,7 @@ from connserver.cli.find import admin
 from connserver.cli.history import print_changes
 from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
 from connserver.cli.time_options import PastTime
+from connserver.cli.user_argument import choose_user, login_option
 from connserver.util.quantities import counted
 
 if TYPE_CHECKING:
@@ -58,6 +59,7 @@ KEPT_COLUMNS: Final[list[Column[KeptAction]]] = [
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--print", "only_print", is_flag=True, help="Dry run: print the changes without making them.")
+@login_option
 @json_option
 @click.pass_context
 def undo_command(
@@ -71,6 +73,7 @@ def undo_command(
     counters: tuple[str, ...],
     yes: bool,
     only_print: bool,
+    is_login: bool,
     as_json: bool,
 ) -> None:
     """Revert a user's actions since a given time, along with changes that others made to the user's object.
@@ -96,6 +99,7 @@ def undo_command(
         raise click.UsageError("write --user NAME --since TIME, or --action ID")
     undo, action_id = None, None if action is None else str(action)
     with admin(context) as cluster:
+        user = user and choose_user(cluster, user, is_login=is_login, harms=True)
         plan = prepare_undo(
             cluster, user, since, action_id, excluded, include_payments, include_protected, counters
         )
@@ -108,8 +112,8 @@ def undo_command(
             # The plan is too large for the audit log, so the entry gets the options that selected it.
             options = {
                 name: value
-                for name, value in context.params.items()
-                if value and name not in ("yes", "as_json")
+                for name, value in {**context.params, "user": user}.items()
+                if value and name not in ("yes", "is_login", "as_json")
             }
             with audited(cluster, "undo", run_undo.role, options):
                 undo = run_undo.function(cluster, plan=plan)

@@ -9,18 +9,38 @@ import click
 
 from connserver.admin.changes import user_history
 from connserver.admin.client import Admin
-from connserver.admin.users import User, change_roles, create_key, create_token, list_users, reset_password
+from connserver.admin.users import (
+    User,
+    Users,
+    change_roles,
+    create_key,
+    create_token,
+    list_users,
+    reset_password,
+)
 from connserver.cli import moderation, privacy
 from connserver.cli.find import admin, load
 from connserver.cli.history import print_history
-from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
+from connserver.cli.output import (
+    Column,
+    TerminalProgress,
+    console,
+    echo,
+    json_option,
+    print_json,
+    record_table,
+)
+from connserver.cli.player_details import show_command
 from connserver.cli.time_options import PastTime
+from connserver.cli.user_argument import choose_user, login_option
 from connserver.config import Locations
 from connserver.protocol.model import is_name
 from connserver.protocol.names import user_name_problem
+from connserver.util.quantities import counted
 
 COLUMNS: Final[list[Column[User]]] = [
     ("user", lambda user: f"{user.user} ({user.account})" if isinstance(user.account, str) else user.user),
+    ("display name", lambda user: user.display_name or ""),
     ("object", lambda user: user.oid),
     ("client", lambda user: "connected" if user.connected else "away"),
     ("rooms", lambda user: ", ".join(user.rooms)),
@@ -28,15 +48,17 @@ COLUMNS: Final[list[Column[User]]] = [
 ]
 
 
-@click.group("user", commands=[*moderation.COMMANDS, *privacy.COMMANDS])
+@click.group("user", commands=[*moderation.COMMANDS, *privacy.COMMANDS, show_command])
 def user_command() -> None:
     """Manage users: roles, passwords, tokens, history and moderation (bans, mutes and reports).
 
-    NAME is a login name or, in a game with `Accounts`, the account name that the player registered.
+    NAME is a login name, an account name or a display name. If several players have that name, the
+    command lists them and changes nothing.
 
     \b
     Examples:
       cs-cluster user list --search ann
+      cs-cluster user show ann
       cs-cluster user role alice --add builder
       cs-cluster user ban alice --for 2h --because "spam"
       cs-cluster user history alice
@@ -48,7 +70,7 @@ def user_command() -> None:
     "--search",
     metavar="TEXT",
     default="",
-    help="List only users whose login name or account name contains this text.",
+    help="List only users whose login name, account name or display name contains this text.",
 )
 @click.option(
     "--after", default="", metavar="NEXT", help="Pagination cursor: the `next` value of the previous page."
@@ -67,6 +89,11 @@ def list_users_command(context: click.Context, search: str, after: str, limit: i
     """
     with admin(context) as cluster:
         page = list_users(cluster, search, after, limit)
+        with TerminalProgress() as progress:
+            while search and page.next and len(page.users) < limit:  # a search pauses in a large world
+                progress.show(f"searching: {counted(len(page.users), 'user')} so far")
+                more = list_users(cluster, search, page.next, limit - len(page.users))
+                page = Users([*page.users, *more.users], more.next)
     if as_json:
         print_json(page)
         return
@@ -79,10 +106,16 @@ def list_users_command(context: click.Context, search: str, after: str, limit: i
 @click.argument("user", metavar="NAME")
 @click.option("--add", metavar="ROLE", multiple=True, help="Grant this role. Repeatable.")
 @click.option("--remove", metavar="ROLE", multiple=True, help="Revoke this role. Repeatable.")
+@login_option
 @json_option
 @click.pass_context
 def role_command(
-    context: click.Context, user: str, add: tuple[str, ...], remove: tuple[str, ...], as_json: bool
+    context: click.Context,
+    user: str,
+    add: tuple[str, ...],
+    remove: tuple[str, ...],
+    is_login: bool,
+    as_json: bool,
 ) -> None:
     """Show, grant or revoke the roles of user NAME.
 
@@ -95,6 +128,7 @@ def role_command(
       cs-cluster user role alice --add builder --remove visitor
     """
     with admin(context) as cluster:
+        user = choose_user(cluster, user, is_login=is_login, harms=bool(remove), is_irreversible=bool(add))
         granted = change_roles(cluster, user, add, remove)
     if as_json:
         print_json(granted)
@@ -111,9 +145,12 @@ def role_command(
     is_flag=True,
     help="Keep linked identities, such as a Google account. Use this only if the account was not stolen.",
 )
+@login_option
 @json_option
 @click.pass_context
-def reset_password_command(context: click.Context, name: str, keep_identities: bool, as_json: bool) -> None:
+def reset_password_command(
+    context: click.Context, name: str, keep_identities: bool, is_login: bool, as_json: bool
+) -> None:
     """Give account NAME a new random password, and print it.
 
     For games that use `Accounts`. All of the player's devices are signed out, and identities are unlinked
@@ -125,6 +162,7 @@ def reset_password_command(context: click.Context, name: str, keep_identities: b
       cs-cluster user reset-password alice
     """
     with admin(context) as cluster:
+        name = choose_user(cluster, name, is_login=is_login, harms=True, is_irreversible=True)
         reset = reset_password(cluster, name, keep_identities)
     if not reset.signed_out:
         echo(
@@ -206,10 +244,17 @@ def key_command(context: click.Context, roles: tuple[str, ...]) -> None:
     show_default=True,
     help="Maximum number of actions to list.",
 )
+@login_option
 @json_option
 @click.pass_context
 def user_history_command(
-    context: click.Context, user: str, at: str | None, since: str | None, limit: int, as_json: bool
+    context: click.Context,
+    user: str,
+    at: str | None,
+    since: str | None,
+    limit: int,
+    is_login: bool,
+    as_json: bool,
 ) -> None:
     """Show the actions performed by or on user NAME.
 
@@ -224,6 +269,7 @@ def user_history_command(
       cs-cluster user history alice --at 2h
     """
     with admin(context) as cluster:
+        user = choose_user(cluster, user, is_login=is_login)
         history = user_history(cluster, user, at, since, limit)
     print_history(history, as_json=as_json)
 

@@ -11,7 +11,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
 from unicodedata import normalize
-from zlib import crc32
 
 from connserver import Context, Object, Plugin, Refused, Reply
 from connserver.parts import part
@@ -19,13 +18,11 @@ from connserver.parts.mentions import LoginName
 from connserver.parts.part import Part
 from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
-from connserver.protocol.names import invisible_in, is_displayable
+from connserver.protocol.names import default_display_name, invisible_in, is_displayable
 
 NAME_LENGTHS: Final = range(2, 25)
 MAX_INPUT_CHARS: Final = 256
 """Longer names are not even examined."""
-GUEST_PREFIX: Final = "player-"
-"""The start of login names that are derived from a device key."""
 
 
 class Profiles(Part):
@@ -84,9 +81,9 @@ class Profiles(Part):
     def _profile(self, ctx: Context, me: Object) -> dict[str, str]:
         card = self._card(ctx, me)
         if card is None:
-            return {"name": _default_name(me.named), "picture": ""}
+            return {"name": default_display_name(me.named), "picture": ""}
         return {
-            "name": card.name or card.login_name or _default_name(me.named),
+            "name": card.name or card.login_name or default_display_name(me.named),
             "picture": card.picture if card.picture in self._pictures else card.login_picture,
         }
 
@@ -164,7 +161,3 @@ class Profiles(Part):
 
 def _bad_name() -> Refused:
     return Refused("bad_name", f"a name must have {NAME_LENGTHS[0]} to {NAME_LENGTHS[-1]} visible characters")
-
-
-def _default_name(login: str) -> str:
-    return f"Guest {crc32(login.encode()) % 10_000:04}" if login.startswith(GUEST_PREFIX) else login

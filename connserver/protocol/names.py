@@ -11,6 +11,7 @@ import re
 from typing import Final, Literal
 from unicodedata import bidirectional, category, combining, normalize
 from unicodedata import name as unicode_name
+from zlib import crc32
 
 from connserver.limits import USER_NAME_CHARS
 
@@ -41,6 +42,9 @@ TAKE_ACCOUNT_NAME: Final = "take-name"
 RESET_PASSWORD: Final = "reset"
 ACCOUNT_NAME_KIND: Final = "name"
 """The suffixes of the methods and the kind by which `cs-cluster user` finds `connserver.parts.Accounts`."""
+
+GUEST_PREFIX: Final = "player-"
+"""The start of login names that are derived from a device key."""
 
 _JOINERS: Final = re.compile("[\u200c\u200d]")
 _NON_JOINER: Final = "\u200c"
@@ -77,6 +81,11 @@ def _normalize(form: Literal["NFC", "NFD", "NFKC"], name: str) -> str:
 def folded(name: str) -> str:
     """The form in which account names are stored and compared: `Ann` and `ann` are the same."""
     return _normalize("NFKC", name.strip()).casefold()
+
+
+def default_display_name(login: str) -> str:
+    """Return the name under which `connserver.parts.Profiles` shows a player who has not chosen one."""
+    return f"Guest {crc32(login.encode()) % 10_000:04}" if login.startswith(GUEST_PREFIX) else login
 
 
 def name_forms(name: str) -> list[str]:

@@ -6,11 +6,17 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 TAIL_BYTES: Final = 4 << 20
 """The end of each file that is read at first."""
+
+INCIDENT_EVENT: Final = "plugin.incident"
+
+LogFields: TypeAlias = dict[str, object]
+"""The fields of a log line, which depend on its event."""
 
 _PAIR = re.compile(r'([A-Za-z0-9_.-]+)=("(?:[^"\\]|\\.)*"|\S*)')
 TIME_PREFIX = re.compile(r'(?:time=|\{"time":")(\d{4}-\d\d-\d\dT[0-9:.]+Z)')
@@ -81,3 +87,34 @@ class LogFile:
         found = list(lines(self.path.stem, texts, last=self._last))
         self._last = found[-1].time if found else self._last
         return found
+
+
+def read_incidents(folder: Path, incident: str, limit: int) -> list[LogFields]:
+    """Return the last `limit` lines of one incident, or else of all incidents without their tracebacks.
+
+    The lines are in chronological order, and each has the name of its log file as `process`.
+    """
+    key, value = ("incident", incident) if incident else ("event", INCIDENT_EVENT)
+    matches = [match for path in folder.glob("*.log") for match in islice(_search(path, key, value), limit)]
+    matches.reverse()  # lines with the same time stay in their order
+    matches.sort(key=lambda fields: str(fields["time"]))
+    if not incident:
+        for fields in matches:
+            fields.pop("traceback", None)
+    return matches[-limit:]
+
+
+def _search(path: Path, key: str, value: str) -> Iterator[LogFields]:
+    """Yield the recent lines whose field `key` has this value, newest first.
+
+    Only lines that contain the value are decoded, because the console calls this often.
+    """
+    with path.open("rb") as stream:
+        stream.seek(max(0, path.stat().st_size - TAIL_BYTES))
+        data = stream.read()
+    start = len(data)
+    while (position := data.rfind(value.encode(), 0, start)) >= 0:
+        start, end = data.rfind(b"\n", 0, position) + 1, data.find(b"\n", position)
+        fields = parse(data[start : end if end >= 0 else len(data)].decode("utf-8", "replace"))
+        if str(fields.get(key, "")) == value:
+            yield {"time": "", **fields, "process": path.stem}

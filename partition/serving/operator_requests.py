@@ -17,7 +17,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import AdminRequest
 from connserver.errors import ClientError, ClusterError, NotFound
 from connserver.limits import ADMIN_ROWS, ROOM_WHO_PAGE
-from connserver.protocol.ids import Groups, format_oid, named_id, object_id, parse_oid
+from connserver.protocol.ids import Groups, format_oid, named_id, object_id, parse_oid, partition_of
 from connserver.protocol.model import Value
 from connserver.protocol.records import convert
 from connserver.system import used_memory
@@ -213,6 +213,20 @@ def _user_row(group: Group, user: objects.StoredObject) -> players.UserRow:
     )
 
 
+def _list_player_objects(
+    request: players.ListPlayerObjects, group: Group, now: float
+) -> players.PlayerObjects:
+    oids: list[int] = []
+    for name in request.kinds:
+        kind = group.plugins.kinds.by_name.get(name)
+        if kind is None or "player" not in kind.index:
+            raise ValueError(f"there is no kind {name!r} with an index on `player`")
+        index = group.store.index(kind)
+        for user in request.users:
+            oids += sorted(index.holders("player", user, partition_of(named_id("user", user))))[-ADMIN_ROWS:]
+    return players.PlayerObjects([group.dispatcher.admin_get(oid) for oid in oids])
+
+
 def _change_roles(request: players.ChangeRoles, group: Group, now: float) -> players.UserRoles:
     add, remove = checked_roles(request.add), checked_roles(request.remove)
     group.set_time(now)
@@ -329,6 +343,7 @@ GROUP_HANDLERS: Final = Handlers[[Group, float]](
     objects.BeginUndo.handled_by(_begin_undo),
     objects.ListUndos.handled_by(_list_undos),
     players.ListUsers.handled_by(_list_users),
+    players.ListPlayerObjects.handled_by(_list_player_objects),
     players.ChangeRoles.handled_by(_change_roles),
     players.EraseUser.handled_by(_erase_user),
     players.ListErasures.handled_by(_list_erasures),

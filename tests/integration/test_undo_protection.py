@@ -182,6 +182,9 @@ def test_a_payment_is_kept_unless_it_is_included(shop: Shop, is_marked: bool) ->
         shop.sql(
             "UPDATE history SET action = %s WHERE action = %s", UUID(int=payment.int - (1 << 76)), payment
         )
+    with reading(shop.dsn, Declarations.read(operator(shop.world))) as history:
+        changes, _ = history.last_payments(parse_oid(shop.ann.oid), 10)
+        assert [row.what for row in change_list(changes, False).changes] == ["gold 600 → 1300"]
     assert (shop.undo(), shop["gold"]) == (["is a payment"], 800)
     assert (shop.undo(include_payments=True), shop["gold"]) == ([], 100)
 

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from connserver.admin.client import Admin
-from connserver.cluster.admin_api import objects, players, plugins, recovery, status, topology
+from connserver.cluster.admin_api import incidents, objects, players, plugins, recovery, status, topology
 from connserver.cluster.admin_api.base import Request, json_default
 from connserver.errors import NotFound
 from connserver.plugin.package import pack
@@ -47,6 +47,7 @@ def _check_cluster(admin: Admin) -> None:
         topology.FinishUpgrade(),
     ):
         call_exactly(admin, request)
+    wait_for("the incidents", lambda: call_exactly(admin, incidents.ReadIncidents(0)).lines is not None)
     wait_for(
         "the group's archive",
         lambda: isinstance(call_exactly(admin, recovery.InspectReplica(0)).archive, recovery.GroupArchive),
@@ -78,6 +79,7 @@ def _check_world(admin: Admin, user: str, room: str) -> None:
         objects.GetLogPosition(group=home),
         *(objects.ListUndos(group=group) for group in admin.groups),
         players.ListErasures(group=home),
+        players.ListPlayerObjects(group=home, users=[user], kinds=[]),
         players.CloseRoom(group=host, room=room),
         players.KickUser(group=home, oid=player.oid),
     ):

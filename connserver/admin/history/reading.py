@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from heapq import merge
 from itertools import islice
 from typing import Any, Final, Protocol
 from uuid import UUID
@@ -24,9 +25,11 @@ from connserver.config.active_settings import active_config
 from connserver.errors import ClusterError
 from connserver.protocol.ids import (
     LOCALS,
+    PARTITIONS,
     ObjectId,
     format_oid,
     from_bigint,
+    local_of,
     object_id,
     partition_of,
     to_bigint,
@@ -37,6 +40,7 @@ from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ranges import stored_groups
 from partition.archive.former_states import StoredState, former_state, is_erased
 from partition.archive.redaction import REDACTED
+from partition.group.worlds.records import body_id, locator_id
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking
 from partition.objects.stored_form import DamagedObject, read_fields
@@ -70,6 +74,16 @@ SELECT DISTINCT action FROM history
 WHERE action >= %(since)s AND round <= %(round)s
     AND (oid = ANY(%(own)s) OR (user_oid = %(user)s AND user_oid <> oid AND user_oid <> 0))
 ORDER BY action DESC LIMIT %(limit)s
+"""
+READ_PAYMENTS: Final = """
+SELECT DISTINCT action FROM history
+WHERE round <= %(round)s AND (oid = %(user)s OR (user_oid = %(user)s AND user_oid <> oid AND user_oid <> 0))
+    AND (substr(action::text, 15, 1) = '8' OR called = ANY(%(handlers)s))
+ORDER BY action DESC LIMIT %(limit)s
+"""
+"""The id of a payment is a UUID of version 8. Earlier releases' payments are recognized by their handlers."""
+READ_EXISTING: Final = """
+SELECT oid FROM history WHERE oid = ANY(%(oids)s) UNION SELECT oid FROM objects WHERE oid = ANY(%(oids)s)
 """
 READ_CONDUCT: Final = """
 SELECT oid FROM objects WHERE oid BETWEEN %(first)s AND %(last)s AND kind LIKE %(kind)s
@@ -197,10 +211,31 @@ class HistoryReader:
             if len(rows) < PAGE_ROWS:
                 return
 
+    def stored_ids(self, oid: int) -> list[int]:
+        """Return an object's id, followed by those of its bodies in other partitions if it is an entity."""
+        image = self.image(oid) or next((change.before for change in self.changes(oid)), None)
+        if "entity_id" not in (fields_of(image) or {}) and self.image(locator_id(oid)) is None:
+            return [oid]
+        # Locators have no history, but an entity can have only one id in each partition.
+        local = local_of(body_id(oid, object_id((partition_of(oid) + 1) % PARTITIONS, 0)))
+        candidates = [to_bigint(object_id(partition, local)) for partition in range(PARTITIONS)]
+        bodies = self._connection.execute(READ_EXISTING, {"oids": candidates})
+        return [oid, *sorted(from_bigint(body) for (body,) in bodies)]
+
     def last_changes(self, oid: int, limit: int) -> tuple[list[Change], bool]:
-        """Return an object's last changes, oldest first, and whether there are earlier ones."""
-        newest = list(islice(self.changes(oid), limit + 1))
+        """Return an object's or entity's last changes, oldest first, and whether there are earlier ones."""
+        bodies = map(self.changes, self.stored_ids(oid))
+        # A handover can delete one body and create the next at the same time.
+        merged = merge(*bodies, key=lambda each: (each.at, each.before is None), reverse=True)
+        newest = list(islice(merged, limit + 1))
         return newest[:limit][::-1], len(newest) > limit
+
+    def last_payments(self, user: int, limit: int) -> tuple[list[Change], bool]:
+        """Return all changes of the last payments by or to a user, and whether there are earlier ones."""
+        handlers = list(self.declarations.payment_handlers)
+        arguments = {"user": to_bigint(user), "handlers": handlers, "limit": limit + 1, "round": self._round}
+        actions = [action for (action,) in self._connection.execute(READ_PAYMENTS, arguments)]
+        return self.changes_by(actions[:limit]), len(actions) > limit
 
     def last_actions(self, user: int, since: datetime | None, limit: int) -> tuple[list[Change], bool]:
         """Return all changes of a user's last actions, and whether there are earlier actions."""

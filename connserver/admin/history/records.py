@@ -52,6 +52,12 @@ class ChangeList(AdminRecord):
     more: bool
 
 
+class PaymentList(ChangeList):
+    """The changes that payments have made. `is_recorded` is false if the cluster keeps no history."""
+
+    is_recorded: bool
+
+
 class PlannedChange(AdminRecord):
     """What an undo does to an object. `object` is its title."""
 

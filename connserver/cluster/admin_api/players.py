@@ -19,7 +19,8 @@ from connserver.cluster.admin_api.base import (
     ShortText,
     UserName,
 )
-from connserver.limits import ROOM_NAME_CHARS, USER_NAME_CHARS
+from connserver.cluster.admin_api.objects import StoredObject
+from connserver.limits import ADMIN_ROWS, ROOM_NAME_CHARS, USER_NAME_CHARS
 
 RequiredUserName: TypeAlias = Annotated[
     str, Meta(min_length=1, max_length=USER_NAME_CHARS, description="the name of a user")
@@ -55,6 +56,24 @@ class ListUsers(Request[UserPage]):
     search: ShortText = ""
     after: OidCursor = ""
     limit: PageSize | None = None
+
+
+class PlayerObjects(AdminRecord):
+    """Objects that belong to players."""
+
+    objects: list[StoredObject]
+
+
+class ListPlayerObjects(Request[PlayerObjects]):
+    """List the objects in these users' partitions whose indexed field `player` has the user's name.
+
+    The result has at most ADMIN_ROWS objects of each user and kind: the newest.
+    """
+
+    command = Command("worker.player_objects", RunsOn.PRIMARY, mutates=False)
+    group: int
+    users: Annotated[list[UserName], Meta(max_length=ADMIN_ROWS)]
+    kinds: Annotated[list[ShortText], Meta(max_length=64)]
 
 
 class UserRoles(AdminRecord):

@@ -13,7 +13,16 @@ from typing import Final, Generic, ParamSpec
 
 from msgspec import convert, inspect, structs
 
-from connserver.cluster.admin_api import objects, players, plugins, recovery, status, topology, worlds
+from connserver.cluster.admin_api import (
+    incidents,
+    objects,
+    players,
+    plugins,
+    recovery,
+    status,
+    topology,
+    worlds,
+)
 from connserver.cluster.admin_api.base import Command, Handler, Request, RunsOn
 
 P = ParamSpec("P")
@@ -23,7 +32,7 @@ Arguments = Mapping[str, object]
 
 REQUEST_TYPES: Final[tuple[type[Request[object]], ...]] = tuple(
     member
-    for module in (objects, players, plugins, recovery, status, topology, worlds)
+    for module in (incidents, objects, players, plugins, recovery, status, topology, worlds)
     for member in vars(module).values()
     if isinstance(member, type) and issubclass(member, Request) and member.__module__ == module.__name__
 )

@@ -1,4 +1,4 @@
-/* The failures page: plugin incidents with their tracebacks, and parked calls. */
+/* The failures page: the plugin incidents of all machines with their tracebacks, and parked calls. */
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
@@ -45,9 +45,12 @@ export const Failures = () => html`
     <${Answer} operation="call.list" every=${POLL_MS}>${({ calls }, refresh) => html`<${Parked} calls=${calls} refresh=${refresh} />`}<//>`}
   <section aria-labelledby="incidents">
     <h2 id="incidents">Incidents</h2>
-    <${Answer} operation="incident.list" with=${{ limit: MAX_INCIDENTS }} every=${POLL_MS}>${({ incidents }) => (incidents.length
-      ? html`<${Table} caption="Incidents, newest first" head=${["error", "time", "process"]} rows=${incidents.map(rowOf)} />`
-      : html`<p class="empty">No incidents.</p>`)}<//>
+    <${Answer} operation="incident.list" with=${{ limit: MAX_INCIDENTS }} every=${POLL_MS}>${({ incidents, missing = [] }) => html`
+      ${missing.length > 0 && html`
+        <ul class="alerts">${missing.map((reason) => html`<li key=${reason}>This list is incomplete: <${Message} text=${reason} /></li>`)}</ul>`}
+      ${incidents.length
+        ? html`<${Table} caption="Incidents, newest first" head=${["error", "time", "process"]} rows=${incidents.map(rowOf)} />`
+        : html`<p class="empty">No incidents.</p>`}`}<//>
   </section>
   ${may("logs") && html`<p><a href="#/logs">View logs</a></p>`}`;
 

@@ -10,6 +10,8 @@ import { count, number } from "./words.js";
 const MAX_GROUP_ROWS = 12;
 /* With more groups than this, the map draws them as squares. */
 const MAX_GATEWAYS = 3;
+/* With more nodes than this, a narrow screen leaves out the gateways' units and addresses. */
+const MAX_WIDE_NODES = 2;
 const MOVE_MS = 900;
 const BUSY_PER_S = 100;
 
@@ -88,10 +90,10 @@ class GroupRow extends Component {
 const Gateways = ({ rows, traffic }) => html`
   ${rows.slice(0, MAX_GATEWAYS).map(({ endpoint, clients, messages_per_s: messages = 0 }) => html`
     <div class="gateway" key=${endpoint}>
-      <strong>${count(clients, "client")}</strong>
-      <span>${number(messages)} messages/s</span>
+      <strong>${number(clients)}<span class="unit"> ${clients === 1 ? "client" : "clients"}</span></strong>
+      <span>${number(messages)}<span class="unit"> messages/s</span></span>
       <${Curve} values=${traffic[endpoint] ?? []} />
-      <small>${endpoint}</small>
+      <small class="unit">${endpoint}</small>
     </div>`)}
   ${rows.length > MAX_GATEWAYS && html`<small>and ${count(rows.length - MAX_GATEWAYS, "more gateway", "more gateways")}</small>`}
   ${!rows.length && html`<small>no gateway</small>`}`;
@@ -101,7 +103,7 @@ export const LiveMap = ({ live: { status, traffic } }) => {
   const { nodes, groups, gateways } = status;
   return html`
     <div class="map-place">
-      <table class="map">
+      <table class=${nodes.length > MAX_WIDE_NODES ? "map crowded" : "map"} style=${{ "--nodes": nodes.length }}>
         <caption class="unseen">Nodes, their gateways, and the primary of each group</caption>
         <thead><tr>
           <td></td>
@@ -109,7 +111,7 @@ export const LiveMap = ({ live: { status, traffic } }) => {
         </tr></thead>
         <tbody>
           <tr class="gateways">
-            <th scope="row">Gateways</th>
+            <th scope="row">Gateways<small class="units" aria-hidden="true">clients, messages/s</small></th>
             ${nodes.map(({ name, state }) => html`
               <td class=${state}><${Gateways} rows=${gateways.filter(({ node }) => node === name)} traffic=${traffic} /></td>`)}
           </tr>
@@ -123,9 +125,9 @@ export const LiveMap = ({ live: { status, traffic } }) => {
         </tbody>
       </table>
       <p class="legend" aria-hidden="true">
-        <span class="mark primary"></span> primary, runs the plugins
-        <span class="mark copy"></span> backup, ready to take over
-        <span class="mark late"></span> backup, not ready
+        <span><span class="mark primary"></span> primary, runs the plugins</span>
+        <span><span class="mark copy"></span> backup, ready to take over</span>
+        <span><span class="mark late"></span> backup, not ready</span>
       </p>
     </div>`;
 };

@@ -28,15 +28,15 @@ const Penalty = ({ penalty, user, refresh }) => {
   return html`<${ActionButton} operation=${`user.${penalty}`} with=${{ user }} label=${`${verb} ${user}…`} ask=${ask} done=${done} then=${refresh}>${verb}…<//>`;
 };
 
-const LiftPenalty = ({ penalty, user }) => {
+const LiftPenalty = ({ penalty, user, refresh }) => {
   const { past } = PENALTIES[penalty];
   const done = ({ had }) => (had ? `${user} is no longer ${past}.` : `${user} was not ${past}.`);
-  return html`<${ActionButton} operation=${`user.un${penalty}`} with=${{ user }} variant="quiet" done=${done}>Un${penalty}<//>`;
+  return html`<${ActionButton} operation=${`user.un${penalty}`} with=${{ user }} variant="quiet" done=${done} then=${refresh}>Un${penalty}<//>`;
 };
 
 /** The buttons that mute or ban a player, and lift those penalties. */
 export const Penalties = ({ user, refresh }) => Object.keys(PENALTIES).map((penalty) => html`
-  <${Penalty} penalty=${penalty} user=${user} refresh=${refresh} /><${LiftPenalty} penalty=${penalty} user=${user} />`);
+  <${Penalty} penalty=${penalty} user=${user} refresh=${refresh} /><${LiftPenalty} penalty=${penalty} user=${user} refresh=${refresh} />`);
 
 const ReportCard = ({ entry: { name, count: reporters, reports, said }, refresh }) => html`
   <article class="card">

@@ -76,7 +76,8 @@ const Call = ({ object, refresh }) => {
 
 const ObjectPage = ({ object, refresh }) => html`
   <h1 tabindex="-1">${object.name || object.oid}</h1>
-  <p class="facts"><span>${object.kind}</span><code>${object.oid}</code></p>
+  <p class="facts"><span>${object.kind}</span><code>${object.oid}</code>
+    ${object.body && html`<span>stored in its zone's partition as <code>${object.body}</code></span>`}</p>
   <p class="buttons"><${Call} object=${object} refresh=${refresh} /><${Delete} object=${object} /></p>
   ${object.damaged
     ? html`<p class="problem">This object is damaged and cannot be read. Delete it, or restore a backup that contains it.</p>`

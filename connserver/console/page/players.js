@@ -8,6 +8,7 @@ import { History } from "./history.js";
 import { html } from "./html.js";
 import { Listing } from "./listing.js";
 import { Penalties } from "./moderation.js";
+import { PlayerDetails } from "./player_details.js";
 import { ActionButton } from "./question.js";
 import { listed } from "./words.js";
 
@@ -15,10 +16,12 @@ const Presence = ({ connected }) => html`<span class=${connected ? "on" : "off"}
 
 const Rooms = ({ rooms }) => rooms.map((room, index) => html`${index > 0 && ", "}<a href=${to(["rooms", room])}>${room}</a>`);
 
-const rowOf = ({ user, oid, connected, rooms, roles }) => ({
+const rowOf = ({ user, account, display_name: displayName, oid, connected, rooms, roles }) => ({
   key: oid,
   cells: [
     html`<a href=${to(["players", user])}>${user}</a>`,
+    account,
+    displayName,
     html`<${Presence} connected=${connected} />`,
     html`<${Rooms} rooms=${rooms} />`,
     listed(roles),
@@ -28,7 +31,7 @@ const rowOf = ({ user, oid, connected, rooms, roles }) => ({
 export const Players = ({ query }) => html`
   <h1 tabindex="-1">Players</h1>
   <${Listing} operation="user.list" part="users" what="player" search=${query.search ?? ""}
-    head=${["name", "", "rooms", "roles"]} row=${rowOf} empty="No players yet." />`;
+    head=${["login name", "account", "display name", "", "rooms", "roles"]} row=${rowOf} empty="No players yet." />`;
 
 const Kick = ({ user, refresh }) => {
   const ask = {
@@ -83,9 +86,21 @@ const Delete = ({ user }) => {
   return html`<${ActionButton} operation="user.delete" with=${{ user }} ask=${ask} done=${done} then=${leave}>Delete…<//>`;
 };
 
-const PlayerPage = ({ player, refresh }) => {
-  const { user, oid, connected, rooms, roles } = player;
+const Namesakes = ({ user }) => html`
+  <ul class="alerts"><li>
+    Other players also go by the name ${user}. Before you act on a complaint, <a href=${to(["players"], { search: user })}>check whom it means</a>.
+  </li></ul>`;
+
+/** Every action names the player by login name, which nobody else can take. */
+const PlayerPage = ({ details, refresh }) => {
+  const { user, account, display_name: displayName, oid, connected, rooms, roles } = details.player;
   return html`
+    ${details.namesakes.length > 0 && html`<${Namesakes} user=${user} />`}
+    <p class="facts">
+      <span>login name <code>${user}</code></span>
+      ${account && html`<span>account <code>${account}</code></span>`}
+      ${displayName && html`<span>display name <code>${displayName}</code></span>`}
+    </p>
     <p class="facts">
       <${Presence} connected=${connected} />
       ${rooms.length > 0 && html`<span>in <${Rooms} rooms=${rooms} /></span>`}
@@ -98,6 +113,7 @@ const PlayerPage = ({ player, refresh }) => {
       <${Export} user=${user} />
       <${Delete} user=${user} />
     </p>
+    <${PlayerDetails} details=${details} />
     <section aria-labelledby="fields">
       <h2 id="fields">Stored data</h2>
       <${Answer} operation="object.get" with=${{ oid }}>${(object, load) => html`<${Fields} object=${object} refresh=${load} />`}<//>
@@ -109,4 +125,4 @@ const PlayerPage = ({ player, refresh }) => {
 export const Player = ({ name }) => html`
   <p class="back"><a href="#/players">Players</a></p>
   <h1 tabindex="-1">${name}</h1>
-  <${Answer} operation="user.get" with=${{ user: name }}>${(player, refresh) => html`<${PlayerPage} player=${player} refresh=${refresh} />`}<//>`;
+  <${Answer} key=${name} operation="user.show" with=${{ user: name }}>${(details, refresh) => html`<${PlayerPage} details=${details} refresh=${refresh} />`}<//>`;

@@ -90,6 +90,19 @@ def player(number: int) -> Json:
     return rows_of_one(names, f"player-{number}", f"{number:016x}", is_online, rooms, [])
 
 
+def details(given: Json) -> Json:
+    names = {"user": given["user"], "account": "mallory", "display_name": "Sharky"}
+    return {
+        "player": {**player(7), **names, "roles": ["builder"]},
+        "namesakes": ["ben"],
+        "penalties": rows("penalty is_active until because by", ("ban", True, None, "sold gold", "anna")),
+        "identities": rows("provider subject linked_at", ("https://id.example", "1087", BEGIN)),
+        "has_paid": True,
+        "purchases": rows("at purchase", (BEGIN, {"id": "1000000123", "gems": 100})),
+        "avatars": rows("world oid zone", ("land", f"{9:016x}", "land:meadow:0:1")),
+    }
+
+
 def rows_of_one(names: str, *values: Any) -> Json:
     return rows(names, values)[0]
 
@@ -213,7 +226,12 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
     "resources": lambda _: CAPACITY,
     "method.list": lambda _: {"methods": METHODS},
     "user.list": listed(player, "player-", PLAYERS, "users"),
-    "user.get": lambda given: {**player(7), "user": given["user"], "roles": ["builder"]},
+    "user.show": details,
+    "user.payments": lambda _: {
+        "changes": [{**change(1), "called": "shop.pay"}],
+        "more": False,
+        "is_recorded": True,
+    },
     "user.reports": lambda _: {
         "reports": [
             {

@@ -9,9 +9,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from tests.console.page import answers
 from tests.console.page.answers import PLAN, alert, change, drilled, status, thing
 from tests.console.page.canned import CannedConsole
 from tests.console.page.tab import Tab
@@ -275,6 +277,41 @@ def test_the_overview_shows_problems_and_moving_groups(tab: Tab, console: Canned
     tab.sees("1,024 groups")
     tab.sees("Cluster is healthy")
     assert tab.run("document.querySelectorAll('main *').length") < 200
+
+
+def test_the_map_of_five_nodes_fits_a_phone(tab: Tab, console: CannedConsole) -> None:
+    with patch.object(answers, "NODES", ("n1", "n2", "n3", "n4", "n5")):
+        console.status = status()
+    console.status["nodes"][-1]["state"] = "unreachable"
+    tab.look(width=360, height=1200)
+    tab.sees("n5")
+    overflows = "filter(cell => cell.scrollWidth > cell.clientWidth).map(cell => cell.innerText)"
+    assert (
+        tab.run(f"[...document.querySelectorAll('html, .map-place, .map th, .gateways td')].{overflows}")
+        == []
+    )
+
+
+def test_a_players_page_shows_what_support_needs(tab: Tab) -> None:
+    go(tab, "#/players/ann")
+    for text in (
+        "mallory",
+        "Sharky",
+        "also go by",
+        "sold gold",
+        "https://id.example",
+        "1000000123",
+        "shop.pay",
+    ):
+        tab.sees(text)
+    tab.press("Avatar in land")
+    tab.until(f"location.hash === '#/objects/{9:016x}'")
+
+
+def test_the_failures_page_says_whose_incidents_are_missing(tab: Tab, console: CannedConsole) -> None:
+    console.answers["incident.list"] = lambda _: {"incidents": [], "missing": ["n3 is dead"]}
+    go(tab, "#/failures")
+    tab.sees("This list is incomplete: n3 is dead")
 
 
 def test_searching_a_million_objects(tab: Tab, console: CannedConsole) -> None:
