@@ -20,7 +20,7 @@ from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import StoredObject
 from connserver.cluster.admin_api.worlds import ListZones
 from connserver.config.active_settings import active_config
-from connserver.errors import NotFound
+from connserver.errors import ClusterError, NotFound
 from connserver.protocol.ids import named_id, parse_oid
 
 if TYPE_CHECKING:
@@ -70,12 +70,37 @@ class PlayerDetails(AdminRecord):
     has_paid: bool
     purchases: list[PurchaseRow]
     avatars: list[AvatarRow]
+    problem: str = ""
+    """Why nothing but `player` could be read, if so."""
 
 
 @operation("user.show", VIEWER, Effect.READS)
 def show_user(admin: Admin, user: Name) -> PlayerDetails:
     """Describe a player's penalties, identities, purchases and avatars. Raises NotFound."""
     player = get_user(admin, user)
+    try:
+        return _read_details(admin, player)
+    except ClusterError as error:
+        # Moderators must still reach the player's page during an upgrade, or while another group is down.
+        is_older = "unknown command" in str(error)
+        problem = "the player's group runs an earlier release" if is_older else str(error)
+        return PlayerDetails(player, [], [], [], False, [], [], problem)
+
+
+@operation("user.payments", VIEWER, Effect.READS)
+def list_payments(admin: Admin, user: Name, limit: Limit = 50) -> PaymentList:
+    """List the changes of a player's last payments, from the history. Webhooks leave no other record."""
+    from connserver.admin.history.reading import open_history
+    from connserver.admin.history.records import PaymentList, change_row
+
+    if not active_config(admin.config).storage.history_days:
+        return PaymentList([], more=False, is_recorded=False)
+    with admin.retrying() as retrying, open_history(retrying) as history:
+        changes, more = history.last_payments(named_id("user", identify_user(retrying, user)), limit)
+    return PaymentList([change_row(change) for change in changes], more, is_recorded=True)
+
+
+def _read_details(admin: Admin, player: User) -> PlayerDetails:
     kinds = read_part_kinds(admin, player.group)
     conducts, records, deliveries = (
         read_player_objects(admin, [player.user], names)
@@ -92,19 +117,6 @@ def show_user(admin: Admin, user: Name) -> PlayerDetails:
         purchases=sorted(purchases, key=lambda row: row.at),
         avatars=list(_avatars(admin, player)),
     )
-
-
-@operation("user.payments", VIEWER, Effect.READS)
-def list_payments(admin: Admin, user: Name, limit: Limit = 50) -> PaymentList:
-    """List the changes of a player's last payments, from the history. Webhooks leave no other record."""
-    from connserver.admin.history.reading import open_history
-    from connserver.admin.history.records import PaymentList, change_row
-
-    if not active_config(admin.config).storage.history_days:
-        return PaymentList([], more=False, is_recorded=False)
-    with admin.retrying() as retrying, open_history(retrying) as history:
-        changes, more = history.last_payments(named_id("user", identify_user(retrying, user)), limit)
-    return PaymentList([change_row(change) for change in changes], more, is_recorded=True)
 
 
 def _penalties(conduct: StoredObject) -> Iterator[PenaltyRow]:

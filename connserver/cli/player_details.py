@@ -60,6 +60,9 @@ def _describe(details: PlayerDetails) -> Iterator[tuple[str, str]]:
     yield "object", player.oid
     yield "client", "connected" if player.connected else "away"
     yield "roles", ", ".join(player.roles) or "none"
+    if details.problem:
+        yield "warning", f"penalties, identities and purchases cannot be read: {details.problem}"
+        return
     for name in ("ban", "mute"):
         penalties = [_describe_penalty(row) for row in details.penalties if row.penalty == name]
         yield name, "; ".join(penalties) or "none"

@@ -5,7 +5,7 @@ import { Answer } from "./answer.js";
 import { may } from "./api.js";
 import { Fields } from "./fields.js";
 import { History } from "./history.js";
-import { html } from "./html.js";
+import { ErrorMessage, html } from "./html.js";
 import { Listing } from "./listing.js";
 import { Penalties } from "./moderation.js";
 import { PlayerDetails } from "./player_details.js";
@@ -113,7 +113,9 @@ const PlayerPage = ({ details, refresh }) => {
       <${Export} user=${user} />
       <${Delete} user=${user} />
     </p>
-    <${PlayerDetails} details=${details} />
+    ${details.problem
+      ? html`<${ErrorMessage} text=${`Penalties, identities and payments cannot be read: ${details.problem}`} refresh=${refresh} />`
+      : html`<${PlayerDetails} details=${details} />`}
     <section aria-labelledby="fields">
       <h2 id="fields">Stored data</h2>
       <${Answer} operation="object.get" with=${{ oid }}>${(object, load) => html`<${Fields} object=${object} refresh=${load} />`}<//>

@@ -22,7 +22,7 @@ from connserver.parts import passwords
 from connserver.protocol.names import default_display_name
 from partition.testing import Client, TestWorld
 from tests.support.accounts import open_as, register
-from tests.support.operator import operator
+from tests.support.operator import WorldAdmin, operator
 from tests.unit.connserver.parts.accounts.game import ISSUER, connect, new_game
 
 
@@ -167,3 +167,19 @@ def test_a_player_is_shown_with_penalties_identities_and_purchases(world: TestWo
     assert f"identity      {ISSUER} 1087, linked " in shown
     assert '{"id": "first"}' in shown and "second" not in shown
     assert json.loads(run(world, "user", "show", "bob", "--json").stdout)["penalties"] == []
+
+
+def test_names_are_resolved_by_workers_of_the_previous_release(world: TestWorld) -> None:
+    ann, answer = shown_as(register(world, "ann"), "Annie"), WorldAdmin.answer
+
+    def answer_as_before(admin: WorldAdmin, command: str, arguments: dict[str, Any]) -> object:
+        if command in ("worker.player_objects", "worker.zones"):
+            raise ClusterError(f"unknown command {command!r}")
+        result = answer(admin, command, arguments)
+        if command == "worker.kinds":
+            del result["cs.details"]
+        return result
+
+    with patch.object(WorldAdmin, "answer", answer_as_before):
+        assert "runs an earlier release" in run(world, "user", "show", "Annie").stdout
+        assert run(world, "user", "role", "ann", "--add", "x").stdout == f"{ann.user}: x\n"
