@@ -21,13 +21,14 @@ def choose_user(
 ) -> str:
     """Return the login name that `name` means. Raises `AmbiguousName`.
 
-    If the command `harms` the player, even a login name is ambiguous while another player displays it. If it
-    `is_irreversible`, a display name must be confirmed at a terminal: a script may mean a user who does not
+    If the command `harms` the player, a person at a terminal is stopped while another player displays that
+    login name; for a script, an existing login name always means that user. If it `is_irreversible`,
+    a display name must be confirmed at a terminal: a script may mean a user who does not
     exist yet or any more, and whose name anybody can take.
     """
     if is_login:
         return name
-    player = resolve_user(cluster, name, is_strict=harms)
+    player = resolve_user(cluster, name, is_strict=harms and at_terminal())
     if player.user in name_forms(name):
         return player.user
     if is_irreversible and login_name_of(cluster, name) != player.user:

@@ -97,9 +97,15 @@ def test_a_name_that_two_players_have_changes_nothing(world: TestWorld, command:
 
 def test_an_impostor_cannot_get_a_readable_login_name_banned(open_world: TestWorld) -> None:
     ann, impostor = open_world.login("ann"), shown_as(open_world.login("bob"), "Ann")
-    assert "for ann, add --login" in str(run(open_world, "user", "ban", "ann").exception)
+    assert "for ann, add --login" in str(run(open_world, "user", "ban", "ann", typed="").exception)
     assert not ann.closed and show_user(operator(open_world), "ann").namesakes == ["bob"]
-    assert run(open_world, "user", "ban", "ann", "--login").exit_code == 0
+    assert run(open_world, "user", "ban", "ann", "--login", typed="").exit_code == 0
+    assert ann.closed and not impostor.closed
+
+
+def test_a_script_keeps_acting_on_a_login_name_that_another_player_displays(open_world: TestWorld) -> None:
+    ann, impostor = open_world.login("ann"), shown_as(open_world.login("bob"), "Ann")
+    assert run(open_world, "user", "ban", "ann").exit_code == 0
     assert ann.closed and not impostor.closed
 
 
