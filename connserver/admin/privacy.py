@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from connserver.admin.client import Admin
+from connserver.admin.entities import stored_id
 from connserver.admin.methods import call_method, parse_reply
 from connserver.admin.operations import Effect, Name, operation
 from connserver.admin.roles import OPERATOR
@@ -65,7 +66,6 @@ class _Collected(AdminRecord):
 @operation("user.export", OPERATOR, Effect.READS)
 def export_user(admin: Admin, user: Name) -> Export:
     """Collect a user's data, as described in `partition.callbacks.exports`."""
-    from partition.callbacks.arguments import NAME_ARGUMENT
     from partition.callbacks.exports import COLLECT, value_of
 
     oid = named_id("user", require_user(admin, identify_user(admin, user)).user)
@@ -75,18 +75,34 @@ def export_user(admin: Admin, user: Name) -> Export:
         )
     collected = parse_reply(call_method(admin, oid, COLLECT, {}), _Collected)
     for call in collected.pending:
-        fields = dict(call.arguments)
-        name = fields.pop(NAME_ARGUMENT, "")
+        collected.export.data[call.section][call.key] = value_of(_collect_part(admin, call))
+    return collected.export
+
+
+def _collect_part(admin: Admin, call: _PendingCall) -> object:
+    """Run one call of an export, also on an avatar that is in another partition or crosses a border
+    meanwhile.
+    """
+    from partition.callbacks.arguments import NAME_ARGUMENT
+
+    fields = dict(call.arguments)
+    name = fields.pop(NAME_ARGUMENT, "")
+    oid = call.target
+    while True:
         request = CallMethodIfExists(
-            group=admin.groups.of(parse_oid(call.target)),
-            oid=call.target,
+            group=admin.groups.of(parse_oid(oid)),
+            oid=oid,
             method=call.method,
             fields=fields,
             name=name,
             operator=admin.operator.name,
         )
-        collected.export.data[call.section][call.key] = value_of(admin.call(request).returned)
-    return collected.export
+        returned = admin.call(request).returned
+        if returned is not None:
+            return returned
+        tried, oid = oid, stored_id(admin, parse_oid(call.target))
+        if oid == tried:
+            return None
 
 
 @operation("user.delete", OPERATOR, Effect.DISRUPTS)

@@ -1,10 +1,15 @@
 """An entity's ID leads operators to its body in any partition."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from connserver.admin.entities import RemoteEntity
 from connserver.admin.objects import get_object, put_object
 from connserver.admin.player_details import show_user
+from connserver.admin.privacy import export_user
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.feature_levels import KNOWN
 from connserver.errors import NotFound
 from partition.testing import TestWorld
 from tests.support.operator import operator
@@ -24,3 +29,16 @@ def test_an_avatar_is_read_and_written_wherever_it_is():
     assert isinstance(after, RemoteEntity) and after.body != before.body and after.fields["gold"] == 77
     with pytest.raises(NotFound):
         get_object(admin, before.body)
+
+
+def test_an_export_includes_an_avatar_that_is_in_a_zone(monkeypatch):
+    world = TestWorld([realm().plugin], 4)
+    enter(world, "ann")
+    admin = operator(world)
+    call = admin.call
+    level = SimpleNamespace(level=KNOWN)
+    monkeypatch.setattr(
+        admin, "call", lambda request: level if isinstance(request, GetStatus) else call(request)
+    )
+    (section,) = export_user(admin, "ann").data.values()
+    assert section["hero"]["fields"]["name"] == "ann"
