@@ -52,6 +52,7 @@ def test_the_readme_quotes_the_present_figures() -> None:
     readme = " ".join((ROOT / "README.md").read_text().split())
     for quoted in (
         f"use {cores} cores, {times_colyseus} times as much as on Colyseus",
+        f"carries 800 players on {cells['800'][0]} cores",
         f"acknowledged in {write_ms} ms (median)",
         f"killed worker is replaced in {pause_ms('worker')} ms",
         f"killed node in {pause_ms('node')} ms (median)",
