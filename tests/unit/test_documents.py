@@ -65,3 +65,11 @@ def test_the_readme_quotes_the_present_figures() -> None:
 def test_paths_of_the_source_exist(page: Path) -> None:
     missing = [path for path in SOURCE.findall(without_code(page)) if not (ROOT / path).exists()]
     assert not missing
+
+
+@pytest.mark.parametrize("script", [".ci/run", "scripts/try-oldest", "scripts/try-python"])
+def test_the_tests_that_a_script_names_exist(script: str) -> None:
+    """pytest runs nothing at all if one of its paths is missing."""
+    paths = re.findall(r"\btests/[\w/]+(?:\.py)?(?![\w/{])", (ROOT / script).read_text())
+    assert paths
+    assert not [path for path in paths if not (ROOT / path).exists()]
