@@ -90,7 +90,7 @@ def test_a_vote_for_a_view_is_void_in_the_next() -> None:
 
 def test_a_finished_recovery_clears_the_problem() -> None:
     replica = formed().replica("n3")
-    replica.alert("two replicas lost their disks")
+    replica.alert("two replicas lost their disks", needs_recovery=True)
     assert replica.problem
     replica.finish_recovery()
     assert not replica.problem
@@ -160,7 +160,7 @@ def test_a_new_era_clears_the_problem() -> None:
         stage.isolate(name)
     stage.run(600)
     replica = stage.replica("n1")
-    replica.alert("two replicas lost their disks: see `cs-cluster recover`")
+    replica.alert("two replicas lost their disks: see `cs-cluster recover`", needs_recovery=True)
     assert stage.begin_era("n1") == "" and not replica.problem
 
 

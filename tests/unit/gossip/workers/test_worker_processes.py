@@ -175,7 +175,8 @@ def test_every_field_of_a_report_reaches_the_record() -> None:
     samples = {int: 7, str: "x", list: [{"name": "x"}]}
     defaults = asdict(WorkerReport(0, 0, 0, "", ""))
     del defaults["group"], defaults["is_loading"]
-    values = {name: samples[type(default)] for name, default in defaults.items()} | {"groups": [0, 100]}
+    values = {name: samples[type(default)] for name, default in defaults.items()}
+    values |= {"groups": [0, 100], "reserved": [0, 50, 100]}
     worker = WorkerProcess(b"", Mock(), WorkerRecord(0, 100, "", 0, "loading", 0, 0, "", "", []))
     worker.report(WorkerReport(0, **values))
     added_by_gossip = {"group": 0, "pid": 100, "endpoint": "", "grant": 0, "state": "ready"}
