@@ -13,10 +13,8 @@ from typing import Any
 from gossip.alerts.registry import SEVERITIES
 from tests.support import shared
 
-QUICK_SUITE = frozenset(
-    {"group-moving", "operation-blocked", "settings-differ", "settings-wait", "storage-behind"}
-)
-"""Alerts that only simulated nodes raise. The slow suite raises all others with real processes."""
+QUICK_SUITE = frozenset({"group-moving", "operation-blocked", "storage-behind"})
+"""Alerts that the quick suite raises, on simulated nodes. The slow suite raises all others."""
 
 
 def _folder() -> Path:
