@@ -61,10 +61,10 @@ class AvatarRow(AdminRecord):
 
 
 class PlayerDetails(AdminRecord):
-    """A player. `namesakes`: other players who have chosen this player's login name as a name."""
+    """A player. `name_conflicts`: other players who have chosen this player's login name as a name."""
 
     player: User
-    namesakes: list[str]
+    name_conflicts: list[str]
     penalties: list[PenaltyRow]
     identities: list[IdentityRow]
     has_paid: bool
@@ -107,10 +107,10 @@ def _read_details(admin: Admin, player: User) -> PlayerDetails:
         for names in (kinds.conducts, kinds.account_records, kinds.deliveries)
     )
     purchases = [PurchaseRow(iso_time(each.fields["at"]), each.fields["purchase"]) for each in deliveries]
-    namesakes = [] if is_player_name(player.user) else find_by_chosen_name(admin, kinds, player.user)
+    name_conflicts = [] if is_player_name(player.user) else find_by_chosen_name(admin, kinds, player.user)
     return PlayerDetails(
         player=player,
-        namesakes=[name for name in namesakes if name != player.user],
+        name_conflicts=[name for name in name_conflicts if name != player.user],
         penalties=[row for conduct in conducts for row in _penalties(conduct)],
         identities=[row for record in records for row in _identities(record)],
         has_paid=bool(purchases) or any(record.fields.get("has_paid") for record in records),

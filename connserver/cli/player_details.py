@@ -55,8 +55,11 @@ def _describe(details: PlayerDetails) -> Iterator[tuple[str, str]]:
     yield "login name", player.user
     yield "account name", player.account or "none"
     yield "display name", player.display_name or "none"
-    if details.namesakes:
-        yield "warning", f"other players also go by the name {player.user}: {', '.join(details.namesakes)}"
+    if details.name_conflicts:
+        yield (
+            "warning",
+            f"other players also go by the name {player.user}: {', '.join(details.name_conflicts)}",
+        )
     yield "object", player.oid
     yield "client", "connected" if player.connected else "away"
     yield "roles", ", ".join(player.roles) or "none"

@@ -86,7 +86,7 @@ const Delete = ({ user }) => {
   return html`<${ActionButton} operation="user.delete" with=${{ user }} ask=${ask} done=${done} then=${leave}>Delete…<//>`;
 };
 
-const Namesakes = ({ user }) => html`
+const NameConflicts = ({ user }) => html`
   <ul class="alerts"><li>
     Other players also go by the name ${user}. Before you act on a complaint, <a href=${to(["players"], { search: user })}>check whom it means</a>.
   </li></ul>`;
@@ -95,7 +95,7 @@ const Namesakes = ({ user }) => html`
 const PlayerPage = ({ details, refresh }) => {
   const { user, account, display_name: displayName, oid, connected, rooms, roles } = details.player;
   return html`
-    ${details.namesakes.length > 0 && html`<${Namesakes} user=${user} />`}
+    ${details.name_conflicts.length > 0 && html`<${NameConflicts} user=${user} />`}
     <p class="facts">
       <span>login name <code>${user}</code></span>
       ${account && html`<span>account <code>${account}</code></span>`}

@@ -94,7 +94,7 @@ def details(given: Json) -> Json:
     names = {"user": given["user"], "account": "mallory", "display_name": "Sharky"}
     return {
         "player": {**player(7), **names, "roles": ["builder"]},
-        "namesakes": ["ben"],
+        "name_conflicts": ["ben"],
         "penalties": rows("penalty is_active until because by", ("ban", True, None, "sold gold", "anna")),
         "identities": rows("provider subject linked_at", ("https://id.example", "1087", BEGIN)),
         "has_paid": True,

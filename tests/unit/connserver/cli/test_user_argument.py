@@ -98,7 +98,7 @@ def test_a_name_that_two_players_have_changes_nothing(world: TestWorld, command:
 def test_an_impostor_cannot_get_a_readable_login_name_banned(open_world: TestWorld) -> None:
     ann, impostor = open_world.login("ann"), shown_as(open_world.login("bob"), "Ann")
     assert "for ann, add --login" in str(run(open_world, "user", "ban", "ann", typed="").exception)
-    assert not ann.closed and show_user(operator(open_world), "ann").namesakes == ["bob"]
+    assert not ann.closed and show_user(operator(open_world), "ann").name_conflicts == ["bob"]
     assert run(open_world, "user", "ban", "ann", "--login", typed="").exit_code == 0
     assert ann.closed and not impostor.closed
 
@@ -109,14 +109,14 @@ def test_a_script_keeps_acting_on_a_login_name_that_another_player_displays(open
     assert ann.closed and not impostor.closed
 
 
-def test_the_name_of_an_erased_offender_does_not_lead_to_a_namesake(open_world: TestWorld) -> None:
+def test_the_name_of_an_erased_offender_does_not_lead_to_another_player(open_world: TestWorld) -> None:
     open_world.login("eve")
-    namesake = shown_as(open_world.login("bob"), "Eve")
+    bob = shown_as(open_world.login("bob"), "Eve")
     mute_user(operator(open_world), "eve")
     erase_user(operator(open_world), "eve", timeout_s=0)
     open_world.advance(5)
     assert "several players" in str(run(open_world, "user", "ban", "eve").exception)
-    assert ban_user(operator(open_world), "eve").user == "eve" and not namesake.closed
+    assert ban_user(operator(open_world), "eve").user == "eve" and not bob.closed
 
 
 @pytest.mark.parametrize("command", ["role --add admin", "delete --yes", "export"])
