@@ -57,11 +57,11 @@ def colyseus(script: Path, port: int) -> Iterator[ServerProcesses]:
             node.terminate()
 
 
-def cs_cluster(file: Path, *words: str) -> str:
+def cs_cluster(file: Path, *words: str, check: bool = True) -> str:
     """Run a command on the cluster of this file, whose state is beside it, and return the output."""
     command = [sys.executable, "-P", "-m", "connserver.cli", "--cluster", str(file)]
     command += ["--state-dir", str(file.parent / "state"), *words]
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return subprocess.run(command, check=check, stdout=subprocess.PIPE, text=True).stdout
 
 
 def status(file: Path) -> Any:
