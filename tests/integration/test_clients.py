@@ -108,7 +108,7 @@ def scenario(cluster: Cluster, encoding: Encoding, user: str, room: str) -> Iter
         yield voice.good("room.leave", room=room, id=6)
         yield voice.good("logout", id=7)
         with pytest.raises((Closed, ConnectionClosed)):
-            while voice.receive()["msg"] == "goodbye":
+            while "status" not in voice.receive():
                 pass
 
 
@@ -432,14 +432,20 @@ def test_a_client_with_a_small_buffer(cluster: Cluster, encoding: Encoding) -> N
                     numbers.append(message.pop("#"))
                     return message
 
+        def next_named(msg: str) -> Any:
+            """A sample plugin adds each user to a room, whose state can overtake even the login reply."""
+            while (message := receive())["msg"] != msg:
+                assert message["msg"] == "keepalive" or message.get("room") == "world:z0", message
+            return message
+
         send(msg="hello", numbers=True, unread_bytes=16_384)
-        assert receive()["protocol"] == 1
+        assert next_named("hello")["protocol"] == 1
         send(msg="login", user=f"engine{int(encoding)}", id=1)
-        assert receive()["status"] == 0
+        assert next_named("login")["status"] == 0
         send(msg="room.join", room=room, history=5, id=2)
-        messages = [receive() for _ in range(7)]  # one is the state of a room that a sample plugin has
-        assert [one["text"] for one in messages if one["msg"] == "room.message"] == texts
-    assert numbers == list(range(1, 10))
+        assert next_named("room.join")["status"] == 0
+        assert [next_named("room.message")["text"] for _ in texts] == texts
+    assert numbers == list(range(1, len(numbers) + 1))
 
 
 def test_the_websocket_client_package_talks_to_a_raw_socket(cluster: Cluster) -> None:
@@ -469,7 +475,9 @@ def test_the_websocket_client_package_talks_to_a_raw_socket(cluster: Cluster) ->
                 pass
             assert (event["msg"], event["seq"], event["from"]) == ("room.message", 2, "plain")
         client.ping("x")
-        assert client.recv_data_frame(control_frame=True)[1].opcode == websocket.ABNF.OPCODE_PONG
+        while (frame := client.recv_data_frame(control_frame=True)[1]).opcode != websocket.ABNF.OPCODE_PONG:
+            pass
+        assert frame.data == b"x"
     finally:
         client.close()
 

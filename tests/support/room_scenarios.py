@@ -50,6 +50,8 @@ class Played:
         """The last one."""
         self.open: list[int] = []
         """The requests without an answer, as the client has told last."""
+        self.early: list[Step] = []
+        """Events that overtake the next reply to a login or a resume."""
 
     async def handle(self, socket: ServerConnection) -> None:
         self.socket, self.number = socket, None
@@ -68,6 +70,8 @@ class Played:
                 self.has_expired = False
                 await self.say({"msg": msg, "status": 1, "error": "session_expired", "reason": "too late"})
             case "login" | "session.resume" | "logout" | "hello" as msg if "id" not in message:
+                while self.early and msg != "hello":
+                    await self.say(self.early.pop(0))
                 again = {"login_again_s": 0} if message.get("user") == BRIEF else {}
                 await self.say(
                     {"msg": msg, "status": 0, "user": self.user, "oid": "0a", "resume": "t", **again}
@@ -117,6 +121,9 @@ async def carry_out(
         case "say":
             await played.say(*step["messages"])
             return await driver.do({"do": "call", "as": "a", "method": "ping"})
+        case "overtake":
+            played.early += step["messages"]
+            return {"ok": {}}
         case "reply":
             asked = await played.asked.get()
             assert asked["msg"] == step["msg"], asked
