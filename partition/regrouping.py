@@ -90,7 +90,7 @@ def regrouped(
         outbox = Outbox(objects, first)
         for body in calls.get(group, ()):
             outbox.send(group, body)
-        changed.update((image.oid, image) for image in new if image is not counter)
+        changed.update((image.oid, image) for image in new if image != counter)
     return list(changed.values())
 
 

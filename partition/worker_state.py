@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
 
@@ -24,10 +24,11 @@ from partition.archived_groups import split_again
 from partition.objects.groups import GROUPS, groups_in, known_groups
 from partition.objects.rounds import stored_round
 from partition.objects.store import Store
+from partition.reclaimer import Reclaimer
 from partition.serving.backup import Backup
 from partition.state_loading import LoadedState, StateLoader
 
-TakeSnapshot = Callable[[Callable[[int, list[Image]], None]], None]
+TakeSnapshot = Callable[[Callable[[int, Iterable[Image]], None]], None]
 """Calls a function with the complete committed state and its op, as soon as possible."""
 
 log = telemetry.get_logger(__name__)
@@ -77,6 +78,7 @@ class WorkerState:
         self._required = (0, 0)
         self._view = 0
         self._task: asyncio.Task[None] | None = None
+        self._reclaimer = Reclaimer(loop, lambda: self.backup)
         self._loader = StateLoader(
             loop,
             context,
@@ -159,7 +161,7 @@ class WorkerState:
         archiver.start()
         if loaded.op != loaded.archived:
             # it is not known which of these objects the archive lacks
-            archiver.readd_all(loaded.op, list(loaded.store))
+            archiver.readd_all(loaded.op, loaded.store.snapshot())
         return archiver
 
     def _waiting(self, why: str, code: str) -> None:
@@ -206,7 +208,7 @@ class WorkerState:
         assert self.backup is not None
         store = self.backup.store
         image = next(store.images(GROUPS), None)
-        if image is self._groups:
+        if image == self._groups:
             return False
         self._groups = image
         self.backup.keep_partitions(*known_groups(store, self._config.groups).partitions(self._group))
@@ -237,6 +239,7 @@ class WorkerState:
         """Stop the archiver. A primary flushes it first, unless `quickly`: the other replicas have the data
         too.
         """
+        self._reclaimer.stop()
         if self._task is not None:
             self._task.cancel()
         if self.archiver is None:

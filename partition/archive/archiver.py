@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from math import inf
 
 import psycopg
@@ -111,7 +111,7 @@ class Archiver:
                     self._sleeps_until = 0.0
                     self._changed.notify()
 
-    def readd_all(self, op: int, images: Sequence[Image]) -> None:
+    def readd_all(self, op: int, images: Iterable[Image]) -> None:
         """Add the complete committed state as of the last operation, after WentBack or Overflowed."""
         with self._changed:
             self._machine.readd_all(op, images, time.monotonic())

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import enum
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from math import inf
 
 from msgspec.structs import replace
@@ -173,7 +173,7 @@ class ArchiveMachine:
         if self._dirty.size + self._in_flight.size > self._limit:
             self._drop_images(Overflowed(op))
 
-    def readd_all(self, op: int, images: Sequence[Image], now: float) -> None:
+    def readd_all(self, op: int, images: Iterable[Image], now: float) -> None:
         """Add the complete committed state as of `op`, the last operation added or a later one.
 
         The images are not inspected, because there may be millions and the worker is waiting.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Literal
 
 from msgspec import Struct
@@ -83,7 +83,7 @@ class Write(Struct, frozen=True):
     op: int
     view: int
     expected_op: int
-    images: Sequence[Image]
+    images: Iterable[Image]
     whole: bool
     round: int = 0
     causes: Sequence[Causes] | None = None

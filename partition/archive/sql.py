@@ -6,7 +6,7 @@ until the commit. A snapshot reads rows, view and `archived_op` in one REPEATABL
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -190,7 +190,7 @@ def write(
     return Written(current_round)
 
 
-def _insert_new_groups(connection: BoundedConnection, group: int, last: int, images: Sequence[Image]) -> None:
+def _insert_new_groups(connection: BoundedConnection, group: int, last: int, images: Iterable[Image]) -> None:
     """If the group was split, reassign its last partitions, with their rows, to the new groups."""
     if any(image.kind in (GROUPS, NEXT) for image in images):
         connection.execute(BEGIN_ROUNDS)
@@ -255,7 +255,7 @@ def _write_rows(connection: BoundedConnection, request: Write, ranges: tuple[tup
 
 
 def _find_deleted(
-    connection: BoundedConnection, images: Sequence[Image], ranges: tuple[tuple[int, int], ...]
+    connection: BoundedConnection, images: Iterable[Image], ranges: tuple[tuple[int, int], ...]
 ) -> list[int]:
     """Return the group's ids in `objects` that are not among `images`, and clear its rows in `newer`."""
     # The lock keeps a round from completing, which would change `objects` during the comparison.
@@ -351,14 +351,14 @@ class Snapshot:
             for low, high in bigint_ranges(self.first_partition, self.last_partition):
                 if since:
                     for rows in self._read(READ_SINCE, low, high, since):
-                        yield [_image(row) for row in rows]
+                        yield _images(rows)
                     continue
                 changed: set[int] = set()
                 for rows in self._read(READ_NEWER, low, high):
                     changed.update(row[0] for row in rows)
-                    yield [_image(row) for row in rows if row[3] is not None]
+                    yield _images([row for row in rows if row[3] is not None])
                 for rows in self._read(READ_OBJECTS, low, high):
-                    yield [_image(row) for row in rows if row[0] not in changed]
+                    yield _images([row for row in rows if row[0] not in changed] if changed else rows)
 
     def _read(self, statement: str, *arguments: int) -> Iterator[list[TupleRow]]:
         with self._connection.cursor(name="snapshot", binary=True) as cursor:
@@ -366,7 +366,7 @@ class Snapshot:
             count = FIRST_ROWS
             while rows := cursor.fetchmany(count):
                 yield rows
-                size = sum(len(row[3] or b"") for row in rows) // len(rows)
+                size = sum([len(row[3] or b"") for row in rows]) // len(rows)
                 count = min(2 * count, ARCHIVE_STATEMENT_BYTES // (size + 1) + 1, ARCHIVE_STATEMENT_ROWS)
 
 
@@ -381,8 +381,9 @@ def _next_groups(connection: BoundedConnection, group: int) -> Image:
     raise StorageError(f"the archive has no partition group {group}; is this the cluster's database?")
 
 
-def _image(row: TupleRow) -> Image:
-    return Image(from_bigint(row[0]), *row[1:])
+def _images(rows: list[TupleRow]) -> list[Image]:
+    """`from_bigint` is inlined, because this runs for millions of rows when a worker starts."""
+    return [Image(oid & 0xFFFF_FFFF_FFFF_FFFF, kind, schema, data) for oid, kind, schema, data in rows]
 
 
 @contextmanager

@@ -4,29 +4,49 @@ Indexes are updated lazily. A changed object is only *marked*, and is read when 
 too many are marked. An index is therefore cheap on a backup, yet nearly complete when the backup becomes
 primary. A large new index is built in batches with `read` before its first lookup. A lookup reads the
 remaining marked objects; if the callback's time limit interrupts it, the next lookup continues there.
+
+To save memory, an index does not remember under which values it lists each object. It reads them from the
+former image when the object changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections import defaultdict
+from collections.abc import Callable, Collection
+from itertools import groupby
 from typing import Any
+
+import msgspec
+from msgspec.structs import astuple
 
 from connserver import telemetry
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.ids import PARTITIONS, format_oid, partition_of
 from connserver.protocol.objects import Object
+from partition.objects.image_tables import ImageTables
 from partition.objects.kinds import Kind
 
-Ids = int | set[int]
-"""One id or several. Most values occur only once, and a set takes as much memory as the object itself."""
-Holders = dict[Any, int | dict[int, Ids]]
-"""Value → the only id, or partition → ids."""
+Values = tuple[Any, ...] | None
+"""The values of an object's indexed fields; None if it does not exist or cannot be read."""
+Ids = int | tuple[int, ...] | set[int]
+"""One id, a few, or many. Most values have few ids, and a set takes as much memory as an object."""
+Holders = dict[Any, int | tuple[int, ...] | dict[int, Ids]]
+"""Value → its ids if they are few, or else partition → ids."""
+
+FEW_IDS = 32
+
+BUILD_BATCH_OBJECTS = 128
+
+LARGE_OBJECT_BYTES = 2_048
+"""The indexed values of a larger object are remembered, because reading them again would be slow."""
 
 MARKED_OBJECTS = 512
 """This many objects are read, in a few milliseconds, whenever twice as many are marked. An object that
 changes constantly is read only then.
 """
+
+_UNREADABLE = (msgspec.DecodeError, ValueError, TypeError, RecursionError)
 
 limited_log = telemetry.RateLimited(telemetry.get_logger(__name__))
 
@@ -34,57 +54,98 @@ limited_log = telemetry.RateLimited(telemetry.get_logger(__name__))
 class KindIndex:
     """The indexes of one kind: value → partition → ids, for each indexed field.
 
-    `stored_as` lists the image kinds that are read as this kind. `image(oid)` returns an object's current
-    image, and `oids` are the existing objects.
+    `stored_as` lists the image kinds that are read as this kind. `images` has the group's current images.
     """
 
-    def __init__(
-        self,
-        kind: Kind,
-        stored_as: tuple[str, ...],
-        image: Callable[[int], Image | None],
-        oids: Iterable[int],
-    ) -> None:
+    def __init__(self, kind: Kind, stored_as: tuple[str, ...], images: ImageTables) -> None:
         self.kind = kind
         self.stored_as = stored_as
         self.fields = tuple(dict.fromkeys((*kind.index, *kind.unique)))
-        self._image = image
-        self._marked = dict.fromkeys(oids)
-        self._values: dict[int, tuple[Any, ...]] = {}
+        self._images = images
+        self._decode = _decoder(kind, self.fields)
+        self._unlisted = images.id_batches(stored_as, BUILD_BATCH_OBJECTS)
+        """The objects that a new index has yet to add."""
+        self._marked: dict[int, None] = {}
+        self._values: dict[int, Values] = {}
+        """The values under which marked and large objects are listed."""
         self._holders: dict[str, Holders] = {name: {} for name in self.fields}
+        self._partitions = range(PARTITIONS)
+        self._untrimmed: dict[str, list[Any] | None] = {}
+        """Field → its values that may list objects outside `_partitions`; None means all."""
 
     # --- changes ---
 
-    def update(self, image: Image, live: Object | None) -> None:
+    def update(self, former: Image | None, image: Image, live: Object | None) -> None:
         """Record an object's new image or deletion. `live` is the source of the image, if known."""
         oid = image.oid
+        if oid in self._marked:
+            return
+        listed = self._values.pop(oid) if oid in self._values else self._read(former)
         if type(live) is self.kind.cls:
             attributes = live.__dict__
             values = tuple([attributes[name] for name in self.fields])
-            if self._values.get(oid) != values:
-                self._replace(oid, values)
-        elif image.kind in self.stored_as or oid in self._values:
+            if values != listed:
+                self._unlist(oid, listed)
+                self._list(oid, values)
+            if _is_large(image):
+                self._values[oid] = values
+        else:
+            self._values[oid] = listed
             self._marked[oid] = None
-            if len(self._marked) == 2 * MARKED_OBJECTS:
+            if len(self._marked) >= 2 * MARKED_OBJECTS:
                 self.read(MARKED_OBJECTS)
 
     def read(self, count: int) -> bool:
-        """Index up to `count` marked objects. Returns whether any remain.
+        """Index about `count` marked or unlisted objects. Returns whether any remain.
 
-        The time limit of a callback may interrupt this at any point: an object stays marked until it is done.
+        The time limit of a callback may interrupt this at any point. An object stays marked or unlisted until
+        it is done, and `_values` covers all entries of a marked object at every step.
         """
-        marked = self._marked
+        marked, unlisted, known = self._marked, self._unlisted, self._values
         while marked and count > 0:
             oid = next(reversed(marked))
-            self._replace(oid, self._read(self._image(oid)))
+            image = self._images.get(oid)
+            values = self._read(image)
+            self._unlist(oid, known[oid])
+            known[oid] = values
+            self._list(oid, values)
             marked.popitem()
+            if not _is_large(image):
+                del known[oid]
             count -= 1
-        return bool(marked)
+        while unlisted and count > 0:
+            self._list_batch(unlisted[-1])
+            count -= len(unlisted.pop())
+        return bool(marked or unlisted)
 
-    def _read(self, image: Image | None) -> tuple[Any, ...] | None:
+    def _list_batch(self, oids: list[int]) -> None:
+        """Add objects of one partition to a new index. No object is marked."""
+        try:
+            data = self._images.data_of(oids, self.kind.name, self.kind.schema)
+            rows = list(map(astuple, map(self._decode, data)))
+            hash(tuple(rows))
+        except (KeyError, *_UNREADABLE):
+            for oid in oids:
+                self._list(oid, self._read(self._images.get(oid)))
+            return
+        for holders, values in zip(self._holders.values(), zip(*rows, strict=True), strict=True):
+            by_value = defaultdict(list)
+            for oid, value in zip(oids, values, strict=True):
+                by_value[value].append(oid)
+            for value, equal in by_value.items():
+                _add(holders, value, equal)
+
+    def _read(self, image: Image | None) -> Values:
         """Return the indexed values, or None for an unreadable object, which must not fail lookups."""
-        if image is None or image.kind not in self.stored_as:
+        if image is None or image.data is None or image.kind not in self.stored_as:
             return None
+        if image.schema == self.kind.schema:
+            try:
+                values = astuple(self._decode(image.data))
+                hash(values)
+                return values
+            except _UNREADABLE:
+                pass  # `Kind.read` recovers the object, or says what is wrong with it
         try:
             stored = self.kind.read(image)
             values = tuple([stored.get(name, self.kind.fields[name].default) for name in self.fields])
@@ -94,80 +155,158 @@ class KindIndex:
             return None
         return values
 
-    def _replace(self, oid: int, values: tuple[Any, ...] | None) -> None:
-        """Replace an object's index entries.
+    def _list(self, oid: int, values: Values) -> None:
+        for holders, value in zip(self._holders.values(), values or (), strict=False):
+            _add(holders, value, [oid])
 
-        `_values` is cleared after the old entries are removed and set before the new ones are added, so it
-        covers all entries even if the time limit interrupts this method.
-        """
-        for name, value in zip(self.fields, self._values.get(oid, ()), strict=False):
-            _remove(self._holders[name], value, oid)
-        self._values.pop(oid, None)
-        if values is not None:
-            self._values[oid] = values
-            for name, value in zip(self.fields, values, strict=True):
-                _add(self._holders[name], value, oid)
+    def _unlist(self, oid: int, values: Values) -> None:
+        for holders, value in zip(self._holders.values(), values or (), strict=False):
+            _remove(holders, value, oid)
+
+    # --- splits ---
+
+    def keep(self, first: int, last: int) -> None:
+        """Ignore the objects outside this range of partitions from now on. `trim` frees their entries."""
+        self._partitions = range(first, last + 1)
+        self._untrimmed = dict.fromkeys(self.fields)
+        for oid in [oid for oid in self._values if partition_of(oid) not in self._partitions]:
+            self._marked.pop(oid, None)
+            del self._values[oid]
+
+    def trim(self, count: int) -> bool:
+        """Remove the ignored objects from the entries of up to `count` values. Returns whether any remain."""
+        for name, values in self._untrimmed.items():
+            holders = self._holders[name]
+            if values is None:
+                values = self._untrimmed[name] = list(holders)
+            while values and count > 0:
+                count -= _trim(holders, values.pop(), self._partitions)
+            if values:
+                return True
+        self._untrimmed = {}
+        return False
 
     # --- lookups ---
 
     def holders(self, name: str, value: Any, partition: int) -> set[int]:
         """The ids of the objects in a partition whose field has this value."""
-        self.read(len(self._marked))
-        entry = self._holders[name].get(value, {})
-        if isinstance(entry, int):
-            entry = {partition_of(entry): entry}
-        ids = entry.get(partition, set())
-        return {ids} if isinstance(ids, int) else ids
+        entry = self._entry(name, value)
+        if isinstance(entry, dict):
+            ids = entry.get(partition, ())
+            return ids if isinstance(ids, set) else set(_members(ids))
+        return {oid for oid in _members(entry) if oid >> 48 == partition}
 
     def partitions(self, name: str, value: Any) -> list[int]:
         """The partitions with an object whose field has this value."""
-        self.read(len(self._marked))
-        entry = self._holders[name].get(value, {})
-        return [partition_of(entry)] if isinstance(entry, int) else list(entry)
+        entry = self._entry(name, value)
+        partitions = entry if isinstance(entry, dict) else set(map(partition_of, _members(entry)))
+        return list(filter(self._partitions.__contains__, partitions) if self._untrimmed else partitions)
 
-    def check_invariants(self, oids: Iterable[int]) -> None:
-        """Assert that the index equals one that is rebuilt from these objects."""
-        fresh = KindIndex(self.kind, self.stored_as, self._image, oids)
-        for index in (fresh, self):
-            index.read(len(index._marked))
-        assert fresh._values == self._values, self.kind.name
+    def _entry(self, name: str, value: Any) -> int | tuple[int, ...] | dict[int, Ids]:
+        while self._marked or self._unlisted:
+            self.read(MARKED_OBJECTS)
+        return self._holders[name].get(value, ())
+
+    def check_invariants(self) -> None:
+        """Assert that the index equals one that is rebuilt from the images."""
+        fresh = KindIndex(self.kind, self.stored_as, self._images)
+        while fresh.read(MARKED_OBJECTS) or self.read(MARKED_OBJECTS) or self.trim(MARKED_OBJECTS):
+            pass
+        for oid, values in self._values.items():
+            assert values == self._read(self._images.get(oid)), self.kind.name
         for name in self.fields:
             assert fresh._holders[name].keys() == self._holders[name].keys(), self.kind.name
             for value in self._holders[name]:
                 partitions = sorted(self.partitions(name, value))
                 assert partitions == sorted(fresh.partitions(name, value)), (self.kind.name, value)
                 for partition in partitions:
-                    assert (
-                        self.holders(name, value, partition) == fresh.holders(name, value, partition) != set()
-                    )
+                    ids = self.holders(name, value, partition)
+                    assert ids == fresh.holders(name, value, partition) != set()
+
+
+def _decoder(kind: Kind, fields: tuple[str, ...]) -> Callable[[bytes], msgspec.Struct]:
+    """Return a function that decodes only these fields of an image, which is much faster than all."""
+
+    def declared(name: str) -> Any:
+        default = kind.fields[name].default
+        return msgspec.field(name=name, default_factory=lambda: default)
+
+    members = [(f"field{number}", Any, declared(name)) for number, name in enumerate(fields)]
+    return msgspec.msgpack.Decoder(msgspec.defstruct("Indexed", members, gc=False)).decode
+
+
+def _is_large(image: Image | None) -> bool:
+    return image is not None and image.data is not None and len(image.data) > LARGE_OBJECT_BYTES
+
+
+def _members(ids: Ids) -> Collection[int]:
+    return (ids,) if isinstance(ids, int) else ids
+
+
+def _few(oids: list[int]) -> int | tuple[int, ...]:
+    return oids[0] if len(oids) == 1 else tuple(oids)
 
 
 # The time limit can interrupt `_add` and `_remove` at any point, so both are idempotent.
 
 
-def _add(holders: Holders, value: Any, oid: int) -> None:
+def _add(holders: Holders, value: Any, oids: list[int]) -> None:
+    """Add ids that are all in one partition."""
     entry = holders.get(value)
-    if entry is None:
-        holders[value] = oid
-    if entry is None or entry == oid:
+    if isinstance(entry, dict):
+        _add_to_partition(entry, oids)
         return
-    if type(entry) is int:
-        entry = holders[value] = {partition_of(entry): entry}
-    assert type(entry) is dict
-    ids = entry.get(partition_of(oid))
-    if type(ids) is set:
-        ids.add(oid)
-    else:
-        entry[partition_of(oid)] = oid if type(ids) is not int or ids == oid else {ids, oid}
+    if entry is not None:
+        oids = list({*_members(entry), *oids})
+    if len(oids) <= FEW_IDS:
+        holders[value] = _few(oids)
+        return
+    by_partition: dict[int, Ids] = {}
+    for _, neighbors in groupby(sorted(oids), partition_of):
+        _add_to_partition(by_partition, list(neighbors))
+    holders[value] = by_partition
+
+
+def _add_to_partition(entry: dict[int, Ids], oids: list[int]) -> None:
+    partition = oids[0] >> 48
+    ids = entry.get(partition)
+    if isinstance(ids, set):
+        ids.update(oids)
+        return
+    if ids is not None:
+        oids = list({*_members(ids), *oids})
+    entry[partition] = _few(oids) if len(oids) <= FEW_IDS else set(oids)
 
 
 def _remove(holders: Holders, value: Any, oid: int) -> None:
-    entry = holders.get(value)
-    if type(entry) is dict:
-        ids = entry.get(partition_of(oid))
-        if type(ids) is set:
+    entry = holders.get(value, ())
+    if isinstance(entry, dict):
+        ids = entry.get(partition_of(oid), ())
+        if isinstance(ids, set) and len(ids) > 1:
             ids.discard(oid)
-        if not ids or ids == oid:
+        elif others := [other for other in _members(ids) if other != oid]:
+            entry[partition_of(oid)] = _few(others)
+        else:
             entry.pop(partition_of(oid), None)
-    if not entry or entry == oid:
+        if not entry:
+            del holders[value]
+    elif others := [other for other in _members(entry) if other != oid]:
+        holders[value] = _few(others)
+    else:
         holders.pop(value, None)
+
+
+def _trim(holders: Holders, value: Any, partitions: range) -> int:
+    """Remove the ids outside these partitions from a value's entry. Returns the amount of work."""
+    entry = holders.get(value, ())
+    if isinstance(entry, dict):
+        if inside := {number: ids for number, ids in entry.items() if number in partitions}:
+            holders[value] = inside
+        else:
+            del holders[value]
+        return len(entry)
+    if oids := [oid for oid in _members(entry) if partition_of(oid) in partitions]:
+        holders[value] = _few(oids)
+    else:
+        holders.pop(value, None)
+    return 1

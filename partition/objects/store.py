@@ -1,7 +1,7 @@
 """All objects of one partition group in memory: their images, and the live objects that callbacks use.
 
 An *image* is the packed, stored form of an object. A *live object* is an instance of the plugin's class,
-which is loaded from the image on demand.
+which is loaded from the image on demand, and dropped when it is idle.
 
 Invariants:
 
@@ -12,11 +12,9 @@ Invariants:
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
-from heapq import nsmallest
-from itertools import chain
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Set
+from itertools import chain, islice
 from typing import Any
 
 import msgpack
@@ -25,14 +23,15 @@ from msgspec import Struct
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import ID_RANGE
-from connserver.protocol.ids import FIRST_NAMED_LOCAL, local_of, object_id, partition_of
+from connserver.protocol.ids import FIRST_NAMED_LOCAL, LOCALS, local_of, object_id, partition_of
 from connserver.protocol.objects import Object, copied
 from connserver.world import Entity
 from partition.objects.conversion import Conversion, TransientValues, convert
+from partition.objects.image_tables import ImageSnapshot, ImageTables
 from partition.objects.indexes import KindIndex
 from partition.objects.kinds import MISFIT_ERRORS, SYSTEM, TIMER, USER, Kind, Kinds
 from partition.objects.shared_change import SharedChange
-from partition.objects.stored_form import DamagedObject, is_whole, read_fields
+from partition.objects.stored_form import DamagedObject, are_whole, is_whole, read_fields
 
 Entries = dict[str, set[Any] | None]
 """The map entries that may have changed: field → their keys, or None for the whole field."""
@@ -40,11 +39,12 @@ Entries = dict[str, set[Any] | None]
 COUNTER = "cs.ids"
 """The kind of the object with local id 0 in each partition, which records the end of the reserved ids."""
 
-_WITH_BOOKKEEPING = frozenset({COUNTER, TIMER})
-"""The system kinds for which the store maintains more than the image."""
+LOAD_BATCH_OBJECTS = 1_000
+LOAD_BATCH_BYTES = 1 << 20
+"""Small images are checked and added in batches, because the work per object dominates a worker's start."""
 
-BATCH_OBJECTS = 1_000
-"""The approximate size of the batches that `Store.batches` yields."""
+IDLE_OBJECT_BYTES = 64 << 10
+"""A larger object stays live when it is idle, because players would notice the time that loading it takes."""
 
 FIRST_LOCAL = 1 << 20
 """The first local id that is allocated. Lower ones are reserved for system objects with fixed ids."""
@@ -61,13 +61,10 @@ class Store:
     """The images, live objects, ids and indexes of a group."""
 
     def __init__(self) -> None:
-        self._images: dict[int, Image] = {}
-        self._of_kind: dict[str, dict[int, set[int]]] = {}
-        self._schemas: dict[str, Counter[int]] = {}
-        """How many objects of each plugin kind are stored in each schema."""
-        self.size = 0
-        """The total size of all images, in bytes."""
+        self._images = ImageTables()
         self._live: dict[int, Object] = {}
+        self._idle: set[int] = set()
+        """The live objects that have not been used since `mark_idle`."""
         self._id_ranges: dict[int, IdRange] = {}
         self._indexes: dict[type[Object], KindIndex] = {}
         self._kinds = Kinds()
@@ -97,10 +94,15 @@ class Store:
 
     def __iter__(self) -> Iterator[Image]:
         """All images, in any order."""
-        return iter(self._images.values())
+        return iter(self.snapshot())
 
-    def __contains__(self, oid: object) -> bool:
-        return oid in self._images
+    def __contains__(self, oid: int) -> bool:
+        return oid in self._live or oid in self._images
+
+    @property
+    def size(self) -> int:
+        """The total size of all images, in bytes."""
+        return self._images.size
 
     def fast_changed(self, oid: int, entries: Entries) -> None:
         """Record that clients must be sent the changes in these entries of fast fields."""
@@ -124,9 +126,15 @@ class Store:
     # --- images ---
 
     def load(self, images: Iterable[Image]) -> None:
-        """Add images from the archive."""
-        for image in images:
-            self.receive(image)
+        """Add images from the archive or a snapshot, which has at most one for each object."""
+        is_plain = not self._indexes and self.previous_images is None
+        remaining = iter(images)
+        while batch := list(islice(remaining, LOAD_BATCH_OBJECTS)):
+            data = [image.data or b"" for image in batch]
+            if is_plain and sum(map(len, data)) <= LOAD_BATCH_BYTES and are_whole(data):
+                batch = self._images.add_new(batch)
+            for image in batch:
+                self.receive(image)
 
     def image(self, oid: int) -> Image | None:
         """The image of an object or system object."""
@@ -134,26 +142,24 @@ class Store:
 
     def size_of(self, oid: int) -> int:
         """Bytes in the image of an object; 0 if it does not exist."""
-        image = self._images.get(oid)
-        return 0 if image is None or image.data is None else len(image.data)
+        return len(self._images.data(oid) or b"")
 
     def images(self, kind: str = "") -> Iterator[Image]:
         """All images, or those of a kind, in the order of their ids."""
-        if not kind:
-            return iter([self._images[oid] for oid in sorted(self._images)])
-        id_sets = self._of_kind.get(kind, {}).values()
-        return iter([self._images[oid] for oid in sorted(oid for ids in id_sets for oid in ids)])
+        oids = self._images.ids([kind] if kind else self._images.kinds())
+        return iter([self._images[oid] for oid in sorted(oids)])
+
+    def scan(self, kind: str) -> Iterator[Image]:
+        """The images of a kind in any order, much faster than `images`. They must not change meanwhile."""
+        return chain.from_iterable(self._images.images(kind, schema) for schema in self._images.counts(kind))
+
+    def snapshot(self) -> ImageSnapshot:
+        """Return all images as they are now. This is fast even for millions of them."""
+        return self._images.snapshot()
 
     def page(self, kind: str, after: int, count: int) -> list[Image]:
         """Return the first `count` images of a kind with ids above `after`. "" means all plugin kinds."""
-        tables = self._id_tables(kind)
-        page_ids: list[int] = []
-        for partition in _partitions(tables, after):
-            ids = (oid for partitions in tables for oid in partitions.get(partition, ()) if oid > after)
-            page_ids += nsmallest(count - len(page_ids), ids)
-            if len(page_ids) == count:
-                break
-        return [self._images[oid] for oid in page_ids]
+        return self._images.page([kind] if kind else self._plugin_kinds(), after, count)
 
     def batches(self, kind: str, after: int) -> Iterator[list[Image]]:
         """Yield the images of a kind with ids above `after`, in batches. "" means all plugin kinds.
@@ -162,46 +168,39 @@ class Store:
         scan is cached, so it may miss objects that were created in the meantime.
         """
         if self._scan is None or self._scan[:2] != (kind, after):
-            self._scan = kind, after, self._batches(self._id_tables(kind), after)
+            self._scan = kind, after, self._images.batches([kind] if kind else self._plugin_kinds(), after)
         batches = self._scan[2]
         for images in batches:
             self._scan = kind, images[-1].oid, batches
             yield images
         self._scan = None
 
-    def _batches(self, tables: list[dict[int, set[int]]], after: int) -> Iterator[list[Image]]:
-        batch: list[Image] = []
-        for partition in _partitions(tables, after):
-            ids = sorted(chain.from_iterable(partitions.get(partition, ()) for partitions in tables))
-            for first in range(bisect_right(ids, after), len(ids), BATCH_OBJECTS):
-                images = map(self._images.get, ids[first : first + BATCH_OBJECTS])
-                batch += [image for image in images if image is not None]
-                if len(batch) >= BATCH_OBJECTS:
-                    yield batch
-                    batch = []
-        if batch:
-            yield batch
-
-    def _id_tables(self, kind: str) -> list[dict[int, set[int]]]:
-        """Return one map from partition to ids for each matching kind. "" means all plugin kinds."""
-        kinds = [kind] if kind else [name for name in self._of_kind if not name.startswith(SYSTEM)]
-        return [partitions for name in kinds if (partitions := self._of_kind.get(name))]
+    def _plugin_kinds(self) -> list[str]:
+        return [kind for kind in self._images.kinds() if not kind.startswith(SYSTEM)]
 
     def fixed(self, partition: int) -> list[Image]:
         """Return the system objects of a partition that have fixed ids rather than allocated ones."""
-        oids = (oid for partitions in self._of_kind.values() for oid in partitions.get(partition, ()))
-        return [self._images[oid] for oid in oids if 0 < local_of(oid) < FIRST_LOCAL]
+        oids = self._images.ids_in(
+            [kind for kind in self._images.kinds() if kind.startswith(SYSTEM)], partition
+        )
+        return [self._images[oid] for oid in sorted(oids) if 0 < local_of(oid) < FIRST_LOCAL]
 
-    def keep(self, first: int, last: int) -> list[Image]:
-        """Remove and return the objects outside this range of partitions, which a split has given away."""
-        removed = []
-        for partitions in list(self._of_kind.values()):
-            for partition in [number for number in partitions if not first <= number <= last]:
-                for oid in list(partitions[partition]):
-                    image = self._images[oid]
-                    removed.append(image)
-                    self.update(Image(oid, image.kind, image.schema, None))
-                self._id_ranges.pop(partition, None)
+    def keep(self, first: int, last: int) -> ImageSnapshot:
+        """Remove and return the objects outside this range of partitions, which a split has given away.
+
+        Players wait for this, so the indexes free their memory later, in `trim_indexes`.
+        """
+        removed = self._images.keep(first, last)
+        if removed:
+            low, high = object_id(first, 0), object_id(last, LOCALS - 1)
+            for by_id in (self._live, self._unread_transients, self._suspect_images):
+                for oid in [oid for oid in by_id if not low <= oid <= high]:
+                    del by_id[oid]
+            self._id_ranges = {
+                number: ids for number, ids in self._id_ranges.items() if first <= number <= last
+            }
+            for index in self._indexes.values():
+                index.keep(first, last)
         return removed
 
     def receive(self, image: Image) -> None:
@@ -232,15 +231,6 @@ class Store:
 
     def put(self, image: Image) -> None:
         """Set an object's image and drop its live object."""
-        kind, former = image.kind, self._images.get(image.oid)
-        is_rewritten = former is not None and former.kind == kind and former.schema == image.schema
-        if is_rewritten and image.data and kind.startswith(SYSTEM) and kind not in _WITH_BOOKKEEPING:
-            # Fast path for the most frequent writes, also on backups: snapshots, views and outbox counters.
-            assert former is not None
-            self._images[image.oid] = image
-            self._suspect_images.pop(image.oid, None)
-            self.size += len(image.data) - len(former.data or b"")
-            return
         self._live.pop(image.oid, None)
         self.update(image)
         if image.kind == COUNTER:
@@ -251,46 +241,17 @@ class Store:
         oid = image.oid
         if self._suspect_images:
             self._suspect_images.pop(oid, None)
-        former = self._images.get(oid)
+        former = self._images.put(image)
         if self.previous_images is not None and (image.kind == TIMER or not image.kind.startswith(SYSTEM)):
             self.previous_images.setdefault(oid, former)
-        self.size += len(image.data or b"") - (len(former.data or b"") if former is not None else 0)
-        is_relisted = former is not None and (
-            image.data is None or former.kind != image.kind or former.schema != image.schema
-        )
-        if former is not None and is_relisted:
-            self._unlist(former)
-            former = None
         if image.data is None:
-            self._images.pop(oid, None)
             self._live.pop(oid, None)
             self._unread_transients.pop(oid, None)
-        else:
-            self._images[oid] = image
-            if former is None:
-                self._of_kind.setdefault(image.kind, {}).setdefault(partition_of(oid), set()).add(oid)
-                if not image.kind.startswith(SYSTEM):
-                    self._schemas.setdefault(image.kind, Counter())[image.schema] += 1
-            if live is not None:
-                self._live[oid] = live
-        if self._indexes and (is_relisted or not image.kind.startswith(SYSTEM)):
-            for index in self._indexes.values():
-                index.update(image, live)
-
-    def _unlist(self, image: Image) -> None:
-        partitions = self._of_kind.get(image.kind, {})
-        partition = partition_of(image.oid)
-        ids = partitions.get(partition, set())
-        ids.discard(image.oid)
-        if not ids:
-            partitions.pop(partition, None)
-            if not partitions:
-                self._of_kind.pop(image.kind, None)
-        if not image.kind.startswith(SYSTEM):
-            counts = self._schemas[image.kind]
-            counts[image.schema] -= 1
-            if not counts[image.schema]:
-                del counts[image.schema]
+        elif live is not None:
+            self._live[oid] = live
+        for index in self._indexes.values():
+            if image.kind in index.stored_as or (former is not None and former.kind in index.stored_as):
+                index.update(former, image, live)
 
     # --- live objects ---
 
@@ -361,13 +322,39 @@ class Store:
         del self._unread_transients[oid]
         return conversion
 
-    def drop_live(self) -> None:
-        """Free the live objects that have no transient fields; they are reloaded on demand.
+    def mark_idle(self) -> None:
+        """Count all live objects as idle until they are next used."""
+        self._idle = set(self._live)
 
-        Must not be called during a callback.
-        """
-        for oid in [oid for oid, live in self._live.items() if not self._has_transients(live)]:
-            del self._live[oid]
+    def drop_idle(self, count: int) -> bool:
+        """Drop up to `count` idle live objects, and return whether more remain. Not during a callback."""
+        if not self._idle:
+            return False
+        for _ in range(min(count, len(self._idle))):
+            oid = self._idle.pop()
+            if oid in self._live and self.size_of(oid) <= IDLE_OBJECT_BYTES:
+                self._drop(oid)
+        if not self._idle:
+            self._live = dict(self._live)  # a dictionary never shrinks by itself
+        return bool(self._idle)
+
+    def drop_live(self) -> None:
+        """Drop all live objects that can be loaded again. Must not be called during a callback."""
+        for oid in list(self._live):
+            self._drop(oid)
+
+    def _drop(self, oid: int) -> None:
+        """Drop a live object and keep its transient fields, unless the group still needs the instance."""
+        live = self._live[oid]
+        kind = self._kinds.by_class.get(type(live))
+        if kind is not None and kind.transients:
+            is_unsaved = oid in self.unsaved_transients.get(oid >> 48, ()) or oid in self.unsaved_entries
+            if is_unsaved or kind.fast or isinstance(live, Entity):
+                return
+            if not self.has_default_transients(oid):
+                values = {name: live.__dict__[name] for name in kind.transients}
+                self._unread_transients[oid] = TransientValues(values, kind.schema, kind)
+        del self._live[oid]
 
     def _has_transients(self, live: Object) -> bool:
         kind = self._kinds.by_class.get(type(live))
@@ -445,6 +432,7 @@ class Store:
         """
         live = self._live.get(oid)
         if live is not None:
+            self._idle.discard(oid)
             return live
         image = self._images.get(oid)
         if image is None or image.kind.startswith(SYSTEM):
@@ -458,43 +446,32 @@ class Store:
 
     # --- finding ---
 
-    def of_kind(self, kind: Kind, partition: int) -> set[int]:
-        """The ids of a partition's objects of a kind."""
-        oids = self._of_kind.get(kind.name, {}).get(partition, set())
-        if kind.name != self._kinds.user or kind.name == "user":
-            return oids
-        return oids | self._of_kind.get("user", {}).get(partition, set())
+    def of_kind(self, kind: Kind, partition: int) -> Set[int]:
+        """The ids of a partition's objects of a kind. The result is valid until the next change."""
+        return self._images.ids_in(_stored_as(kind, self._kinds), partition)
 
     def ids_in(self, kind: str, partition: int) -> list[int]:
         """The ids of a partition's objects that are stored as this kind, in order."""
-        return sorted(self._of_kind.get(kind, {}).get(partition, ()))
+        return sorted(self._images.ids_in([kind], partition))
 
     def partitions(self, kind: str) -> list[int]:
         """The partitions that have objects of a kind, in order."""
-        return sorted(self._of_kind.get(kind, ()))
+        return self._images.partitions([kind])
 
     def schemas(self) -> dict[str, set[int]]:
         """The schemas in which objects of each plugin kind are stored."""
-        return {kind: set(counts) for kind, counts in self._schemas.items() if counts}
+        return {kind: set(self._images.counts(kind)) for kind in self._plugin_kinds()}
 
     def counts(self) -> dict[str, dict[int, int]]:
         """How many objects of each plugin kind are stored in each schema."""
-        return {kind: dict(counts) for kind, counts in sorted(self._schemas.items()) if counts}
+        return {kind: self._images.counts(kind) for kind in sorted(self._plugin_kinds())}
 
     def samples(self, limit: int | None) -> Iterator[Image]:
         """Yield up to `limit` undamaged objects of each plugin kind and schema, or all if it is None."""
-        for kind, counts in self._schemas.items():
-            missing = {
-                schema: count if limit is None else min(count, limit) for schema, count in counts.items()
-            }
-            for image in map(self._images.__getitem__, self._ids((kind,))):
-                if not missing:
-                    break
-                if image.schema in missing and not self.is_damaged(image.oid):
-                    missing[image.schema] -= 1
-                    if not missing[image.schema]:
-                        del missing[image.schema]
-                    yield image
+        for kind in self._plugin_kinds():
+            for schema in self._images.counts(kind):
+                images = self._images.images(kind, schema)
+                yield from islice((image for image in images if not self.is_damaged(image.oid)), limit)
 
     # --- indexes ---
 
@@ -515,17 +492,16 @@ class Store:
         self._indexes = {kind.cls: self._index_of(kind, self._kinds) for kind in self._kinds.indexed()}
 
     def _index_of(self, kind: Kind, kinds: Kinds) -> KindIndex:
-        stored_as = (kind.name, USER) if kind.name == kinds.user else (kind.name,)
+        stored_as = _stored_as(kind, kinds)
         index = self._indexes.get(kind.cls)
         if index is None or index.stored_as != stored_as:
-            return KindIndex(kind, stored_as, self._images.get, self._ids(stored_as))
+            return KindIndex(kind, stored_as, self._images)
         index.kind = kind
         return index
 
-    def _ids(self, kinds: Iterable[str]) -> Iterator[int]:
-        for name in kinds:
-            for ids in self._of_kind.get(name, {}).values():
-                yield from ids
+    def trim_indexes(self, count: int) -> bool:
+        """Free up to `count` index entries that `keep` has made obsolete. Returns whether any remain."""
+        return any(index.trim(count) for index in self._indexes.values())
 
     # --- ids ---
 
@@ -533,6 +509,16 @@ class Store:
         """Allocate `count` consecutive local ids, the first a multiple of `align`.
 
         Returns the first, and the images (none or one) that must be written to the log before it is used.
+        """
+        first, images = self.take_ids(partition, count, align)
+        for image in images:
+            self.update(image)
+        return first, images
+
+    def take_ids(self, partition: int, count: int = 1, align: int = 1) -> tuple[int, list[Image]]:
+        """Like `allocate`, but the caller passes the images to `update`, or else calls `reset_ids`.
+
+        Transactions use this, because the time limit of a callback must not interrupt `update`.
         """
         id_range = self._id_ranges.get(partition)
         if id_range is None:
@@ -543,10 +529,8 @@ class Store:
             end = max(id_range.end + ID_RANGE, first + count)
             if end > FIRST_NAMED_LOCAL:
                 raise OverflowError(f"partition {partition} has no free ids")
-            image = Image(object_id(partition, 0), COUNTER, 1, msgpack.packb({"end": end}))
-            self.update(image)
+            images.append(Image(object_id(partition, 0), COUNTER, 1, msgpack.packb({"end": end})))
             id_range.end = end
-            images.append(image)
         id_range.next = first + count
         return first, images
 
@@ -559,51 +543,27 @@ class Store:
             end = int(read_fields(image)["end"])
         except DamagedObject:
             # The reserved ranges are unknown too: skip half of the ids above the highest one in use.
-            used = (ids for partitions in self._of_kind.values() for ids in partitions.get(partition, ()))
+            used = self._images.ids_in(self._images.kinds(), partition)
             last = max(local for local in map(local_of, used) if local < FIRST_NAMED_LOCAL)
             end = (max(last, FIRST_LOCAL) + FIRST_NAMED_LOCAL) // 2
         return IdRange(end, end)
 
-    def mark_ids(self, partition: int) -> tuple[IdRange | None, Image | None]:
+    def mark_ids(self, partition: int) -> IdRange:
         """Save the state of a partition's id allocation, for `reset_ids`."""
         id_range = self._id_ranges.get(partition)
-        saved = IdRange(id_range.next, id_range.end) if id_range else None
-        return saved, self._images.get(object_id(partition, 0))
+        return IdRange(id_range.next, id_range.end) if id_range else self._read_id_range(partition)
 
-    def reset_ids(self, partition: int, mark: tuple[IdRange | None, Image | None]) -> None:
+    def reset_ids(self, partition: int, mark: IdRange) -> None:
         """Free the ids that were allocated since the mark; none of them may have been used."""
-        id_range, image = mark
-        if id_range is None:
-            self._id_ranges.pop(partition, None)
-        else:
-            self._id_ranges[partition] = id_range
-        if image is not None:
-            self.update(image)
-            return
-        # The time limit may have interrupted the reservation of the range: remove all of it.
-        oid = object_id(partition, 0)
-        self.size -= self.size_of(oid)
-        self._images.pop(oid, None)
-        self._unlist(Image(oid, COUNTER, 1, None))
+        self._id_ranges[partition] = mark
 
     # --- invariants ---
 
     def check_invariants(self) -> None:
-        """Assert that the id tables, indexes and live objects agree with the images."""
-        assert self.size == sum(map(self.size_of, self._images))
-        listed = {oid for partitions in self._of_kind.values() for ids in partitions.values() for oid in ids}
-        assert listed == set(self._images)
-        stored = Counter((image.kind, image.schema) for image in self if not image.kind.startswith(SYSTEM))
-        assert stored == Counter(
-            {(k, s): n for k, counts in self._schemas.items() for s, n in counts.items()}
-        )
-        for kind, partitions in self._of_kind.items():
-            for partition, ids in partitions.items():
-                assert ids, (kind, partition)
-                for oid in ids:
-                    assert self._images[oid].kind == kind and partition_of(oid) == partition
+        """Assert that the indexes and live objects agree with the images."""
+        self._images.check_invariants()
         for index in self._indexes.values():
-            index.check_invariants(self._ids(index.stored_as))
+            index.check_invariants()
         for partition, id_range in self._id_ranges.items():
             assert FIRST_LOCAL <= id_range.next <= id_range.end, partition
         for oid, live in self._live.items():
@@ -639,10 +599,9 @@ def _unknown_kind(image: Image) -> Kind:
     return Kind(name=image.kind, cls=Object, schema=image.schema, plugin="", fields={})
 
 
-def _partitions(tables: list[dict[int, set[int]]], after: int) -> list[int]:
-    """The partitions in these tables that can have ids above `after`, in order."""
-    first = partition_of(max(after, 0))
-    return sorted({number for partitions in tables for number in partitions if number >= first})
+def _stored_as(kind: Kind, kinds: Kinds) -> tuple[str, ...]:
+    """The kinds of the images that are read as this kind."""
+    return (kind.name, USER) if kind.name == kinds.user != USER else (kind.name,)
 
 
 def add_entries(known: Entries, more: Entries) -> None:

@@ -8,9 +8,11 @@ damaged image is left unchanged, and only that object is unusable.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
+from operator import itemgetter
 from typing import Any
 
 import msgpack
+import msgspec
 
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, PluginLoadError
@@ -67,6 +69,20 @@ def is_whole(data: bytes) -> bool:
         raise
     _check = _new_checker()  # the unpacker still holds some of the invalid data
     return False
+
+
+_decode_values = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
+
+def are_whole(images: list[bytes]) -> bool:
+    """Whether `is_whole` is certainly true for all these data. This is much faster than checking each."""
+    if not all(images) or not _MAPS.issuperset(map(itemgetter(0), images)):
+        return False
+    try:
+        values = _decode_values(b"".join([b"\xdd", len(images).to_bytes(4), *images]))  # as one array
+    except (msgspec.DecodeError, RecursionError):
+        return False
+    return list(map(len, values)) == list(map(len, images))
 
 
 def read_fields(image: Image, names: Collection[str] = ()) -> dict[str, Any]:

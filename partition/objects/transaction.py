@@ -56,7 +56,7 @@ class Transaction:
         self._created: dict[int, tuple[Kind, Object]] = _NONE_CREATED
         self._deleted: dict[int, Draft] = _NONE_DELETED
         self._id_images: list[Image] = []
-        self._id_mark: tuple[IdRange | None, Image | None] | None = None
+        self._id_mark: IdRange | None = None
         self._read_only_reason = ""
         """Why the callback must not have changed anything, or ""."""
 
@@ -155,7 +155,7 @@ class Transaction:
     def _new_id(self) -> int:
         if self._id_mark is None:
             self._id_mark = self._store.mark_ids(self.partition)
-        local, images = self._store.allocate(self.partition)
+        local, images = self._store.take_ids(self.partition)
         self._id_images += images
         return object_id(self.partition, local)
 
@@ -221,7 +221,9 @@ class Transaction:
             self._check_unique(changes)
         if memory is not None and (changes or self._deleted):
             self._check_memory(changes, memory, begun)
-        self.is_applied = changed
+        self.is_applied = changed or bool(self._id_images)
+        for image in self._id_images:
+            self._store.update(image)
         for oid, draft in touched.items():
             draft.commit()
             if draft.transients:

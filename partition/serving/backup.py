@@ -13,6 +13,7 @@ from typing import Protocol
 from connserver.cluster.messages import Cause, Deliver, Image
 from connserver.errors import WireError
 from partition.group.faults import suspects
+from partition.objects.image_tables import ImageSnapshot
 from partition.objects.store import Store
 from partition.serving.entry_encoding import causes_of, decode_entry
 from partition.serving.retained_outputs import RetainedOutputs
@@ -43,9 +44,11 @@ class Backup:
         self.applied = applied
         self.after, self.archived = 0, applied
         self.retained = RetainedOutputs()
-        self.split_off: list[Image] = []
+        self.split_off = ImageSnapshot()
         """The objects that a split has moved to another group. They are kept until the archive has them."""
         self._split_off_at = 0
+        self._obsolete = ImageSnapshot()
+        """Those that the archive has by now, until `free_memory` has freed them."""
         self._first_partition = first_partition
         self._archive = archive
 
@@ -58,13 +61,20 @@ class Backup:
         """Drop the objects outside these partitions, after the group has been split."""
         split_off = self.store.keep(first, last)
         if split_off:
-            self.split_off, self._split_off_at = split_off, self.applied
+            self.split_off, self._split_off_at = self.split_off + split_off, self.applied
 
     def archived_upto(self, op: int) -> None:
         """Record that the archive and all gateways have everything through `op`."""
         self.archived = op
-        if op >= self._split_off_at:
-            self.split_off = []
+        if self.split_off and op >= self._split_off_at:
+            self._obsolete, self.split_off = self._obsolete + self.split_off, ImageSnapshot()
+
+    def free_memory(self, count: int) -> bool:
+        """Free about `count` objects that are idle or that a split has moved. Returns whether more remain."""
+        if self._obsolete:
+            self._obsolete.discard(count)
+            return True
+        return self.store.trim_indexes(count) or self.store.drop_idle(count)
 
     def deliver(self, message: Deliver, step: Callable[[], None] = lambda: None) -> bool:
         """Apply committed entries. Return False if earlier ones are missing.

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from math import inf
 from typing import Any, Protocol
@@ -35,6 +35,7 @@ from connserver.protocol.ids import Groups
 from connserver.runtime.timers import ROUNDING_S
 from partition.group.group import Group
 from partition.group.turn import TURN_BYTES, Turn
+from partition.objects.image_tables import ImageSnapshot
 from partition.serving.commit_queue import CommitQueue, Released
 from partition.serving.committed_outbox import CommittedOutbox, OutboxByGroup
 from partition.serving.end_of_turn import EndOfTurn
@@ -80,7 +81,7 @@ log = telemetry.get_logger(__name__)
 Deliver = Callable[[OutboxByGroup], None]
 """Sends committed outbox messages to other groups."""
 
-OnSnapshot = Callable[[int, list[Image]], None]
+OnSnapshot = Callable[[int, Iterable[Image]], None]
 """Receives the complete committed state and its op."""
 
 
@@ -133,7 +134,7 @@ class Primary:
         set_reading: Callable[[bool], object],
         deliver: Deliver,
         has_lease: Callable[[], bool] = lambda: False,
-        split_off: Callable[[], list[Image]] = list,
+        split_off: Callable[[], ImageSnapshot] = ImageSnapshot,
     ) -> None:
         self.group = group
         self._split_off = split_off
@@ -152,7 +153,7 @@ class Primary:
         self._deliver = deliver
         self._postponed: list[Callable[[], None]] = []
         """Actions of `when_active` during a handoff; they run if it is cancelled."""
-        self._snapshots: list[tuple[int, list[Image], OnSnapshot]] = []
+        self._snapshots: list[tuple[int, ImageSnapshot, OnSnapshot]] = []
         self._committed_outbox = CommittedOutbox(group.outbox)
         self._drained = self._stopped = False
         self._on_drained: Callable[[], object] = log.drained
@@ -480,7 +481,9 @@ class Primary:
     def take_snapshot(self, on_snapshot: OnSnapshot) -> None:
         """Pass the current state of the group to `on_snapshot`, as soon as it has committed."""
         self._end_turn()
-        self._snapshots.append((self.queue.head, [*self.group.store, *self._split_off()], on_snapshot))
+        self._snapshots.append(
+            (self.queue.head, self.group.store.snapshot() + self._split_off(), on_snapshot)
+        )
         self._flush.mark()
         if self.queue.all_committed:
             self._pass_snapshots(self.queue.commit)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import GetSnapshot, Image
 from partition.archive.archiver import Archiver
@@ -31,7 +33,7 @@ class SnapshotService:
         elif reply:
             self._send(identity, encode(reply))
 
-    def _send_first(self, identity: bytes, message: GetSnapshot, op: int, images: list[Image]) -> None:
+    def _send_first(self, identity: bytes, message: GetSnapshot, op: int, images: Iterable[Image]) -> None:
         archived = min(self._archiver.archived_op, op)
         part = self._sender.begin(identity, message.request, op, self._era, archived, images)
         if part is not None:

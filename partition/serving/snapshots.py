@@ -6,7 +6,9 @@ holds more than one encoded part in memory. No I/O; times are in seconds.
 
 from __future__ import annotations
 
-from msgspec import Struct, field
+from collections.abc import Iterable, Iterator
+
+from msgspec import Struct
 
 from connserver.cluster.messages import GetSnapshot, Image, SnapshotPart
 from partition.archive.pending_images import image_size
@@ -35,8 +37,9 @@ class _Transfer(Struct):
     op: int = 0
     era: int = 0
     archived: int = 0
-    images: list[Image] = field(default_factory=list)
-    next_image: int = 0
+    images: Iterator[Image] = iter(())
+    """Those after `next_image`."""
+    next_image: Image | None = None
     sent: SnapshotPart | None = None
     ready: bool = False
 
@@ -72,29 +75,27 @@ class SnapshotSender:
         return self._next_part(transfer, message.part)
 
     def begin(
-        self, identity: bytes, number: int, op: int, era: int, archived: int, images: list[Image]
+        self, identity: bytes, number: int, op: int, era: int, archived: int, images: Iterable[Image]
     ) -> SnapshotPart | None:
         """Begin a requested transfer with the committed state; returns the first part to send."""
         transfer = self._transfers.get(identity)
         if transfer is None or transfer.number != number or transfer.ready:
             return None
-        transfer.op, transfer.era, transfer.archived, transfer.images = op, era, archived, images
+        transfer.op, transfer.era, transfer.archived, transfer.images = op, era, archived, iter(images)
+        transfer.next_image = next(transfer.images, None)
         transfer.ready = True
         return self._next_part(transfer, 0)
 
     def _next_part(self, transfer: _Transfer, part: int) -> SnapshotPart:
-        first, size, after = transfer.next_image, 0, transfer.next_image
-        while after < len(transfer.images) and size < PART_BYTES:
-            size += image_size(transfer.images[after])
-            after += 1
-        transfer.next_image = after
-        last = after == len(transfer.images)
-        images = transfer.images[first:after]
+        images, size = [], 0
+        while transfer.next_image is not None and size < PART_BYTES:
+            images.append(transfer.next_image)
+            size += image_size(transfer.next_image)
+            transfer.next_image = next(transfer.images, None)
+        last = transfer.next_image is None
         transfer.sent = SnapshotPart(
             self._group, transfer.number, part, transfer.op, transfer.era, transfer.archived, images, last
         )
-        if last:
-            transfer.images = []
         return transfer.sent
 
 

@@ -187,7 +187,7 @@ class VersionManager:
     def plugin_set_changed(self, store: Store) -> bool:
         """Whether the stored plugin set has changed since the last call."""
         image = self._plugin_set_image(store)
-        if image is self._last_image:
+        if image == self._last_image:
             return False
         self._last_image = image
         return True

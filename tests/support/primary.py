@@ -157,7 +157,7 @@ class Archive:
 
     def readd_all(self, op: int, images: Sequence[Image]) -> None:
         assert not self.ops or op == self.ops[-1]
-        self.whole.append((op, len(images)))
+        self.whole.append((op, len(list(images))))
 
 
 class PrimaryHarness:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import random
 import sys
+import tracemalloc
 from typing import Any, ClassVar
 
 import msgpack
@@ -14,9 +16,10 @@ from connserver import Object, Plugin, transient
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import object_id
 from partition.callbacks.assembly import assemble
-from partition.objects.indexes import MARKED_OBJECTS
+from partition.objects import indexes
+from partition.objects.indexes import LARGE_OBJECT_BYTES, MARKED_OBJECTS
 from partition.objects.kinds import Kinds
-from partition.objects.store import Store
+from partition.objects.store import IDLE_OBJECT_BYTES, Store
 
 plugin = Plugin("stage", version="1")
 
@@ -101,15 +104,24 @@ def test_the_index_is_built_when_needed_and_then_updated(store: Store) -> None:
     store.check_invariants()
 
 
-def test_an_interrupted_lookup_continues_where_it_was(store: Store) -> None:
+@pytest.mark.parametrize("period", range(231, 260, 4))
+def test_an_interrupted_lookup_continues_where_it_was(
+    store: Store, period: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The time limit raises an exception between any two steps of the callback."""
+    monkeypatch.setattr(indexes, "FEW_IDS", 2)
+    monkeypatch.setattr(indexes, "BUILD_BATCH_OBJECTS", 2)
     store.load([image(number, colour=str(number % 3)) for number in range(30)])
+    store.bind(Kinds())
+    store.bind(TABLE.kinds)
+    for number in range(10):
+        store.put(image(number, colour=str(number % 3), name=str(number)))
     steps = 0
 
     def interrupt(frame: Any, event: str, argument: Any) -> Any:
         nonlocal steps
         steps += 1
-        if steps % 131 == 0:
+        if steps % period == 0:
             raise TimeoutError
         return interrupt
 
@@ -193,9 +205,102 @@ def test_lists_and_indexes_agree_after_random_changes(changes: Any) -> None:
         assert store.index(PET).holders("colour", colour, 3) == expected
 
 
+@pytest.mark.parametrize("seed", range(12))
+def test_indexes_and_snapshots_survive_changes_and_splits(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The limits are so low that every form of an index entry occurs."""
+    monkeypatch.setattr(indexes, "FEW_IDS", 2)
+    monkeypatch.setattr(indexes, "MARKED_OBJECTS", 2)
+    monkeypatch.setattr(indexes, "BUILD_BATCH_OBJECTS", 2)
+    chance, store, last = random.Random(seed), Store(), 4
+
+    def new_image() -> Image:
+        fields = {"colour": chance.choice("aaaabbc"), "name": str(chance.randrange(40))}
+        fields["notes"] = "x" * chance.choice([0, LARGE_OBJECT_BYTES])
+        return image(
+            chance.randrange(8), chance.choice(["pet"] * 5 + ["toy"]), chance.randint(0, last), **fields
+        )
+
+    model = {one.oid: one for one in (new_image() for _ in range(30))}
+    store.load(model.values())
+    store.bind(TABLE.kinds)
+    index, snapshots = store.index(PET), []
+    for _ in range(300):
+        put, step = new_image(), chance.randrange(40)
+        if step < 30:
+            model[put.oid] = put
+            if step < 12 and put.kind == "pet":
+                store.update(put, PET.load(put))
+            else:
+                store.put(put)
+        elif step < 35:
+            model.pop(put.oid, None)
+            store.put(Image(put.oid, put.kind, 1, None))
+        elif step == 35:
+            index.read(3)
+            store.trim_indexes(1)
+        elif step == 36:
+            snapshots.append((store.snapshot(), set(model.values())))
+        elif step == 37 and last > 1:
+            last -= 1
+            moved = {model.pop(one) for one in list(model) if one >> 48 > last}
+            snapshots.append((store.keep(0, last), moved))
+        elif step == 38:
+            pets = [one for one in model.values() if one.kind == "pet"]
+            expected = {one.oid for one in pets if msgpack.unpackb(one.data)["colour"] == "a"}
+            partitions = index.partitions("colour", "a")
+            assert sorted(partitions) == sorted({one >> 48 for one in expected})
+            assert {one for at in partitions for one in index.holders("colour", "a", at)} == expected
+    store.check_invariants()
+    assert set(store) == set(model.values()) and len(store) == len(model)
+    assert snapshots and all(sorted(taken, key=str) == sorted(images, key=str) for taken, images in snapshots)
+
+
+def test_a_small_indexed_object_takes_less_than_250_bytes() -> None:
+    store = Store()
+    tracemalloc.start()
+    try:
+        for number in range(10_000):
+            owner = number // 10
+            data = msgpack.packb({"colour": f"{owner:05}", "notes": "x" * 34})
+            store.put(Image(oid(number, owner), b"pet".decode(), 1, data))
+        store.bind(TABLE.kinds)
+        store.read_indexes(TABLE.kinds, len(store))
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert store.size == 56 * len(store) and used < 250 * len(store)
+
+
+def drop_idle(store: Store) -> None:
+    while store.drop_idle(1):
+        pass
+
+
+def test_only_objects_that_were_not_used_are_dropped_as_idle(store: Store) -> None:
+    store.load([image(1), image(2), image(3), image(4, notes="x" * IDLE_OBJECT_BYTES)])
+    idle, used, large = (store.live(oid(number)) for number in (1, 2, 4))
+    store.mark_idle()
+    store.live(oid(2))
+    new = store.live(oid(3))
+    drop_idle(store)
+    assert store.live(oid(1)) is not idle
+    assert store.live(oid(2)) is used and store.live(oid(3)) is new and store.live(oid(4)) is large
+
+
+def test_an_idle_object_keeps_its_transient_fields(store: Store) -> None:
+    store.load([image(1), image(2)])
+    saved, unsaved = store.live(oid(1)), store.live(oid(2))
+    saved.mood = unsaved.mood = 5
+    store.transients_changed(oid(2), {"mood": None})
+    store.mark_idle()
+    drop_idle(store)
+    assert store.transients_of(oid(2)) == (unsaved, {"mood": 5}), "the next snapshot needs the live object"
+    assert store.live(oid(1)) is not saved and store.live(oid(1)).mood == 5
+
+
 def test_an_interrupted_reservation_of_ids_is_undone(store: Store) -> None:
     mark = store.mark_ids(3)
-    store.allocate(3)
+    store.take_ids(3)
     store.reset_ids(3, mark)
     assert len(store) == 0 and store.allocate(3)[0] == 1 << 20
     store.check_invariants()

@@ -510,7 +510,7 @@ def test_a_snapshot_has_the_state_at_the_time_of_the_request(primary: PrimaryHar
     found: list[list[Image]] = []
     primary.call("count.new", id=1)
     count = len(primary.group.store)
-    primary.worker.take_snapshot(lambda op, images: found.append(images))
+    primary.worker.take_snapshot(lambda op, images: found.append(list(images)))
     primary.call("count.new", id=2)
     primary.commit()
     assert len(found[0]) == count < len(primary.group.store)
