@@ -344,16 +344,13 @@ class Store:
             self._drop(oid)
 
     def _drop(self, oid: int) -> None:
-        """Drop a live object and keep its transient fields, unless the group still needs the instance."""
+        """Drop a live object, unless it has transient values or the group refers to the instance."""
         live = self._live[oid]
         kind = self._kinds.by_class.get(type(live))
         if kind is not None and kind.transients:
             is_unsaved = oid in self.unsaved_transients.get(oid >> 48, ()) or oid in self.unsaved_entries
-            if is_unsaved or kind.fast or isinstance(live, Entity):
+            if is_unsaved or kind.fast or isinstance(live, Entity) or not self.has_default_transients(oid):
                 return
-            if not self.has_default_transients(oid):
-                values = {name: live.__dict__[name] for name in kind.transients}
-                self._unread_transients[oid] = TransientValues(values, kind.schema, kind)
         del self._live[oid]
 
     def _has_transients(self, live: Object) -> bool:

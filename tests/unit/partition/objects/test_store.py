@@ -287,15 +287,15 @@ def test_only_objects_that_were_not_used_are_dropped_as_idle(store: Store) -> No
     assert store.live(oid(2)) is used and store.live(oid(3)) is new and store.live(oid(4)) is large
 
 
-def test_an_idle_object_keeps_its_transient_fields(store: Store) -> None:
+def test_an_idle_object_stays_live_for_its_transient_values(store: Store) -> None:
     store.load([image(1), image(2)])
-    saved, unsaved = store.live(oid(1)), store.live(oid(2))
-    saved.mood = unsaved.mood = 5
+    excited, calmed = store.live(oid(1)), store.live(oid(2))
+    excited.mood = 5
     store.transients_changed(oid(2), {"mood": None})
     store.mark_idle()
     drop_idle(store)
-    assert store.transients_of(oid(2)) == (unsaved, {"mood": 5}), "the next snapshot needs the live object"
-    assert store.live(oid(1)) is not saved and store.live(oid(1)).mood == 5
+    assert store.live(oid(1)) is excited
+    assert store.transients_of(oid(2)) == (calmed, {"mood": 0}), "its snapshot still has the former mood"
 
 
 def test_an_interrupted_reservation_of_ids_is_undone(store: Store) -> None:
