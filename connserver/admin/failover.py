@@ -10,6 +10,7 @@ from msgspec import field
 from connserver.admin.client import Admin
 from connserver.admin.following import follow
 from connserver.admin.operations import Effect, Group, Name, Progress, operation
+from connserver.admin.pauses import probe
 from connserver.admin.polling import until
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import format_view, route_of
@@ -112,6 +113,7 @@ def hand_off(admin: Admin, group: int, to: str | None) -> Handoff:
     started_at = time.monotonic()
     admin.call(HandOff(group=group, to=to))
     after = _wait_for_new_primary(admin, group, before.node)
+    probe(admin, group)  # the route is ready before the new primary has loaded its sessions and rooms
     took_ms = round((time.monotonic() - started_at) * 1000)
     return Handoff(group=group, from_node=before.node, to_node=after.node, view=after.view, took_ms=took_ms)
 

@@ -17,6 +17,7 @@ from connserver.admin.client import Admin
 from connserver.admin.following import follow, refuse_previous_release
 from connserver.admin.group_ports import next_ports
 from connserver.admin.operations import Effect, Group, Progress, operation
+from connserver.admin.pauses import SplitPause
 from connserver.admin.polling import POLL_INTERVAL_S
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import live_nodes
@@ -43,7 +44,7 @@ class SplitPlan:
 
 
 class Split(AdminRecord):
-    """A completed split, and the time until the `new` group was served."""
+    """A completed split. `took_ms` is the longest pause that players of either half had."""
 
     group: int
     new: int
@@ -68,15 +69,11 @@ def split_group(
     else:
         raise ClusterError(f"wait until another split has finished: {describe_operation(pending)}")
     progress.say(f"Waiting for the workers of group {new} to start")
-    paused_at, has_begun = time.monotonic(), False
+    pause = SplitPause(admin, group, new)
 
     def is_served(status: Status) -> bool:
-        nonlocal paused_at, has_begun
-        steps = [each.step for each in status.operations if each.kind == "split"]
-        has_begun |= len(status.groups) > new or max(steps, default=0) >= SPLIT_STEP
-        if not has_begun:
-            paused_at = time.monotonic()
-        return len(status.groups) > new and all(status.groups[each].state == "ready" for each in (group, new))
+        # A primary of release 4ef248e does not say that it has split, so `poll` may not have asked both.
+        return pause.poll() and len(status.groups) > new and status.groups[new].state == "ready"
 
     follow(
         admin,
@@ -85,7 +82,7 @@ def split_group(
         is_done=is_served,
         every_s=POLL_INTERVAL_S,
     )
-    return Split(group=group, new=new, took_ms=round((time.monotonic() - paused_at) * 1000))
+    return Split(group=group, new=new, took_ms=round(pause.longest_s * 1000))
 
 
 def _start_split(admin: Admin, status: Status, group: int, approve: Callable[[SplitPlan], None]) -> int:

@@ -40,7 +40,7 @@ class NodeFailure(AdminRecord):
     error: str
 
 
-class WorkerResources(WorkerUsage):
+class WorkerResources(WorkerUsage, kw_only=True):
     """The usage of a group whose primary has answered."""
 
     node: str

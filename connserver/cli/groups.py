@@ -47,7 +47,7 @@ def split_command(context: click.Context, group: int, yes: bool, as_json: bool) 
     if as_json:
         print_json(split)
     else:
-        echo(f"Group {group} is divided. Group {split.new} was served after {split.took_ms} ms.")
+        echo(f"Group {group} is divided. Group {split.new} was served after a pause of {split.took_ms} ms.")
 
 
 def _print_plan(plan: SplitPlan) -> None:

@@ -325,6 +325,7 @@ def _get_usage(request: status.GetWorkerUsage, group: Group, now: float) -> stat
         rooms=len(group.rooms),
         kinds={kind: sum(schemas.values()) for kind, schemas in group.store.counts().items()},
         methods={method: times.value() for method, times in dispatcher.times.items()},
+        groups=len(group.router.groups),
     )
 
 

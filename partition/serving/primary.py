@@ -306,8 +306,9 @@ class Primary:
 
     def run_command(self, number: int, operate: Callable[[], object]) -> None:
         """Run an operator's command; its result or ClusterError is sent when it has committed."""
-        if self.draining:
-            why = f"group {self.group.group} is moving to another node; nothing was changed: {TRY_AGAIN}"
+        if self.draining or self._pending_split is not None:
+            doing = "being split" if self._pending_split or self._is_split else "moving to another node"
+            why = f"group {self.group.group} is {doing}; nothing was changed: {TRY_AGAIN}"
             self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
 

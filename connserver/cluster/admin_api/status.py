@@ -307,6 +307,8 @@ class WorkerUsage(AdminRecord):
     """The number of objects of each kind."""
     methods: dict[str, list[int | float]]
     """A histogram of each method's run time: the sum, then the count of each bucket."""
+    groups: int = fallback(0)
+    """How many groups the primary knows of. It increases when the primary gives partitions to a new group."""
 
 
 class GetWorkerUsage(Request[WorkerUsage]):

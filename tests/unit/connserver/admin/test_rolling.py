@@ -10,7 +10,7 @@ import pytest
 from connserver.admin import polling
 from connserver.admin.host import rolling
 from connserver.admin.host.rolling import RollingRestart
-from connserver.cluster.admin_api.status import Alert
+from connserver.cluster.admin_api.status import Alert, WorkerUsage
 from connserver.errors import ClusterError
 from tests.support.admin import FakeAdmin
 from tests.support.status import cluster_status, group_status, process_status, replica_status, route
@@ -46,6 +46,8 @@ class Host(FakeAdmin):
             self.leader = arguments.get("to") or next(name for name in NODES if name != self.leader)
             self.steps.append(f"{self.leader} leads")
             return {"group": 0, "from": "n1", "view": 1}
+        if command == "worker.usage":
+            return WorkerUsage(0, 0, 0, 0, 0, {}, {})
         assert command == "status"
         members = [replica_status(name, ready=self.workers[name]["state"] == "ready") for name in NODES]
         return cluster_status(

@@ -14,6 +14,7 @@ from connserver.admin import failover, polling
 from connserver.admin.recovery import recover, survey
 from connserver.cli import confirmation, group
 from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.status import WorkerUsage
 from connserver.errors import ClusterError
 from tests.support.admin import FakeAdmin
 from tests.support.status import NODES, cluster_status, group_status, node_status, route
@@ -53,6 +54,8 @@ class FakeCluster(FakeAdmin):
         if command == "status":
             groups = [group_status(row["group"], state=row["state"], since=(1, 0)) for row in self.routes]
             return cluster_status(nodes=[node_status(*node) for node in self.states.items()], groups=groups)
+        if command == "worker.usage":
+            return WorkerUsage(0, 0, 0, 0, 0, {}, {})
         if command == "recover.world":
             return self.world
         assert command == "recover.look", command
@@ -101,6 +104,7 @@ class TestFailover:
         assert result.exit_code == 0, result.output
         assert result.output.startswith("group 2: n1 → n3 in ") and result.output.endswith(" ms (view 1)\n")
         assert cluster.requests("failover") == [{"group": 2}]
+        assert cluster.received[-1] == ("worker.usage", {"group": 2}), "the time includes its first answer"
 
     def test_to_a_node_as_json(self, cluster: FakeCluster) -> None:
         cluster.on["failover"] = lambda group, to: cluster.move(group, to)

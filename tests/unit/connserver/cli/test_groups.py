@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -14,11 +16,11 @@ from msgspec.structs import replace
 from connserver.admin import groups as operations
 from connserver.admin.groups import groups_after_split
 from connserver.cli import groups as commands
-from connserver.cluster.admin_api.status import OperationStatus, RoutingTable, Status
+from connserver.cluster.admin_api.status import OperationStatus, RoutingTable, Status, WorkerUsage
 from connserver.cluster.admin_api.topology import SPLIT_STEP
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.release import release
-from connserver.errors import ClusterError, OutcomeUnknown
+from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.protocol.ids import Groups, even_groups
 from tests.support.admin import FakeAdmin
 from tests.support.status import cluster_status, group_status, node_status, route
@@ -42,7 +44,8 @@ def test_a_group_that_cannot_be_split_is_refused() -> None:
 class Cluster(FakeAdmin):
     """A cluster on one node, whose split advances by one step with each `status`, until it is `blocked`.
 
-    `before` maps a command to what happens before its first execution.
+    `before` maps a command to what happens before its first execution. `now` advances by a second with
+    each `status`. After the split, the primary of each group in `silent` misses that many requests.
     """
 
     def __init__(self) -> None:
@@ -52,6 +55,8 @@ class Cluster(FakeAdmin):
         self.step = self.splits = 0
         self.source = 0
         self.blocked = ""
+        self.now = 0.0
+        self.silent: Counter[int] = Counter()
         self.node = node_status("n1", version=release())
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
@@ -63,7 +68,15 @@ class Cluster(FakeAdmin):
             return RoutingTable(routes, version=1)
         if command == "worker.reserve":
             self.reserve(Groups(tuple(arguments["firsts"])))
+        if command == "worker.usage":
+            return self._usage(arguments["group"])
         return {}
+
+    def _usage(self, group: int) -> WorkerUsage:
+        if self.splits and self.silent[group]:
+            self.silent[group] -= 1
+            raise Retryable("this worker is a backup")
+        return WorkerUsage(0, 0, 0, 0, 0, {}, {}, groups=len(self.layout))
 
     def reserve(self, groups: Groups) -> None:
         """Reserve as group 0 does, which ignores a repetition."""
@@ -76,6 +89,7 @@ class Cluster(FakeAdmin):
         self.layout = self.reserved
 
     def _advance(self) -> Status:
+        self.now += 1
         if self.step > SPLIT_STEP:
             self.split()
         operation = OperationStatus(
@@ -96,6 +110,7 @@ class Cluster(FakeAdmin):
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster = Cluster()
     monkeypatch.setattr(commands, "admin", lambda context: cluster)
+    monkeypatch.setattr("connserver.admin.pauses.time", SimpleNamespace(monotonic=lambda: cluster.now))
     for name in ("BUSY_TIMEOUT_S", "RETRY_INTERVAL_S", "POLL_INTERVAL_S"):
         monkeypatch.setattr(operations, name, 0.0)
     return cluster
@@ -109,6 +124,14 @@ def test_the_command_reports_each_step(cluster: Cluster) -> None:
     lines = split("--yes").output.splitlines()
     assert lines[-5:-1] == [f"split group 0, step {step} of 4: working" for step in (1, 2, 3, 4)]
     assert lines[-1].startswith("Group 0 is divided. Group 1 was served after") and cluster.splits == 1
+
+
+@pytest.mark.parametrize("group", [0, 1])
+def test_the_pause_lasts_until_both_halves_answer_although_both_are_ready(
+    cluster: Cluster, group: int
+) -> None:
+    cluster.silent[group] = 6
+    assert json.loads(split("--yes", "--json").output)["took_ms"] == 7_000
 
 
 @pytest.mark.parametrize("step", ["worker.reserve", "groups.prepare"])

@@ -109,6 +109,7 @@ def test_the_use_of_memory_and_time_can_be_read() -> None:
     found = ask(world, 0, "worker.usage")
     assert found["memory_bytes"] > 1 << 20 and found["limit_bytes"] == 0
     assert (found["sessions"], found["kinds"]) == (1, {"player": 1})
+    assert found["groups"] == len(world.members)
     assert sum(found["methods"]["post.send"][1:]) == 1
 
 

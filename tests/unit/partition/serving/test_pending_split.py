@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from connserver.cluster.messages import OpenStream, OutboxBatch, StreamAck, StreamOpened, StreamProbe
+from connserver.errors import Retryable
 from connserver.protocol.ids import Groups, even_groups
 from partition.serving.pending_split import SPLIT_TIMEOUT_S
 from tests.support.primary import GRANT, PrimaryHarness, name_in
@@ -44,6 +45,13 @@ def test_it_waits_until_the_gateways_have_everything(primary: PrimaryHarness) ->
     primary.commit()
     assert ended == ["divided"] and primary.log.drains == 0
     assert [(reply.result, reply.error) for reply in primary.log.replies] == [({"group": 1}, "")]
+
+
+def test_commands_are_refused_while_players_wait_for_the_split(primary: PrimaryHarness) -> None:
+    """Otherwise `group split`, which measures the pause with commands, would leave this part out."""
+    split(primary)
+    primary.worker.run_command(6, dict)
+    assert [(reply.number, reply.code) for reply in primary.log.replies] == [(6, Retryable.code)]
 
 
 def test_the_split_is_abandoned_if_a_gateway_is_silent(primary: PrimaryHarness) -> None:
