@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import cache
+from itertools import islice
 from typing import Any, ClassVar, TypeVar
 
 import msgpack
@@ -118,9 +119,14 @@ class SystemObjects:
             if image is not None and image.kind == kind:
                 self.delete(oid, kind)
 
-    def of_kind(self, kind: str) -> Iterator[tuple[int, Fields]]:
-        """All objects of a kind as (id, fields), in the order of their ids, without damaged ones."""
-        for count, (image, fields) in enumerate(readable(self._store.images(kind)), 1):
+    def of_kind(self, kind: str, partition: int | None = None) -> Iterator[tuple[int, Fields]]:
+        """The undamaged objects of a kind as (id, fields), in id order: all, or those of one partition."""
+        store = self._store
+        if partition is None:
+            images = store.images(kind)
+        else:
+            images = filter(None, map(store.image, store.ids_in(kind, partition)))
+        for count, (image, fields) in enumerate(readable(images), 1):
             if count % PROGRESS_OBJECTS == 0:
                 self.on_progress()
             yield image.oid, fields
@@ -142,6 +148,20 @@ class SystemObjects:
             decoded = _read(image, record)
             if decoded is not None:
                 yield image.oid, decoded
+
+    def scan(self, record: type[R]) -> Iterator[tuple[int, R]]:
+        """Like `all`, but in any order and much faster. The objects must not change meanwhile.
+
+        `record` may declare only some of the stored fields.
+        """
+        decode, images = msgspec.msgpack.Decoder(record).decode, self._store.scan(record.KIND)
+        while batch := list(islice(images, PROGRESS_OBJECTS)):
+            self.on_progress()
+            try:
+                yield from [(image.oid, decode(image.data or b"")) for image in batch]
+            except (msgspec.DecodeError, RecursionError):
+                records = ((image.oid, _read(image, record)) for image in batch)
+                yield from ((oid, decoded) for oid, decoded in records if decoded is not None)
 
     def in_partition(self, record: type[R], partition: int) -> list[tuple[int, R]]:
         """Like `all`, for one partition."""

@@ -5,12 +5,16 @@ receives them in that order.
 
 A room, its viewers and its recent events are system objects. Volatile values are not, so a failover loses
 them. Changed views are stored later, by `write_views`.
+
+A game may keep an empty room for each of its players. A new primary therefore leaves *dormant* rooms (see
+`StoredRoom.is_dormant`) as records until they are asked for.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from math import inf
+from operator import itemgetter
 
 from msgspec.structs import replace
 
@@ -44,11 +48,14 @@ class RoomRegistry:
     def __init__(self, objects: SystemObjects) -> None:
         self._objects = objects
         self._rooms: dict[str, Room] = {}
+        self._dormant: dict[str, tuple[int, StoredRoom]] = {}
+        """The ids and records of the dormant rooms that nothing has asked for since `load`."""
         self._empty: defaultdict[str, dict[str, float]] = defaultdict(dict)
         """Kind → its empty rooms and when they became empty, oldest first. Plain rooms have the empty
         kind.
         """
-        self._by_object: dict[int, Room] = {}
+        self._by_object: dict[int, str] = {}
+        """The names of the rooms with an object, by its id."""
         self._occupied: defaultdict[str, set[int]] = defaultdict(set)
         """Kind → the objects of its rooms with members."""
         self._changed_views: dict[tuple[int, int], Room] = {}
@@ -59,15 +66,16 @@ class RoomRegistry:
         """Rooms in which views have changed since fast fields were sent."""
 
     def __len__(self) -> int:
-        return len(self._rooms)
+        return len(self._rooms) + len(self._dormant)
 
     def names(self) -> list[str]:
         """The names of the rooms."""
-        return sorted(self._rooms)
+        return sorted({*self._rooms, *self._dormant})
 
     def describe(self, name: str) -> RoomRow:
         """Describe a room for an operator."""
-        room = self._rooms[name]
+        room = self.get(name)
+        assert room is not None
         return RoomRow(
             room=name,
             members=len(room.users),
@@ -80,12 +88,15 @@ class RoomRegistry:
     def load(self) -> None:
         """Load rooms and viewers from the group's objects."""
         by_oid: dict[int, Room] = {}
-        for oid, record in self._objects.all(StoredRoom):
-            fields = {name: getattr(record, name) for name in COMMON_FIELDS}
-            room = Room(oid, history=self._history(oid, record.block, is_new=False), loaded=True, **fields)
-            self._rooms[room.name] = by_oid[oid] = room
-            if room.kind:
-                self._by_object[room.object] = room
+        empty: list[tuple[float, str, str]] = []
+        for oid, record in sorted(self._objects.scan(StoredRoom), key=itemgetter(0)):
+            if record.kind:
+                self._by_object[record.object] = record.name
+            if record.is_dormant:
+                self._dormant[record.name] = oid, record
+                empty.append((record.empty_since, record.kind, record.name))
+            else:
+                by_oid[oid] = self._restore(oid, record)
         for oid, stored in self._objects.all(StoredViewer):
             if stored.room not in by_oid:
                 continue  # the room is damaged, and starts over
@@ -96,31 +107,40 @@ class RoomRegistry:
         for room in self._rooms.values():
             if not room.viewers and not room.empty_since:
                 room.empty_since = 1.0  # its members are damaged
-        empty = [room for room in self._rooms.values() if room.empty_since]
-        for room in sorted(empty, key=lambda stored: stored.empty_since):
-            self._empty[room.kind][room.name] = room.empty_since
+        empty += [(room.empty_since, room.kind, room.name) for room in self.all() if room.empty_since]
+        for since, kind, name in sorted(empty, key=itemgetter(0)):
+            self._empty[kind][name] = since
+
+    def _restore(self, oid: int, record: StoredRoom) -> Room:
+        fields = {name: getattr(record, name) for name in COMMON_FIELDS}
+        room = Room(oid, history=self._history(oid, record.block, is_new=False), loaded=True, **fields)
+        self._rooms[room.name] = room
+        self._dormant.pop(room.name, None)
+        return room
 
     # --- lookup ---
 
     def get(self, name: str) -> Room | None:
         """The room with this name."""
-        return self._rooms.get(name)
+        room = self._rooms.get(name)
+        return self._restore(*self._dormant[name]) if room is None and name in self._dormant else room
 
     def all(self) -> list[Room]:
-        """All rooms, in any order."""
+        """All rooms except dormant ones, in any order."""
         return list(self._rooms.values())
 
     def of_object(self, oid: int) -> Room | None:
         """The room whose object has this id."""
-        return self._by_object.get(oid)
+        name = self._by_object.get(oid)
+        return None if name is None else self.get(name)
 
     def occupied(self, kind: str) -> set[int]:
         """The objects of the rooms of this kind that have members."""
         return self._occupied[kind]
 
     def with_objects(self) -> list[Room]:
-        """All rooms with an object."""
-        return list(self._by_object.values())
+        """All rooms with an object, except dormant ones."""
+        return [room for room in self._rooms.values() if room.kind]
 
     def at_gateway(self, gateway: int) -> dict[int, list[Room]]:
         """The sessions, of any group, that are connected to this gateway, with their rooms here."""
@@ -134,7 +154,7 @@ class RoomRegistry:
         """A room of this kind that has had no members for `kept_s`."""
         now = self._objects.turn.now
         name, since = next(iter(self._empty[kind].items()), ("", now))
-        return self._rooms[name] if name and now - since >= kept_s else None
+        return self.get(name) if name and now - since >= kept_s else None
 
     def empty_since(self, kind: str) -> float:
         """Return when the longest-empty room of this kind became empty, or infinity if there is none."""
@@ -155,7 +175,7 @@ class RoomRegistry:
         room = Room(oid, name, history, kind=kind, object=object_, search=search, secret=secret)
         self._rooms[name] = room
         if kind:
-            self._by_object[object_] = room
+            self._by_object[object_] = name
         self._mark_empty(room)
         return room
 
@@ -185,6 +205,7 @@ class RoomRegistry:
         self.changed_values.pop(room.name, None)
         self.moved_views.pop(room.name, None)
         del self._rooms[room.name]
+        self._dormant.pop(room.name, None)  # a callback's time limit may have interrupted `_restore`
         room.history.delete()
         self._objects.delete(room.oid, StoredRoom.KIND)
 
@@ -198,10 +219,10 @@ class RoomRegistry:
         Looks at one page of events from the id `first` on, and returns the id of the next page, if any.
         """
         images = self._objects.page(HISTORY, first, ERASED_PAGE)
-        rooms = {room.oid: room for room in self._rooms.values()} if images else {}
         for image in images:
             stored = self._objects.read(image.oid, HISTORY)
-            if stored is None or (room := rooms.get(stored["room"])) is None:
+            record = self._objects.get(stored["room"], StoredRoom) if stored is not None else None
+            if stored is None or record is None or (room := self.get(record.name)) is None:
                 continue
             body, sender = stored["body"], pack({"from": room.shown(user.name)})[1:]
             if sender in body or (user.is_distinctive and user.is_named_in(body)):
@@ -294,6 +315,7 @@ class RoomRegistry:
         for room in self._rooms.values():
             room.check_invariants()
         empty = {(room.kind, name) for name, room in self._rooms.items() if not room.viewers}
+        empty |= {(record.kind, name) for name, (_, record) in self._dormant.items()}
         assert {(kind, name) for kind, rooms in self._empty.items() for name in rooms} == empty
         occupied = {(room.kind, room.object) for room in self._rooms.values() if room.kind and room.viewers}
         assert {(kind, oid) for kind, objects in self._occupied.items() for oid in objects} == occupied

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Set
 from functools import partial
 from math import inf
+from typing import ClassVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -18,7 +19,7 @@ from partition.group.faults.crash_guard import CrashGuard
 from partition.group.faults.suspects import key_of
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.outcomes import Outcomes
-from partition.group.system_objects import SystemObjects
+from partition.group.system_objects import StoredRecord, SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.kinds import TIMER
 
@@ -47,37 +48,59 @@ def _stored(timer: Timer) -> Message:
     }
 
 
+class _DueTime(StoredRecord):
+    """The only field of a stored timer that a new primary reads at once."""
+
+    KIND: ClassVar[str] = TIMER
+
+    due: float
+
+
 class Timers:
-    """All timers of a group's objects. Setting a timer replaces the one with the same object and name."""
+    """All timers of a group's objects. Setting a timer replaces the one with the same object and name.
+
+    A timer is stored in its object's partition. The queue has every timer, but the rest of a partition's
+    timers is read only when one of them is needed, so that a failover does not wait for all of them.
+    """
 
     def __init__(self, objects: SystemObjects) -> None:
         self._objects = objects
         self._by_target: dict[int, dict[str, Timer]] = {}
-        self._queue: list[tuple[float, int]] = []
         self._by_oid: dict[int, Timer] = {}
+        self._read_partitions: set[int] = set()
+        """The partitions whose timers are in `_by_target` and `_by_oid`."""
+        self._unread = 0
+        """The number of timers in the other partitions."""
+        self._queue: list[tuple[float, int]] = []
         self._held: list[tuple[float, int]] = []
         """(due, id) of overdue timers that may not run; some may have been replaced since."""
 
-    def __len__(self) -> int:
-        return len(self._by_oid)
-
     def load(self) -> None:
-        """Load the timers from the group's objects."""
-        for oid, stored in self._objects.of_kind(TIMER):
-            self._add(
-                Timer(
-                    oid,
-                    stored["target"],
-                    stored["name"],
-                    stored["method"],
-                    stored["due"],
-                    stored["arguments"],
-                )
-            )
+        """Load the due times from the group's objects."""
+        self._queue = [(record.due, oid) for oid, record in self._objects.scan(_DueTime)]
+        heapq.heapify(self._queue)
+        self._unread = len(self._queue)
+
+    def _read_partition(self, partition: int) -> None:
+        if partition not in self._read_partitions:
+            for oid, stored in self._objects.of_kind(TIMER, partition):
+                fields = (stored[name] for name in ("target", "name", "method", "due", "arguments"))
+                self._index(Timer(oid, *fields))
+                self._unread -= 1
+            self._read_partitions.add(partition)
+
+    def _get(self, oid: int) -> Timer | None:
+        self._read_partition(partition_of(oid))
+        return self._by_oid.get(oid)
+
+    def _of(self, target: int) -> dict[str, Timer]:
+        """Return the timers of an object by name."""
+        self._read_partition(partition_of(target))
+        return self._by_target.get(target, {})
 
     def apply(self, change: SetTimer) -> None:
         """Set, replace or cancel a timer."""
-        former = self._by_target.get(change.oid, {}).get(change.name)
+        former = self._of(change.oid).get(change.name)
         if change.cancel:
             if former:
                 self._remove(former)
@@ -89,19 +112,18 @@ class Timers:
 
     def delay(self, targets: Set[int], since: float, seconds: float) -> None:
         """Postpone these objects' timers that were due after `since` by `seconds`."""
-        delayed = [timer for timer in self._by_oid.values() if timer.target in targets and timer.due > since]
-        for timer in delayed:
+        for timer in [timer for timer in self.of_objects(targets) if timer.due > since]:
             later = replace(timer, due=timer.due + seconds)
             self._objects.write(later.oid, TIMER, _stored(later))
             self._add(later)
 
     def of_objects(self, targets: Set[int]) -> list[Timer]:
         """Return the pending timers of these objects."""
-        return [timer for timer in self._by_oid.values() if timer.target in targets]
+        return [timer for target in sorted(targets) for timer in self._of(target).values()]
 
     def take(self, target: int) -> list[Timer]:
         """Cancel and return the timers of one object."""
-        timers = list(self._by_target.get(target, {}).values())
+        timers = list(self._of(target).values())
         for timer in timers:
             self._remove(timer)
         return timers
@@ -109,13 +131,13 @@ class Timers:
     def reverse(self, oid: int, after: Message | None, before: Message | None) -> str:
         """Cancel the timer `after` and restore `before`. Return why that is impossible, or "" on success."""
         if after is not None:
-            present = self._by_oid.get(oid)
+            present = self._get(oid)
             if present is None or _stored(present) != after:
                 return "has run or was changed"
             self._remove(present)
         if before is not None:
             timer = Timer(oid, **before)  # type: ignore[arg-type]
-            if timer.name not in self._by_target.get(timer.target, ()):
+            if timer.name not in self._of(timer.target):
                 self._objects.write(oid, TIMER, before)
                 self._add(timer)
         return ""
@@ -136,7 +158,7 @@ class Timers:
         try:
             while due_now:
                 due, oid = due_now.popleft()
-                timer = self._by_oid.get(oid)  # an earlier one may have cancelled or replaced it
+                timer = self._get(oid)  # an earlier one may have cancelled or replaced it
                 if timer is None or timer.due != due:
                     continue
                 if may_run(timer):
@@ -160,16 +182,18 @@ class Timers:
         entries = ((due, self._by_oid.get(oid)) for due, oid in self._held)
         return [timer for due, timer in entries if timer is not None and timer.due == due]
 
-    def _add(self, timer: Timer) -> None:
+    def _index(self, timer: Timer) -> None:
         self._by_target.setdefault(timer.target, {})[timer.name] = timer
         self._by_oid[timer.oid] = timer
+
+    def _add(self, timer: Timer) -> None:
+        self._index(timer)
         heapq.heappush(self._queue, (timer.due, timer.oid))
-        if len(self._queue) > 2 * len(self._by_oid) + MAX_STALE_ENTRIES:
+        if len(self._queue) > 2 * (len(self._by_oid) + self._unread) + MAX_STALE_ENTRIES:
             # Most entries belong to timers that were replaced before they were due.
-            held = set(self._held)
-            self._queue = [
-                entry for timer in self._by_oid.values() if (entry := (timer.due, timer.oid)) not in held
-            ]
+            unread = [entry for entry in self._queue if partition_of(entry[1]) not in self._read_partitions]
+            read = {(timer.due, timer.oid) for timer in self._by_oid.values()}
+            self._queue = [*unread, *read.difference(self._held)]
             heapq.heapify(self._queue)
 
     def _remove(self, timer: Timer) -> None:

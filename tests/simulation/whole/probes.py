@@ -50,7 +50,7 @@ def _probes(count: Counter[str]) -> list[tuple[type, str, Probe]]:
         count["expiries"] += len(result)
 
     def timers_loaded(result: Any, timers: Any) -> None:
-        loaded.update(timers._by_oid)
+        loaded.update(oid for _, oid in timers._queue)
 
     def fired(result: Any, timers: Any, now: float, may_run: object) -> None:
         count["timers_fired"] += 1
