@@ -236,7 +236,7 @@ def _spawn_points(world: WorldDeclaration, map_name: str, kinds: list[EntityKind
             counts[name] += 1
             name += f"+{counts[name]}" if counts[name] > 1 else ""
             points.append(SpawnPoint(name, x, y, kind, _spawn_fields(shape, kind, label)))
-    return tuple(points)
+    return tuple(sorted(points, key=lambda point: point.x))
 
 
 def _spawn_fields(shape: MapObject, kind: EntityKind, label: str) -> dict[str, Any]:

@@ -54,7 +54,7 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
     """A world.
 
     * `methods`: the avatar's methods that clients call, by name.
-    * `spawn_points`: by map.
+    * `spawn_points`: by map, from left to right.
     * `row_format`: a checksum of the layout of rows. During a reload, it differs between groups.
     """
 

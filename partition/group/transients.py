@@ -63,7 +63,7 @@ class Transients:
         """Load the snapshots; an object gets its transient fields when it is next read."""
         # A worker that was primary before still has its unsaved values, which must not mix with saved ones.
         self._store.reset_transients()
-        for snapshot, record in self._objects.all(StoredSnapshot):
+        for snapshot, record in self._objects.scan(StoredSnapshot):
             self._unpaged[record.of] = snapshot
             self._store.restore_later(record.of, TransientValues(record.fields, record.schema))
         parts: defaultdict[int, dict[PartKey, Any]] = defaultdict(dict)

@@ -91,6 +91,8 @@ class Field(Struct, frozen=True):
 
         Returns the value and the keys that are now invisible.
         """
+        if self.type.adapt is None:
+            return self.from_stored(value), []
         reading = Reading()
         value = self.type.adapted(value, reading)
         self.type.check(value)

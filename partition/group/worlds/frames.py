@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterable
+from functools import cached_property
 from math import hypot
 from operator import itemgetter
 from typing import Final, TypeVar
@@ -301,6 +302,12 @@ class Publication:
         return items
 
     def _whole_fields(self, player: Player) -> list[bytes]:
+        fields = {"all": True, "epoch": player.entry.epoch, "avatar": player.entry.id}
+        return [*(_pack(name) + _pack(value) for name, value in fields.items()), self._world_field]
+
+    @cached_property
+    def _world_field(self) -> bytes:
+        """The packed description of the world, which all players need at once after a failover."""
         world, (map_name, instance) = self._zone.world, split_place(self._zone.region.place)
         description = {
             "hz": world.declared.hz,
@@ -309,8 +316,7 @@ class Publication:
             "own": world.avatar.private,
             "map": {"name": map_name, "instance": instance, **world.declared.maps[map_name].describe()},
         }
-        fields = {"all": True, "epoch": player.entry.epoch, "avatar": player.entry.id, "world": description}
-        return [_pack(name) + _pack(value) for name, value in fields.items()]
+        return _pack("world") + _pack(description)
 
     def _pack_frame(self, content: _Content, values: list[bytes], fields: list[bytes]) -> bytes:
         """Pack a `room.shared` message. The content is added to the packed items of its `set` (`values`), and

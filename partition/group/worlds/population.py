@@ -10,6 +10,7 @@ Invariant: a spawn point has at most one entity, because a vacancy ends in the e
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from functools import partial
 from heapq import heapify, heappop, heappush
 from math import inf
@@ -93,11 +94,13 @@ class Spawner:
 
     def _take_census(self, zone: Zone) -> Population:
         region = zone.region
+        points = zone.world.spawn_points[split_place(region.place)[0]]
+        first, end = (bisect_left(points, x, key=lambda point: point.x) for x in (region.left, region.right))
         population = Population(
             {
                 f"{zone.name}#{point.name}": point
-                for point in zone.world.spawn_points[split_place(region.place)[0]]
-                if region.left <= point.x < region.right and region.top <= point.y < region.bottom
+                for point in points[first:end]
+                if region.top <= point.y < region.bottom
             }
         )
         occupants = self._occupants(zone)
