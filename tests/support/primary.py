@@ -176,6 +176,7 @@ class PrimaryHarness:
             assemble([counting]),
             random=random.Random(1),
             on_incident=lambda number, text: None,
+            clock=self.loop.time,
         )
         self.group = Group(
             group=0,
