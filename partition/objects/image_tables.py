@@ -1,99 +1,117 @@
 """The images of a group in memory, in a form that suits millions of them.
 
 An object costs only its id, its data and one dictionary entry: the objects of a partition that have the same
-kind and schema share a *table*, and an `Image` is created when one is asked for. Taking a snapshot and giving
-partitions away take time in proportion to the number of tables, not of objects.
+kind and schema share a *table*, and an `Image` is created when one is asked for. Tables are listed by *block*
+of 256 partitions, so that a split, for which players wait, gives whole blocks away without visiting them.
 
-Invariants: an id is in at most one table, and no table is empty. Rows that a snapshot refers to never change;
-the table gets a copy at its next write.
+Invariants: an id is in at most one table, and no table is empty. A table that a snapshot refers to never
+changes; the next write replaces it with a copy.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Set
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Set
 from heapq import nsmallest
 from itertools import chain, repeat
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from connserver.cluster.messages import Image
-from connserver.protocol.ids import partition_of
+from connserver.protocol.ids import PARTITIONS, partition_of
 
 BATCH_OBJECTS = 1_000
 """The approximate size of the batches that `ImageTables.batches` yields."""
 
-Rows = dict[int, bytes]
-"""Object id → data."""
-
-
-class _Column(Struct, eq=False):
-    """All objects of one kind and schema: their tables by partition, and their number."""
-
-    kind: str
-    schema: int
-    tables: dict[int, _Table] = field(default_factory=dict)
-    count: int = 0
+BLOCK_PARTITIONS = 256
+"""For speed, an id's partition is written as `oid >> 48` in this module, and its block as `oid >> 56`."""
 
 
 class _Table(Struct, eq=False, gc=False):
-    """The objects of one column in one partition. `size` is the total length of their data.
+    """The data of the objects of one kind and schema in one partition, by id.
 
-    `snapshots` is the number of snapshots that had been taken when `rows` was created.
+    `snapshots` is the number of snapshots that had been taken when the table was created.
     """
 
     kind: str
     schema: int
-    rows: Rows
+    rows: dict[int, bytes]
     snapshots: int
+
+
+class _Column(Struct, eq=False):
+    """The tables of one kind and schema in one block, by partition, with the totals of their objects."""
+
+    kind: str
+    schema: int
+    block: int
+    tables: dict[int, _Table] = field(default_factory=dict)
+    count: int = 0
     size: int = 0
+
+    def images(self) -> Iterator[Image]:
+        rows = [table.rows for table in self.tables.values()]
+        data = chain.from_iterable(map(dict.values, rows))
+        return map(Image, chain.from_iterable(rows), repeat(self.kind), repeat(self.schema), data)
+
+
+_Block = dict[int, tuple[_Table, ...]]
+"""Partition → its tables."""
 
 
 class ImageSnapshot:
-    """Images as of one moment. Any thread can iterate over them, repeatedly, while the tables change."""
+    """Images as of one moment. Any thread can iterate over them, repeatedly, while the store changes.
 
-    def __init__(self, parts: Iterable[tuple[str, int, list[Rows]]] = ()) -> None:
-        self._parts = [part for part in parts if part[2]]
+    `blocks` are only kept until `discard`, because even freeing them takes long.
+    """
+
+    def __init__(self, columns: Iterable[_Column] = (), blocks: Iterable[_Block] = ()) -> None:
+        self._columns = list(columns)
+        self._blocks = list(blocks)
 
     def __iter__(self) -> Iterator[Image]:
-        return chain.from_iterable(_images(*part) for part in self._parts)
+        return chain.from_iterable(map(_Column.images, self._columns))
 
     def __add__(self, other: ImageSnapshot) -> ImageSnapshot:
-        return ImageSnapshot((kind, schema, [*rows]) for kind, schema, rows in (*self._parts, *other._parts))
+        return ImageSnapshot(self._columns + other._columns, self._blocks + other._blocks)
 
     def __bool__(self) -> bool:
-        return bool(self._parts)
+        return bool(self._columns)
 
     def discard(self, count: int) -> None:
         """Drop about `count` images. Freeing a large snapshot at once would block the worker."""
-        while self._parts and count > 0:
-            tables = self._parts[-1][2]
-            count -= len(tables.pop())
-            if not tables:
-                self._parts.pop()
+        while self._columns and count > 0:
+            count -= len(self._blocks.pop()) if self._blocks else self._columns.pop().count
 
 
 class ImageTables:
     """Images by id, by kind and by partition. `size` is the total length of their data."""
 
     def __init__(self) -> None:
-        self._in_partition: dict[int, tuple[_Table, ...]] = {}
-        self._columns: dict[str, dict[int, _Column]] = {}
-        """Kind → schema → column."""
+        self._blocks: list[_Block] = [{} for _ in range(PARTITIONS // BLOCK_PARTITIONS)]
+        self._columns: dict[str, dict[tuple[int, int], _Column]] = {}
+        """Kind → (schema, block) → column."""
         self._snapshots = 0
+        self._count = 0
         self.size = 0
 
     # --- one object ---
 
     def __contains__(self, oid: int) -> bool:
-        return self.data(oid) is not None
+        return self._table_of(oid) is not None
+
+    def _table_of(self, oid: int) -> _Table | None:
+        for table in self._blocks[oid >> 56 & 0xFF].get(oid >> 48, ()):
+            if oid in table.rows:
+                return table
+        return None
 
     def get(self, oid: int) -> Image | None:
         """Return the image of an object, or None if it does not exist."""
-        for table in self._in_partition.get(oid >> 48, ()):
-            if oid in table.rows:
-                return Image(oid, table.kind, table.schema, table.rows[oid])
-        return None
+        table = self._table_of(oid)
+        return None if table is None else Image(oid, table.kind, table.schema, table.rows[oid])
 
     def __getitem__(self, oid: int) -> Image:
         image = self.get(oid)
@@ -101,49 +119,39 @@ class ImageTables:
             raise KeyError(oid)
         return image
 
-    def data(self, oid: int) -> bytes | None:
-        """Return the data of an object, or None if it does not exist."""
-        for table in self._in_partition.get(oid >> 48, ()):
-            if oid in table.rows:
-                return table.rows[oid]
-        return None
+    def size_of(self, oid: int) -> int:
+        """Return the length of an object's data, or 0 if it does not exist."""
+        table = self._table_of(oid)
+        return 0 if table is None else len(table.rows[oid])
 
     def put(self, image: Image) -> Image | None:
         """Set an object's image, or delete the object if the image has no data. Return the former image."""
         oid, data = image.oid, image.data
-        target = source = None
-        for table in self._in_partition.get(oid >> 48, ()):
-            if oid in table.rows:
-                source = table
-            if table.kind == image.kind and table.schema == image.schema:
-                target = table
-        former = None if source is None else Image(oid, source.kind, source.schema, source.rows[oid])
-        if source is not None and (data is None or source is not target):
-            self._remove(source, oid)
-        if data is None:
-            return former
-        if target is None:
-            target = self._new_table(image)
-        elif target.snapshots != self._snapshots:
-            self._unshare(target)
-        if source is target:
-            growth = len(data) - len(target.rows[oid])
+        table = self._table_of(oid)
+        if table is None:
+            self.add_new((image,))
+            return None
+        column = self._columns[table.kind][table.schema, oid >> 56]
+        if table.snapshots != self._snapshots:
+            table = self._unshare(column, oid >> 48)
+        former = table.rows[oid]
+        if data is not None and table.kind == image.kind and table.schema == image.schema:
+            table.rows[oid] = data
+            growth = len(data) - len(former)
+            column.size += growth
+            self.size += growth
         else:
-            growth = len(data)
-            self._columns[image.kind][image.schema].count += 1
-        target.rows[oid] = data
-        target.size += growth
-        self.size += growth
-        return former
+            self._remove(column, table, oid)
+            self.add_new((image,))
+        return Image(oid, table.kind, table.schema, former)
 
     def add_new(self, images: Iterable[Image]) -> list[Image]:
-        """Add the images of objects that do not exist yet, faster than `put`. Return the other images."""
+        """Add the images of objects that do not exist yet. Return the other images, and the deletions."""
         others = []
-        in_partition, columns = self._in_partition, self._columns
         for image in images:
             oid, kind, data = image.oid, image.kind, image.data
             target = None
-            for table in in_partition.get(oid >> 48, ()):
+            for table in self._blocks[oid >> 56].get(oid >> 48, ()):
                 if oid in table.rows:
                     data = None
                 elif table.kind == kind and table.schema == image.schema:
@@ -153,79 +161,85 @@ class ImageTables:
                 continue
             if target is None:
                 target = self._new_table(image)
-            elif target.snapshots != self._snapshots:
-                self._unshare(target)
+            column = self._columns[kind][image.schema, oid >> 56]
+            if target.snapshots != self._snapshots:
+                target = self._unshare(column, oid >> 48)
             target.rows[oid] = data
-            target.size += len(data)
+            column.count += 1
+            column.size += len(data)
+            self._count += 1
             self.size += len(data)
-            columns[kind][target.schema].count += 1
         return others
 
     def _new_table(self, image: Image) -> _Table:
-        partition, columns = partition_of(image.oid), self._columns.setdefault(image.kind, {})
-        column = columns.get(image.schema)
+        partition, block = image.oid >> 48, image.oid >> 56
+        columns = self._columns.setdefault(image.kind, {})
+        column = columns.get((image.schema, block))
         if column is None:
-            column = columns[image.schema] = _Column(image.kind, image.schema)
+            column = columns[image.schema, block] = _Column(image.kind, image.schema, block)
         table = column.tables[partition] = _Table(column.kind, column.schema, {}, self._snapshots)
-        self._in_partition[partition] = (*self._in_partition.get(partition, ()), table)
+        self._blocks[block][partition] = (*self._blocks[block].get(partition, ()), table)
         return table
 
-    def _unshare(self, table: _Table) -> None:
-        table.rows = table.rows.copy()
-        table.snapshots = self._snapshots
+    def _unshare(self, column: _Column, partition: int) -> _Table:
+        """Replace a table that a snapshot may refer to with a copy."""
+        shared, block = column.tables[partition], self._blocks[column.block]
+        copy = column.tables[partition] = replace(shared, rows=shared.rows.copy(), snapshots=self._snapshots)
+        block[partition] = tuple(copy if table is shared else table for table in block[partition])
+        return copy
 
-    def _remove(self, table: _Table, oid: int) -> None:
-        if table.snapshots != self._snapshots:
-            self._unshare(table)
-        size = len(table.rows.pop(oid))
-        table.size -= size
+    def _remove(self, column: _Column, table: _Table, oid: int) -> None:
+        self._subtract(column, 1, len(table.rows.pop(oid)))
+        if not table.rows:
+            partition, block = oid >> 48, self._blocks[column.block]
+            del column.tables[partition]
+            if others := tuple(other for other in block.pop(partition) if other is not table):
+                block[partition] = others
+
+    def _subtract(self, column: _Column, count: int, size: int) -> None:
+        """Count objects as removed from a column, and drop the column if they were its last."""
+        column.count -= count
+        column.size -= size
+        self._count -= count
         self.size -= size
-        column = self._columns[table.kind][table.schema]
-        column.count -= 1
-        if table.rows:
-            return
-        partition = partition_of(oid)
-        del column.tables[partition]
-        self._drop_if_empty(column)
-        if others := tuple(other for other in self._in_partition.pop(partition) if other is not table):
-            self._in_partition[partition] = others
-
-    def _drop_if_empty(self, column: _Column) -> None:
-        if not column.tables:
-            del self._columns[column.kind][column.schema]
-        if not self._columns[column.kind]:
-            del self._columns[column.kind]
+        if not column.count:
+            del self._columns[column.kind][column.schema, column.block]
+            if not self._columns[column.kind]:
+                del self._columns[column.kind]
 
     # --- all objects ---
 
     def __len__(self) -> int:
-        return sum(column.count for column in self._all_columns())
-
-    def _all_columns(self) -> list[_Column]:
-        return [column for columns in self._columns.values() for column in columns.values()]
+        return self._count
 
     def snapshot(self) -> ImageSnapshot:
         """Return all images as they are now, without copying them."""
         self._snapshots += 1
         return ImageSnapshot(
-            (column.kind, column.schema, [table.rows for table in column.tables.values()])
-            for column in self._all_columns()
+            replace(one, tables=one.tables.copy()) for one in self._columns_of(self._columns)
         )
 
     def keep(self, first: int, last: int) -> ImageSnapshot:
         """Remove and return the objects outside this range of partitions."""
-        outside = {number for number in self._in_partition if not first <= number <= last}
-        removed = []
-        for column in self._all_columns() if outside else ():
-            tables = list(map(column.tables.pop, outside.intersection(column.tables)))
-            rows = [table.rows for table in tables]
-            column.count -= sum(map(len, rows))
-            self.size -= sum([table.size for table in tables])
-            self._drop_if_empty(column)
-            removed.append((column.kind, column.schema, rows))
-        for partition in outside:
-            del self._in_partition[partition]
-        return ImageSnapshot(removed)
+        columns, blocks = [], []
+        touched = range(first // BLOCK_PARTITIONS, last // BLOCK_PARTITIONS + 1)
+        for column in self._columns_of(self._columns):
+            if column.block not in touched:
+                removed = replace(column)
+            elif column.block in (touched[0], touched[-1]):
+                removed = _cut(column, range(first, last + 1))
+            else:
+                continue
+            if removed.count:
+                self._subtract(column, removed.count, removed.size)
+                columns.append(removed)
+        for number, block in enumerate(self._blocks):
+            if block and number not in touched:
+                blocks.append(block)
+                self._blocks[number] = {}
+            elif number in (touched[0], touched[-1]):
+                self._blocks[number] = {at: tables for at, tables in block.items() if first <= at <= last}
+        return ImageSnapshot(columns, blocks)
 
     # --- by kind and partition ---
 
@@ -233,49 +247,52 @@ class ImageTables:
         """Return the kinds that have objects."""
         return list(self._columns)
 
-    def counts(self, kind: str) -> dict[int, int]:
-        """Return the number of objects of a kind in each schema."""
-        return {schema: column.count for schema, column in self._columns.get(kind, {}).items()}
-
     def _columns_of(self, kinds: Iterable[str]) -> list[_Column]:
         return [column for kind in kinds for column in self._columns.get(kind, {}).values()]
+
+    def counts(self, kind: str) -> dict[int, int]:
+        """Return the number of objects of a kind in each schema."""
+        counts: Counter[int] = Counter()
+        for column in self._columns_of([kind]):
+            counts[column.schema] += column.count
+        return dict(counts)
 
     def partitions(self, kinds: Iterable[str]) -> list[int]:
         """Return the partitions that have objects of these kinds, in order."""
         return sorted(set(chain.from_iterable(column.tables for column in self._columns_of(kinds))))
 
+    def _rows_of(self, kinds: Iterable[str]) -> list[dict[int, bytes]]:
+        return [table.rows for column in self._columns_of(kinds) for table in column.tables.values()]
+
     def ids(self, kinds: Iterable[str]) -> list[int]:
         """Return the ids of all objects of these kinds, in any order."""
-        columns = self._columns_of(kinds)
-        return list(chain.from_iterable([table.rows for one in columns for table in one.tables.values()]))
+        return list(chain.from_iterable(self._rows_of(kinds)))
 
     def id_batches(self, kinds: Iterable[str], size: int) -> list[list[int]]:
         """Return the ids of all objects of these kinds, in lists of at most `size` from one table each."""
         batches = []
-        for column in self._columns_of(kinds):
-            for table in column.tables.values():
-                oids = list(table.rows)
-                if len(oids) <= size:
-                    batches.append(oids)
-                else:
-                    batches += [oids[first : first + size] for first in range(0, len(oids), size)]
+        for oids in map(list, self._rows_of(kinds)):
+            if len(oids) <= size:
+                batches.append(oids)
+            else:
+                batches += [oids[first : first + size] for first in range(0, len(oids), size)]
         return batches
 
     def data_of(self, oids: list[int], kind: str, schema: int) -> list[bytes]:
         """Return the data of objects in one partition; KeyError unless all have this kind and schema."""
-        rows = self._columns[kind][schema].tables[oids[0] >> 48].rows
+        rows = self._columns[kind][schema, oids[0] >> 56].tables[oids[0] >> 48].rows
         return list(map(rows.__getitem__, oids))
 
-    def ids_in(self, kinds: Iterable[str], partition: int) -> Set[int]:
+    def ids_in(self, kinds: Collection[str], partition: int) -> Set[int]:
         """Return the ids of a partition's objects of these kinds, which are valid until the next change."""
-        tables = [
-            column.tables[partition].rows for column in self._columns_of(kinds) if partition in column.tables
-        ]
-        return tables[0].keys() if len(tables) == 1 else set(chain.from_iterable(tables))
+        tables = self._blocks[partition // BLOCK_PARTITIONS].get(partition, ())
+        rows = [table.rows for table in tables if table.kind in kinds]
+        return rows[0].keys() if len(rows) == 1 else set(chain.from_iterable(rows))
 
-    def images(self, kind: str, schema: int) -> Iterator[Image]:
-        """Yield the images of a kind and schema, in any order. They must not change meanwhile."""
-        return _images(kind, schema, [table.rows for table in self._columns[kind][schema].tables.values()])
+    def images(self, kind: str, schema: int | None = None) -> Iterator[Image]:
+        """Yield the images of a kind or of one schema, in any order. They must not change meanwhile."""
+        columns = [column for column in self._columns_of([kind]) if schema in (None, column.schema)]
+        return chain.from_iterable(map(_Column.images, columns))
 
     def page(self, kinds: list[str], after: int, count: int) -> list[Image]:
         """Return the first `count` images of these kinds with ids above `after`."""
@@ -305,22 +322,31 @@ class ImageTables:
         return partitions[bisect_right(partitions, partition_of(max(after, 0)) - 1) :]
 
     def check_invariants(self) -> None:
-        """Assert that both directories list the same tables, and that the counts and sizes are correct."""
-        listed = {}
-        for kind, columns in self._columns.items():
-            assert columns, kind
-            for schema, column in columns.items():
-                assert column.tables and (column.kind, column.schema) == (kind, schema)
-                assert column.count == sum(len(table.rows) for table in column.tables.values())
-                for partition, table in column.tables.items():
-                    assert set(map(partition_of, table.rows)) == {partition}, (kind, partition)
-                    assert table.size == sum(map(len, table.rows.values()))
-                    listed[table] = partition
-        assert listed == {table: number for number, tables in self._in_partition.items() for table in tables}
-        assert self.size == sum(table.size for table in listed)
-        assert len(self) == len(set(self.ids(self._columns)))
+        """Assert that blocks and columns list the same tables, and that the totals are correct."""
+        columns = self._columns_of(self._columns)
+        for column in columns:
+            assert self._columns[column.kind][column.schema, column.block] is column
+            assert column.count and (column.count, column.size) == _totals(column.tables.values())
+            for partition, table in column.tables.items():
+                assert set(map(partition_of, table.rows)) == {partition}, (column.kind, partition)
+        assert all(self._columns.values())
+        assert {table: at for column in columns for at, table in column.tables.items()} == {
+            table: at
+            for block in filter(None, self._blocks)
+            for at, tables in block.items()
+            for table in tables
+        }
+        assert self.size == sum(column.size for column in columns)
+        assert self._count == sum(column.count for column in columns) == len(set(self.ids(self._columns)))
 
 
-def _images(kind: str, schema: int, tables: list[Rows]) -> Iterator[Image]:
-    data = chain.from_iterable(map(dict.values, tables))
-    return map(Image, chain.from_iterable(tables), repeat(kind), repeat(schema), data)
+def _cut(column: _Column, partitions: range) -> _Column:
+    """Remove a column's tables outside these partitions, and return them as a new column."""
+    tables = {at: column.tables.pop(at) for at in list(column.tables) if at not in partitions}
+    return _Column(column.kind, column.schema, column.block, tables, *_totals(tables.values()))
+
+
+def _totals(tables: Iterable[_Table]) -> tuple[int, int]:
+    """Return the number and the size of the objects in these tables."""
+    sizes = [len(data) for table in tables for data in table.rows.values()]
+    return len(sizes), sum(sizes)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Set
-from itertools import chain, islice
+from itertools import islice
 from typing import Any
 
 import msgpack
@@ -142,7 +142,7 @@ class Store:
 
     def size_of(self, oid: int) -> int:
         """Bytes in the image of an object; 0 if it does not exist."""
-        return len(self._images.data(oid) or b"")
+        return self._images.size_of(oid)
 
     def images(self, kind: str = "") -> Iterator[Image]:
         """All images, or those of a kind, in the order of their ids."""
@@ -151,7 +151,7 @@ class Store:
 
     def scan(self, kind: str) -> Iterator[Image]:
         """The images of a kind in any order, much faster than `images`. They must not change meanwhile."""
-        return chain.from_iterable(self._images.images(kind, schema) for schema in self._images.counts(kind))
+        return self._images.images(kind)
 
     def snapshot(self) -> ImageSnapshot:
         """Return all images as they are now. This is fast even for millions of them."""

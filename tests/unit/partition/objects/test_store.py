@@ -211,13 +211,16 @@ def test_indexes_and_snapshots_survive_changes_and_splits(seed: int, monkeypatch
     monkeypatch.setattr(indexes, "FEW_IDS", 2)
     monkeypatch.setattr(indexes, "MARKED_OBJECTS", 2)
     monkeypatch.setattr(indexes, "BUILD_BATCH_OBJECTS", 2)
-    chance, store, last = random.Random(seed), Store(), 4
+    chance, store, last = random.Random(seed), Store(), 700
 
     def new_image() -> Image:
         fields = {"colour": chance.choice("aaaabbc"), "name": str(chance.randrange(40))}
         fields["notes"] = "x" * chance.choice([0, LARGE_OBJECT_BYTES])
         return image(
-            chance.randrange(8), chance.choice(["pet"] * 5 + ["toy"]), chance.randint(0, last), **fields
+            chance.randrange(8),
+            chance.choice(["pet"] * 5 + ["toy"]),
+            chance.randrange(0, last + 1, 100),
+            **fields,
         )
 
     model = {one.oid: one for one in (new_image() for _ in range(30))}
@@ -240,8 +243,8 @@ def test_indexes_and_snapshots_survive_changes_and_splits(seed: int, monkeypatch
             store.trim_indexes(1)
         elif step == 36:
             snapshots.append((store.snapshot(), set(model.values())))
-        elif step == 37 and last > 1:
-            last -= 1
+        elif step == 37 and last > 200:
+            last -= chance.choice([100, 200])
             moved = {model.pop(one) for one in list(model) if one >> 48 > last}
             snapshots.append((store.keep(0, last), moved))
         elif step == 38:
