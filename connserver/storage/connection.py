@@ -49,6 +49,12 @@ DETECT_LOST_CLIENTS: Final = (
     "SET tcp_user_timeout = 25000"
 )
 """Makes the server end the session of an unreachable client within 30 s, which releases its locks."""
+OVERRIDE_DEFAULTS: Final = (
+    "SET datestyle = ISO; SET intervalstyle = postgres; SET bytea_output = hex; SET extra_float_digits = 1;"
+    "SET idle_session_timeout = 0"
+)
+"""Undoes settings of the server, database or role that would make values unreadable or inexact, or end the
+idle sessions that hold the cluster's locks."""
 PREFER_OWN_SCHEMA: Final = (
     "SELECT set_config('search_path', relnamespace::regnamespace || ', ' || current_setting('search_path'), "
     "false) FROM pg_class WHERE oid = to_regclass('connserver_schema') "
@@ -148,7 +154,9 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
             f"PostgreSQL ({where}) is version {major}; ConnServer needs {OLDEST_SERVER} or newer"
         )
     try:
-        connection.execute(f"{bounds.settings()};{DETECT_LOST_CLIENTS};{PREFER_OWN_SCHEMA}")
+        connection.execute(
+            f"{bounds.settings()};{DETECT_LOST_CLIENTS};{OVERRIDE_DEFAULTS};{PREFER_OWN_SCHEMA}"
+        )
     except psycopg.Error as error:
         connection.close()
         raise StorageError(
