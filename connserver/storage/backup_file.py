@@ -14,6 +14,7 @@ import re
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final
 
@@ -138,7 +139,10 @@ def has_signature(path: Path) -> bool:
 
 
 def require_signature(path: Path) -> None:
-    """Raise StorageError unless the file begins like a backup."""
+    """Raise StorageError unless the file begins like a backup, and can be read several times."""
+    with suppress(OSError):  # `has_signature` reports it
+        if path.is_fifo():
+            raise StorageError(f"{path} is a pipe; save the backup to a file first")
     if not has_signature(path):
         raise StorageError(f"{path} is not a backup: `cs-cluster backup FILE` writes one")
 

@@ -72,7 +72,7 @@ def ensure_schema(
     if not 1 <= groups <= PARTITIONS:
         raise StorageError(f"partition_groups = {groups} is not between 1 and {PARTITIONS}")
     with connect(dsn, "schema", CHECK_BOUNDS) as connection, storage_errors(dsn):
-        _check_encoding(connection, dsn)
+        require_utf8(connection, dsn)
         current = _read_version(connection)
         _refuse_newer(current, dsn)
         needed = at(KNOWN if level is None and current is None else level or FeatureLevel.FIRST, SCHEMAS)
@@ -87,7 +87,8 @@ def ensure_schema(
     return ensure_schema(dsn, cluster_name, groups, progress, level)
 
 
-def _check_encoding(connection: BoundedConnection, dsn: str) -> None:
+def require_utf8(connection: BoundedConnection, dsn: str) -> None:
+    """Raise StorageError if the database has another encoding."""
     (encoding,) = connection.execute("SHOW server_encoding").fetchone() or ("",)
     if encoding != "UTF8":
         raise StorageError(

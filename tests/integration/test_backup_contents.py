@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import zipfile
 from dataclasses import replace
 from pathlib import Path, PurePath
@@ -9,19 +10,21 @@ from unittest.mock import Mock
 
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from connserver.admin.backup.attachments import MARKER, Attachments, append_attachments
 from connserver.admin.backup.extract import extract_backup
-from connserver.admin.backup.loading import load_as
+from connserver.admin.backup.images import stored_images
+from connserver.admin.backup.loading import load_as, load_as_it_is
 from connserver.admin.backup.restore import open_backup, warn_of_unkept_history
 from connserver.admin.backup.stored_plugins import StoredPlugin, match_folders
 from connserver.admin.backup.verify import verify_backup
-from connserver.admin.backup.write import dump_database
+from connserver.admin.backup.write import backup_path, dump_database
 from connserver.admin.operations import ignore
 from connserver.cli.output import TerminalProgress
 from connserver.config import ClusterConfig, load_cluster
 from connserver.config.schema import Endpoint, NodeConfig
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, StorageError
 from connserver.plugin.package import pack
 from connserver.protocol.ids import split_base_op
 from connserver.storage.connection import Bounds, connect, major_version
@@ -156,6 +159,37 @@ def test_a_backup_without_settings_still_supplies_the_plugin(postgres: str, tmp_
         extract(backup, tmp_path / "copy")
     write_files(tmp_path / "copy", {"cluster.toml": '[gateway]\nfiles = "web"\n[[plugins]]\npath = "mine"'})
     assert extract(backup, tmp_path / "copy") == ["mine"]
+
+
+@pytest.mark.usefixtures("config")
+def test_a_backup_of_a_database_that_escapes_bytes_can_be_read(postgres: str, tmp_path: Path) -> None:
+    with psycopg.connect(postgres) as connection:
+        connection.execute(WRITE, (7, "thing", 1, bytes(range(256)) + b"\\x41\\101\\n"))
+    usual = open_backup(dump(postgres, tmp_path / "usual"), tmp_path, "", ignore)
+    with psycopg.connect(postgres) as connection:
+        connection.execute(f"ALTER DATABASE {connection.info.dbname} SET bytea_output = escape")
+    escaped = open_backup(dump(postgres, tmp_path / "escaped"), tmp_path, "", ignore)
+    assert list(stored_images(escaped, ignore)) == list(stored_images(usual, ignore)) != []
+
+
+@pytest.mark.usefixtures("config")
+def test_a_backup_is_not_loaded_into_a_database_that_could_not_run_it(
+    postgres: str, _postgres_server: str, tmp_path: Path
+) -> None:
+    backup = open_backup(dump(postgres, tmp_path / "backup"), tmp_path, "", ignore)
+    with psycopg.connect(_postgres_server, autocommit=True) as connection:
+        connection.execute("CREATE DATABASE restored_latin1 ENCODING LATIN1 LOCALE 'C' TEMPLATE template0")
+        with pytest.raises(StorageError, match="encoded in LATIN1"):
+            load_as_it_is(make_conninfo(_postgres_server, dbname="restored_latin1"), backup)
+        connection.execute("DROP DATABASE restored_latin1 WITH (FORCE)")
+
+
+def test_pipes_are_refused(tmp_path: Path) -> None:
+    os.mkfifo(pipe := tmp_path / "pipe")
+    with pytest.raises(StorageError, match="is a pipe"):
+        verify_backup(pipe, "")
+    with pytest.raises(ClusterError, match="standard output"):
+        backup_path("-", "demo")
 
 
 def test_damaged_attachments_are_noticed(postgres: str, config: ClusterConfig, tmp_path: Path) -> None:

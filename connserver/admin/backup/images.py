@@ -26,8 +26,15 @@ def stored_images(
                     show(f"reading {backup.path.name}: {number:,} rows of {table.name}")
                 kind, data = row["kind"] or "", row["data"]
                 if kinds is None or kind in kinds:
-                    stored = None if data is None else bytes.fromhex(data.removeprefix("\\x"))
+                    stored = None if data is None else _decode_bytea(data)
                     image = Image(from_bigint(int(row["oid"] or 0)), kind, int(row["schema"] or 0), stored)
                     yield image, int(row.get("round") or 0)
         except ValueError:
             raise backup.unreadable(table) from None
+
+
+def _decode_bytea(text: str) -> bytes:
+    """Decode either format of `bytea_output`, which pg_dump leaves as the server has it."""
+    if text.startswith("\\x"):
+        return bytes.fromhex(text[2:])
+    return text.encode("ascii").decode("unicode_escape").encode("latin-1")

@@ -88,9 +88,10 @@ def _owner(connection: BoundedConnection, dsn: str) -> str | None:
     An empty database may have tables from a cluster's first start. They are dropped.
     """
     from connserver.storage.ownership import drop_tables
-    from connserver.storage.schema import lock_tables, require_create_privilege
+    from connserver.storage.schema import lock_tables, require_create_privilege, require_utf8
     from connserver.storage.tables import own_tables
 
+    require_utf8(connection, dsn)
     lock_tables(connection)
     if not own_tables(connection):
         require_create_privilege(connection, dsn)

@@ -110,6 +110,8 @@ def backup_path(target: str, cluster: str) -> Path:
     path = Path(target)
     if not target:
         raise ClusterError("the name of the backup is empty; name a file or a directory")
+    if target == "-":
+        raise ClusterError("a backup cannot be written to standard output; name a file or a directory")
     if not os.path.isdir(path):  # noqa: PTH112 - False without permission; writing then gives the error
         if target.endswith("/"):
             raise ClusterError(f"there is no directory {path}; create it, or name a file")
@@ -205,7 +207,13 @@ def dump_database(
     from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
     from connserver.storage.backup_file import HISTORY_TABLES
-    from connserver.storage.connection import Bounds, connect, describe_dsn, storage_errors
+    from connserver.storage.connection import (
+        CONNECTION_OPTIONS,
+        Bounds,
+        connect,
+        describe_dsn,
+        storage_errors,
+    )
     from connserver.storage.tables import own_tables
 
     with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
@@ -218,7 +226,8 @@ def dump_database(
     selection = [f"--table={qualified}" for qualified in tables.values()]
     if not history:
         selection += [f"--exclude-table-data={tables[name]}" for name in HISTORY_TABLES if name in tables]
-    parameters = {key: str(value) for key, value in conninfo_to_dict(dsn).items()}
+    # Without these options, pg_dump would read a standby if the DSN lists it first.
+    parameters = {key: str(value) for key, value in (CONNECTION_OPTIONS | conninfo_to_dict(dsn)).items()}
     password = parameters.pop("password", "")  # other users can see the arguments of a program
     with subprocess.Popen(
         [str(programs / "pg_dump"), "-Fc", "--strict-names", *selection, "-d", make_conninfo(**parameters)],
