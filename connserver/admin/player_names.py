@@ -13,14 +13,16 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from msgspec.structs import replace
+
 from connserver.admin.accounts import find_account
 from connserver.admin.client import Admin
 from connserver.admin.part_kinds import PartKinds, read_player_objects
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.cluster.admin_api.objects import ListObjects, StoredObject
+from connserver.cluster.admin_api.objects import ListObjects, ObjectPage, StoredObject
 from connserver.errors import ClusterError
 from connserver.limits import ADMIN_ROWS
-from connserver.protocol.names import GUEST_PREFIX, default_display_name, folded
+from connserver.protocol.names import GUEST_PREFIX, default_display_name, folded, search_form
 
 MAX_CANDIDATES: Final = 20
 MAX_SEARCH_CHARS: Final = 256
@@ -64,19 +66,38 @@ class NameScan:
     search: str
     read: Callable[[StoredObject], tuple[str, str]]
     is_account: bool = False
+    ignore_accents: bool = True
+
+    def page(self, admin: Admin, after: str) -> ObjectPage:
+        """Return a page of candidates."""
+        request = ListObjects(kind=self.kind, search=self.search, after=after, limit=ADMIN_ROWS)
+        try:
+            return admin.call(replace(request, ignore_accents=self.ignore_accents))
+        except ClusterError as error:
+            if "unknown argument" not in str(error):
+                raise
+        return admin.call(request)  # an earlier release has answered
+
+    def rows(self, admin: Admin) -> Iterator[StoredObject]:
+        """Yield all candidates."""
+        page = self.page(admin, "")
+        yield from page.rows
+        while page.next:
+            page = self.page(admin, page.next)
+            yield from page.rows
 
 
 def name_scans(kinds: PartKinds, text: str) -> list[NameScan]:
-    """Return the scans that find every chosen name that contains `text`, account names first."""
+    """Return the scans that find every chosen name that contains `text` in any form, account names first."""
     text = " ".join(text.split())
-    if not 0 < len(folded(text)) <= MAX_SEARCH_CHARS:
+    if not search_form(text) or len(folded(text)) > MAX_SEARCH_CHARS:
         return []
     scans = [NameScan(kind, folded(text), _read_account, is_account=True) for kind in kinds.account_names]
     scans += [NameScan(kind, text[:MAX_SEARCH_CHARS], _read_card) for kind in kinds.cards]
     if (
         kinds.cards and kinds.user and _is_guest_name(folded(text))
     ):  # computed from the login name, and not stored
-        scans.append(NameScan(kinds.user, GUEST_PREFIX, _read_guest))
+        scans.append(NameScan(kinds.user, GUEST_PREFIX, _read_guest, ignore_accents=False))
     return scans
 
 
@@ -122,8 +143,7 @@ def _find_by_display_name(admin: Admin, kinds: PartKinds, name: str) -> Iterator
     for scan in name_scans(kinds, name):
         if scan.is_account:
             continue
-        rows = admin.rows(ListObjects(kind=scan.kind, search=scan.search, limit=ADMIN_ROWS))
-        for user, chosen in map(scan.read, rows):
+        for user, chosen in map(scan.read, scan.rows(admin)):
             if folded(chosen) != wanted:
                 continue
             # A guest may have replaced the default name.

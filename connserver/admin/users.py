@@ -35,12 +35,12 @@ from connserver.admin.tokens import sign_tokens
 from connserver.auth.player_keys import is_player_name, player_of
 from connserver.client.keeping import new_key
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.cluster.admin_api.objects import GetObject, ListObjects
+from connserver.cluster.admin_api.objects import GetObject
 from connserver.cluster.admin_api.players import ChangeRoles, ListUsers, UserRow
 from connserver.errors import ClusterError, NotFound
-from connserver.limits import ADMIN_ROWS, USER_NAME_CHARS
+from connserver.limits import USER_NAME_CHARS
 from connserver.protocol.ids import format_oid, named_id
-from connserver.protocol.names import RESET_PASSWORD, folded, name_forms
+from connserver.protocol.names import RESET_PASSWORD, name_forms, search_form
 
 DAY_S: Final = 86_400
 _parse_name_cursor = re.compile(r"names\.([0-9]{1,3})\.([0-9a-f]{0,16})").fullmatch
@@ -170,7 +170,10 @@ def require_user(admin: Admin, user: str) -> User:
     """Like `find_user`, but raises NotFound."""
     stored = find_user(admin, user)
     if stored is None:
-        raise NotFound(f"there is no user {user}; guests are deleted with their sessions")
+        raise NotFound(
+            f"there is no user {user}; look for a part of the name with "
+            "`cs-cluster user list --search TEXT` (erased players and expired guests are not listed)"
+        )
     return stored
 
 
@@ -227,12 +230,12 @@ def _search_names(
     admin: Admin, kinds: PartKinds, scan: NameScan, search: str, after: str, limit: int
 ) -> Users:
     """Return one page of a scan, without the users that another part of the search lists."""
-    text = folded(" ".join(search.split()))
-    page = admin.call(ListObjects(kind=scan.kind, search=scan.search, after=after, limit=ADMIN_ROWS))
+    text = search_form(" ".join(search.split()))
+    page = scan.page(admin, after)
     users, cursor = list[User](), page.next
     for stored in page.rows:
         login, chosen = scan.read(stored)
-        is_match = login and text in folded(chosen) and search.lower() not in login.lower()
+        is_match = login and text in search_form(chosen) and search.lower() not in login.lower()
         if is_match and (user := _find_login(admin, login)) is not None:
             users.append(
                 replace(user, account=chosen) if scan.is_account else replace(user, display_name=chosen)
@@ -248,7 +251,7 @@ def _search_names(
         [
             user
             for user, scanned in zip(named, users, strict=True)
-            if user.display_name == scanned.display_name and text not in (user.account or "")
+            if user.display_name == scanned.display_name and text not in search_form(user.account or "")
         ],
         cursor,
     )

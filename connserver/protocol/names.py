@@ -8,6 +8,7 @@ releases stored names as they were typed.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Final, Literal
 from unicodedata import bidirectional, category, combining, normalize
 from unicodedata import name as unicode_name
@@ -19,6 +20,7 @@ LEGACY_NAME_CHARS: Final = 64
 """Maximum length of a name in earlier releases, which did not normalize names."""
 
 MAX_NORMALIZED_CHARS: Final = 4 * USER_NAME_CHARS
+_NON_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
 
 BENCH_ROOM_PREFIX: Final = "bench-"
 DRILL_ROOM_PREFIX: Final = "drill-"
@@ -81,6 +83,20 @@ def _normalize(form: Literal["NFC", "NFD", "NFKC"], name: str) -> str:
 def folded(name: str) -> str:
     """The form in which account names are stored and compared: `Ann` and `ann` are the same."""
     return _normalize("NFKC", name.strip()).casefold()
+
+
+def search_form(text: str) -> str:
+    """The form in which names are searched: without case, accents and variants such as full-width letters.
+
+    Each character is converted on its own, so the time is linear, and a substring stays a substring.
+    """
+    return _NON_ASCII.sub(lambda match: "".join(map(_character_search_form, match[0])), text).lower()
+
+
+@lru_cache(maxsize=8_192)
+def _character_search_form(character: str) -> str:
+    decomposed = normalize("NFKD", normalize("NFKD", character).casefold())
+    return "".join(part for part in decomposed if not combining(part)).replace("\u0131", "i")  # dotless i
 
 
 def default_display_name(login: str) -> str:

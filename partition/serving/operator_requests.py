@@ -74,7 +74,7 @@ def _get_object(request: objects.GetObject, group: Group, now: float) -> objects
 
 
 def _list_objects(request: objects.ListObjects, group: Group, now: float) -> objects.ObjectPage:
-    search = TextSearch(request.search) if request.search else None
+    search = TextSearch(request.search, ignore_accents=request.ignore_accents) if request.search else None
     return group.dispatcher.admin_list(
         request.kind, _cursor(request.after), request.limit or ADMIN_ROWS, search
     )

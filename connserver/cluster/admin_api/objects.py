@@ -70,6 +70,8 @@ class ListObjects(Request[ObjectPage]):
     after: Oid = ""
     limit: PageSize | None = None
     group: int | None = None
+    ignore_accents: bool = False
+    """Makes the search slower, so it is meant for kinds with small objects. Earlier releases refuse it."""
 
 
 class ObjectWritten(AdminRecord):

@@ -162,6 +162,29 @@ def test_a_search_lists_each_player_once(world: TestWorld, limit: int) -> None:
     assert search(default_display_name(shown.user)) == []
 
 
+def test_a_search_ignores_accents_but_a_command_does_not(world: TestWorld) -> None:
+    both, shown = shown_as(open_as(world, "a"), "Lucía"), shown_as(open_as(world, "b"), "LUCÌA Straße")
+    assert both.call("account.register", name="lucía", password="correct horse battery")["status"] == 0
+    assert [row.user for row in list_users(operator(world), "lucia").users] == [both.user, shown.user]
+    assert get_user(operator(world), "lucìa strasse").user == shown.user
+    with pytest.raises(NotFound, match="user list --search"):
+        get_user(operator(world), "lucia")
+
+
+def test_an_earlier_release_still_finds_a_display_name(
+    world: TestWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shown, call = shown_as(open_as(world, "b"), "Sharky"), WorldAdmin.call
+
+    def call_earlier_release(admin: WorldAdmin, request: Any, **options: Any) -> Any:
+        if "ignore_accents" in request.arguments():
+            raise ClusterError("unknown argument 'ignore_accents'; this command takes kind, search")
+        return call(admin, request, **options)
+
+    monkeypatch.setattr(WorldAdmin, "call", call_earlier_release)
+    assert get_user(operator(world), "sharky").user == shown.user
+
+
 def test_a_player_is_shown_with_penalties_identities_and_purchases(world: TestWorld) -> None:
     ann, bob = shown_as(register(world, "ann"), "Annie"), register(world, "bob")
     connect(world, ann, "1087")

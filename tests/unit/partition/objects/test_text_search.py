@@ -54,3 +54,17 @@ def test_most_objects_need_not_be_read() -> None:
 
 def test_damaged_objects_are_not_found() -> None:
     assert not TextSearch("ring").among([Image(1, "thing", 1, b"\xc1ring")], Masking())
+
+
+def test_other_scripts_are_found_in_mixed_case() -> None:
+    assert TextSearch("макдак").among([image("МакДак")], Masking())
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [("lucia", "Lucía"), ("Lucía", "LUCIA"), ("strasse", "Straße"), ("isik", "Işık"), ("ab", "\uff21\uff42")],
+)
+def test_accents_and_variants_are_ignored_on_request(text: str, name: str) -> None:
+    things = [image("ben"), image(title=f"{name:.>150}")]  # its header, d9 9x, is also a UTF-8 character
+    assert TextSearch(text, ignore_accents=True).among(things, Masking()) == things[1:]
+    assert not TextSearch(text).among(things, Masking())
