@@ -27,6 +27,7 @@ class Incident(AdminRecord):
     time: str
     process: str
     what: str
+    exception: str = ""
 
 
 class Incidents(AdminRecord, omit_defaults=True):

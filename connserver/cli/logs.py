@@ -86,8 +86,10 @@ def _print_incidents(context: click.Context, count: int, *, as_json: bool) -> No
     if as_json:
         print_json(listed)
     elif listed.incidents:
-        rows = [(each.time, each.incident, each.process, each.what) for each in listed.incidents]
-        console().print(table(("time", "incident", "process", "error"), rows))
+        rows = [
+            (each.time, each.incident, each.process, each.what, each.exception) for each in listed.incidents
+        ]
+        console().print(table(("time", "incident", "process", "error", "exception"), rows))
     else:
         echo("there are no incidents")
 

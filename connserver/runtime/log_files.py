@@ -14,11 +14,14 @@ TAIL_BYTES: Final = 4 << 20
 """The end of each file that is read at first."""
 
 INCIDENT_EVENT: Final = "plugin.incident"
+EXCEPTION_CHARS: Final = 200
 
 LogFields: TypeAlias = dict[str, object]
 """The fields of a log line, which depend on its event."""
 
 _PAIR = re.compile(r'([A-Za-z0-9_.-]+)=("(?:[^"\\]|\\.)*"|\S*)')
+_EXCEPTION = re.compile(r"^  File .*\n(?: .*\n)*+(\S.*)", re.MULTILINE)
+"""Matches a frame of a traceback, and captures the first line after it that is not indented."""
 TIME_PREFIX = re.compile(r'(?:time=|\{"time":")(\d{4}-\d\d-\d\dT[0-9:.]+Z)')
 
 
@@ -92,7 +95,8 @@ class LogFile:
 def read_incidents(folder: Path, incident: str, limit: int) -> list[LogFields]:
     """Return the last `limit` lines of one incident, or else of all incidents without their tracebacks.
 
-    The lines are in chronological order, and each has the name of its log file as `process`.
+    The lines are in chronological order, and each has the name of its log file as `process`. In place of its
+    traceback, a line has the first line of the `exception`.
     """
     key, value = ("incident", incident) if incident else ("event", INCIDENT_EVENT)
     matches = [match for path in folder.glob("*.log") for match in islice(_search(path, key, value), limit)]
@@ -100,7 +104,8 @@ def read_incidents(folder: Path, incident: str, limit: int) -> list[LogFields]:
     matches.sort(key=lambda fields: str(fields["time"]))
     if not incident:
         for fields in matches:
-            fields.pop("traceback", None)
+            exceptions = _EXCEPTION.findall(str(fields.pop("traceback", "")))
+            fields["exception"] = exceptions[-1][:EXCEPTION_CHARS] if exceptions else ""
     return matches[-limit:]
 
 

@@ -18,6 +18,8 @@ MAX_FAILING_METHODS = 8
 """The maximum length of the list of failing methods. The most recent failures are kept."""
 FAILING_S = 600.0
 """A method is listed as failing for this time after its last failure."""
+MESSAGE_CHARS = 4_000
+"""The maximum length of an exception's message in a traceback."""
 
 _DIGITS = "0123456789abcdefghijkmnpqrstuvwxyz"
 """Without l and o, which are easily mistaken for 1 and 0."""
@@ -39,7 +41,11 @@ class Incidents:
         """Give a failure a number and report its traceback; returns the error for the client."""
         incident = self._next()
         self._add_failing(method, incident)
-        text = "".join(_traceback(method, error))
+        # A long message, such as a player's input, must not displace the frames and the exception's type.
+        text = "".join(
+            part if len(part) <= MESSAGE_CHARS else f"{part[:MESSAGE_CHARS]}…\n"
+            for part in _traceback(method, error)
+        )
         if len(text) > TRACEBACK_CHARS:
             text = "…" + text[-TRACEBACK_CHARS:]
         where = f"{method.name} of plugin {method.plugin} {method.version}"

@@ -34,8 +34,13 @@ const Parked = ({ calls, refresh }) => calls.length > 0 && html`
       ] }))} />
   </section>`;
 
-const rowOf = ({ incident, time, process, what }) =>
-  ({ key: incident, cells: [html`<a href=${to(["failures", incident])}>${what}</a>`, html`<${Time} at=${time} />`, process] });
+const rowOf = ({ incident, time, process, what, exception }) => ({
+  key: incident,
+  cells: [
+    html`<a href=${to(["failures", incident])}>${what}</a>${exception && html`<br /><code>${exception}</code>`}`,
+    html`<${Time} at=${time} />`, process,
+  ],
+});
 
 export const Failures = () => html`
   <h1 tabindex="-1">Failures</h1>

@@ -9,11 +9,14 @@ from typing import Any
 
 import pytest
 
+from connserver import Context, Object, Plugin
 from connserver.admin.incidents import get_incident, list_incidents
 from connserver.cluster.admin_api.incidents import ReadIncidents
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes
 from connserver.errors import ClusterError
+from connserver.telemetry.lines import logfmt
 from gossip.admin.incidents import IncidentReader
+from partition.testing import TestWorld
 
 
 class Machines:
@@ -54,6 +57,21 @@ def test_the_newest_incidents_of_all_machines_are_listed_once(admin: Any) -> Non
     listed = list_incidents.function(admin, 4)
     assert [each.incident for each in listed.incidents] == ["n2-5", "n1-4", "n2-3", "n2-2"]
     assert listed.missing == ["n4 is dead", "n5: an earlier release cannot be asked"]
+
+
+def test_the_list_names_the_exception_however_long_its_message_is(admin: Any) -> None:
+    plugin = Plugin("game", "1.0")
+
+    @plugin.method("game.fail")
+    def fail(ctx: Context, me: Object) -> None:
+        raise ValueError("bad\n" + "x" * 50_000) from KeyError("cause")
+
+    world = TestWorld([plugin])
+    world.login("ann").call("game.fail")
+    (traceback,) = world.incidents.values()
+    fields = {"event": "plugin.incident", "incident": "n1-9", "traceback": traceback}
+    (admin.locations.log_dir / "w-n1-1.log").write_text(logfmt({"time": "2027-01-01T00:00:00.000Z"}, fields))
+    assert [each.exception for each in list_incidents.function(admin, 2).incidents] == ["ValueError: bad", ""]
 
 
 def test_a_traceback_is_fetched_from_its_machine(admin: Any) -> None:
