@@ -10,11 +10,14 @@ import click
 
 from connserver.admin.client import Admin
 from connserver.admin.sql.operations import QueryResult, Snapshot, ViewList, export_csv, list_views, run_query
+from connserver.admin.sql.restricted_query import MAX_RESULT_BYTES
 from connserver.cli.find import load
-from connserver.cli.output import console, echo, json_option, on_one_line, print_json, table
+from connserver.cli.output import console, echo, escaped, json_option, on_one_line, print_json, table
 from connserver.config import Locations
+from connserver.errors import ClusterError
 from connserver.limits import SQL_DEFAULT_ROWS, SQL_MAX_ROWS, SQL_TIMEOUT_S
 from connserver.util.quantities import counted
+from connserver.util.text_file import decode_text
 
 MAX_PADDING: Final = 60
 """One long value must not widen its column in every row."""
@@ -55,16 +58,36 @@ def sql_command(
     if as_csv and (as_json or limit or query is None):
         raise click.UsageError("--csv needs a query, and cannot be combined with --json or --limit")
     if query == "-":
-        query = sys.stdin.buffer.read().decode("utf-8-sig", "replace")
+        query = _read_query()
     config = load(context)
     with Admin(config, Locations(config), lazy=True) as cluster:
         if query is None:
             _print_views(list_views(cluster), as_json=as_json)
         elif as_csv:
-            echo("".join(export_csv(cluster, query, timeout_s=timeout, needs_role=False).lines), nl=False)
+            _print_csv("".join(export_csv(cluster, query, timeout_s=timeout, needs_role=False).lines))
         else:
-            result = run_query(cluster, query, limit or SQL_DEFAULT_ROWS, timeout_s=timeout, needs_role=False)
-            _print_result(result, as_json=as_json)
+            limit = limit or SQL_DEFAULT_ROWS
+            result = run_query(cluster, query, limit, timeout_s=timeout, needs_role=False)
+            _print_result(result, limit, as_json=as_json)
+
+
+def _read_query() -> str:
+    try:
+        return decode_text(sys.stdin.buffer.read())
+    except UnicodeDecodeError:
+        raise ClusterError(
+            "the query on standard input is neither UTF-8 nor UTF-16; save it as UTF-8"
+        ) from None
+
+
+def _print_csv(text: str) -> None:
+    """Write UTF-8 whatever the locale, in which players' names may not exist."""
+    try:
+        click.echo(escaped(text).encode(), nl=False)
+    except BrokenPipeError:
+        raise
+    except OSError as error:
+        raise ClusterError(f"the CSV is incomplete, because it cannot be written: {error.strerror}") from None
 
 
 def _print_views(views: ViewList, *, as_json: bool) -> None:
@@ -78,7 +101,7 @@ def _print_views(views: ViewList, *, as_json: bool) -> None:
     echo(f"schema {views.schema}, readable by the role {views.role}, {_describe(views.snapshot)}", err=True)
 
 
-def _print_result(result: QueryResult, *, as_json: bool) -> None:
+def _print_result(result: QueryResult, limit: int, *, as_json: bool) -> None:
     if as_json:
         print_json(result)
         return
@@ -87,6 +110,8 @@ def _print_result(result: QueryResult, *, as_json: bool) -> None:
     widths = [min(max(map(len, column)), MAX_PADDING) for column in zip(*lines, strict=True)]
     echo("\n".join("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines))
     more = "; there are more: use --limit or --csv" if result.truncated else ""
+    if result.truncated and len(result.rows) < limit:
+        more = f"; the rest would exceed {MAX_RESULT_BYTES >> 20} MiB: select fewer or smaller columns"
     echo(f"{counted(len(result.rows), 'row')}, {_describe(result.snapshot)}{more}", err=True)
 
 

@@ -38,6 +38,19 @@ READ_ACCESS: Final = """
 SELECT EXISTS (SELECT FROM aclexplode(nspacl) WHERE grantee = pg_roles.oid)
 FROM pg_roles, pg_namespace WHERE rolname = %s AND nspname = %s
 """
+READ_DEPENDENTS: Final = """
+WITH RECURSIVE users (oid, depth) AS (
+    SELECT pg_class.oid, 0 FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+    WHERE nspname = %s AND obj_description(pg_namespace.oid, 'pg_namespace') = %s
+    UNION
+    SELECT ev_class, least(depth + 1, 2) FROM users
+    JOIN pg_depend ON classid = 'pg_rewrite'::regclass AND refclassid = 'pg_class'::regclass
+        AND refobjid = users.oid
+    JOIN pg_rewrite ON pg_rewrite.oid = objid AND ev_class <> users.oid
+)
+SELECT oid::regclass::text, pg_get_viewdef(oid) FROM users WHERE depth = 2
+"""
+"""Depth 0 has the tables, and depth 1 the views of the kinds."""
 GRANT_ACCESS: Final = """
 GRANT USAGE ON SCHEMA {views} TO {reader};
 GRANT SELECT ON ALL TABLES IN SCHEMA {views} TO {reader};
@@ -101,9 +114,21 @@ class ViewSchemas(Struct, frozen=True):
                 ) from None
 
     def drop(self, connection: BoundedConnection) -> None:
-        """Drop the schemas with all their contents. The role stays, because operators grant it to others."""
-        for name in sorted(self.existing(connection)):
-            connection.execute(SQL("DROP SCHEMA {} CASCADE").format(Identifier(name)))
+        """Drop the tables with all views that depend on them.
+
+        The role stays, because operators grant it to others. The views' schema stays if operators have put
+        anything else into it.
+        """
+        existing = self.existing(connection)
+        if self.tables in existing:
+            connection.execute(SQL("DROP SCHEMA {} CASCADE").format(Identifier(self.tables)))
+        if self.views in existing:
+            with suppress(psycopg.errors.DependentObjectsStillExist), connection.transaction():
+                connection.execute(SQL("DROP SCHEMA {}").format(Identifier(self.views)))
+
+    def dependent_views(self, connection: BoundedConnection) -> dict[str, str]:
+        """Return the name and query of each view or materialized view that operators have built on ours."""
+        return dict(connection.execute(READ_DEPENDENTS, (self.tables, MARKER)).fetchall())
 
     def create_reader(self, connection: BoundedConnection) -> None:
         """Create the role, and let this user switch to it. Does nothing without the privilege CREATEROLE."""

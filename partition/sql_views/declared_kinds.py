@@ -76,7 +76,7 @@ def views_of(groups: list[LoadedPlugins]) -> list[View]:
     if user_kind != USER:
         del newest[USER]
     sensitive = {pair for group in groups for pair in group.table.kinds.sensitive_fields()}
-    names = sql_names(newest, (SNAPSHOT_VIEW, IN_FLIGHT_VIEW))
+    names = sql_names(newest, (SNAPSHOT_VIEW, IN_FLIGHT_VIEW), are_views=True)
     return [
         define_view(
             names[name],

@@ -20,15 +20,20 @@ table tablesample then to trailing true union unique user using variadic verbose
 RESERVED: Final = frozenset(_RESERVED_WORDS.split())
 """The keywords that cannot name a table or column. The list is fixed, so that names survive an upgrade of
 PostgreSQL. Quoting would not be enough: `SELECT user FROM …` succeeds, and returns the database user."""
+CATALOG_PREFIX: Final = "pg_"
+"""PostgreSQL's own tables and views begin with this, and would hide a view of the same name."""
 
 
-def sql_names(names: Iterable[str], taken: Collection[str]) -> dict[str, str]:
+def sql_names(names: Iterable[str], taken: Collection[str], *, are_views: bool = False) -> dict[str, str]:
     """Give each name a distinct identifier that is not in `taken`.
 
     A name that is a valid identifier always keeps it. Others get a checksum if they collide or are too long.
     """
     plain = {name: re.sub("[^a-z0-9_]", "_", name.lower()) for name in names}
-    wanted = {name: f"{text}_" if text in RESERVED else text for name, text in plain.items()}
+    wanted = {
+        name: f"{text}_" if text in RESERVED or (are_views and text.startswith(CATALOG_PREFIX)) else text
+        for name, text in plain.items()
+    }
     used, chosen = set(taken), {}
     for name in sorted(wanted, key=lambda name: (wanted[name] != name, name)):
         identifier = wanted[name]

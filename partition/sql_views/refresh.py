@@ -24,7 +24,7 @@ from connserver.storage.connection import BoundedConnection, Bounds
 from connserver.storage.outbox_state import CURSOR, OUTBOX_MESSAGE
 from connserver.storage.ranges import stored_groups
 from connserver.storage.view_schemas import IN_FLIGHT_VIEW, SNAPSHOT_VIEW, ViewSchemas
-from partition.sql_views.definitions import View
+from partition.sql_views.definitions import OBJECT_COLUMNS, View
 from partition.sql_views.in_flight import calls_in_flight
 
 log = telemetry.get_logger(__name__)
@@ -47,9 +47,22 @@ FROM cluster
 READ_RELATIONS: Final = (
     "SELECT relname FROM pg_class WHERE relnamespace = %s::regnamespace AND relkind = ANY('{r,v}')"
 )
+READ_COLUMNS: Final = "SELECT attname FROM pg_attribute WHERE attrelid = to_regclass(%s) ORDER BY attnum"
+READ_GRANTS: Final = """
+SELECT CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, attname
+FROM (
+    SELECT relacl AS acl, NULL AS attname FROM pg_class WHERE oid = %(view)s::regclass
+    UNION ALL SELECT attacl, attname FROM pg_attribute WHERE attrelid = %(view)s::regclass
+) AS lists, aclexplode(acl)
+WHERE privilege_type = 'SELECT'
+"""
+"""Selects the roles that may read a view, quoted, each with a column or with NULL for all of them."""
 CREATE_SNAPSHOT: Final = """
 CREATE TABLE IF NOT EXISTS {snapshot} (as_of timestamptz, unreadable_objects bigint);
 CREATE TABLE IF NOT EXISTS {in_flight} (target text, method text, arguments jsonb);
+-- Without a key, rows could not be deleted in a database that publishes all tables for logical replication.
+ALTER TABLE {snapshot} REPLICA IDENTITY FULL;
+ALTER TABLE {in_flight} REPLICA IDENTITY FULL;
 CREATE OR REPLACE VIEW {snapshot_view} AS
     SELECT as_of, (SELECT count(*) FROM {in_flight}) AS calls_in_flight, unreadable_objects FROM {snapshot};
 CREATE OR REPLACE VIEW {in_flight_view} AS SELECT * FROM {in_flight}
@@ -154,32 +167,48 @@ class Refresher:
         )
 
     def _switch_views(self, new: Sequence[View], unused_tables: set[str]) -> None:
+        if not new and not unused_tables:
+            return
         connection = self._connection
         for view in new:
             connection.execute(SQL("ANALYZE {}").format(self._table(view.table)))
-        if new or unused_tables:
-            # Operators' queries take this lock first, so they cannot deadlock with the statements below.
-            connection.execute(SQL("LOCK {}").format(self._view(SNAPSHOT_VIEW)))
+        dependents = self._schemas.dependent_views(connection)
+        # Operators' queries take this lock first, so they cannot deadlock with the statements below.
+        connection.execute(SQL("LOCK {}").format(self._view(SNAPSHOT_VIEW)))
         for view in new:
             self._create_view(view)
         for table in sorted(unused_tables):
             connection.execute(SQL("DROP TABLE {} CASCADE").format(self._table(table)))
+        for name in sorted(dependents.keys() - self._schemas.dependent_views(connection).keys()):
+            log.warning("sql.dependent_dropped", view=name, query=" ".join(dependents[name].split()))
 
     def _create_view(self, view: View) -> None:
-        """Point a view at its table. Replacing it in place preserves the views that operators built on it."""
+        """Point a view at its table.
+
+        Replacing it in place preserves the views that operators built on it. PostgreSQL allows that only if
+        new columns come last, so the existing ones keep their order.
+        """
         connection, table, name = self._connection, self._table(view.table), self._view(view.name)
+        numbers = {column.name: number for number, column in enumerate(view.columns)}
+        existing = [column for (column,) in connection.execute(READ_COLUMNS, (name.as_string(),))]
         columns = SQL("").join(
-            SQL(", {} AS {}").format(Identifier(f"c{number}"), Identifier(column.name))
-            for number, column in enumerate(view.columns)
+            SQL(", {} AS {}").format(Identifier(f"c{numbers[column]}"), Identifier(column))
+            for column in dict.fromkeys([*existing, *numbers])
+            if column in numbers
         )
         create = SQL(CREATE_VIEW).format(view=name, table=table, columns=columns)
         try:
             with connection.transaction():
                 connection.execute(create)
-        except psycopg.errors.InvalidTableDefinition:  # a column was removed, moved or changed
+        except psycopg.errors.InvalidTableDefinition:  # a column was removed or has another type
             log.info("sql.view_replaced", view=view.name)
+            grants = connection.execute(READ_GRANTS, {"view": name.as_string()}).fetchall()
             connection.execute(SQL("DROP VIEW {} CASCADE").format(name))
             connection.execute(create)
+            for role, column in grants:
+                if column is None or column in numbers or column in OBJECT_COLUMNS:
+                    scope = SQL("") if column is None else SQL("({})").format(Identifier(column))
+                    connection.execute(SQL("GRANT SELECT {} ON {} TO {}").format(scope, name, SQL(role)))
 
     def _create_snapshot_views(self) -> None:
         self._connection.execute(

@@ -1,18 +1,23 @@
 """The SQL views in a real PostgreSQL: what they show, how they follow changes, and what a query cannot do."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import msgpack
 import psycopg
 import pytest
+from click.testing import CliRunner
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from connserver import Context, Object, Plugin, sensitive
 from connserver.admin.client import Admin
+from connserver.admin.host.deletions import deletions
 from connserver.admin.sql import operations
 from connserver.admin.sql.operations import export_csv, list_views, run_query
+from connserver.cli.sql import sql_command
 from connserver.config import ClusterConfig, LocalConfig, Locations
 from connserver.config.schema import StorageConfig
 from connserver.errors import ClusterError, StorageError
@@ -233,6 +238,72 @@ def test_an_added_field_keeps_the_views_that_operators_have_built(archive: Archi
     assert archive.connection.execute("SELECT * FROM rich").fetchall() == [("ann",)]
 
 
+def test_a_field_can_be_added_before_others(archive: Archive) -> None:
+    archive.connection.execute("CREATE VIEW rich AS SELECT gold FROM world.player")
+    archive.attach(GAME.replace("gold: int = 10", "level: int = 3\n        gold: int = 10"))
+    archive.refresh()
+    assert archive.rows("select gold, level from player") == [[5, 3]]
+    assert archive.connection.execute("SELECT * FROM rich").fetchall() == [(5,)]
+
+
+def test_a_removed_field_keeps_grants_and_logs_the_dropped_views(
+    archive: Archive, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connection, role = archive.connection, f'"Tool {archive.connection.info.dbname}"'
+    connection.execute(
+        f"CREATE ROLE {role}; GRANT SELECT (named, gold) ON world.player TO {role};"
+        "GRANT SELECT ON world.player TO pg_monitor; CREATE VIEW rich AS SELECT gold FROM world.player;"
+        "CREATE MATERIALIZED VIEW richer AS TABLE rich; CREATE VIEW orders AS TABLE world.order_;"
+        "CREATE VIEW kept AS TABLE world.cs_snapshot"
+    )
+    monkeypatch.setattr("partition.sql_views.refresh.log", log := Mock())
+    archive.attach(RENAMED)
+    archive.refresh()
+    dropped = {call.kwargs["view"]: call.kwargs["query"] for call in log.warning.call_args_list}
+    assert list(dropped) == ["orders", "rich", "richer"] and "gold FROM world.player" in dropped["rich"]
+    may_read = "SELECT has_column_privilege(%s::regrole, 'world.player', %s, 'SELECT')"
+    for reader, column, expected in (
+        (role, "named", True),
+        (role, "coins", False),
+        ("pg_monitor", "coins", True),
+    ):
+        assert connection.execute(may_read, (reader, column)).fetchone() == (expected,)
+
+
+def test_kinds_can_have_the_names_of_types_and_system_tables(archive: Archive) -> None:
+    kinds = ("text", "date", "pg_class")
+    archive.attach(
+        "".join(f"@plugin.kind('{kind}')\nclass K{kind}(Object):\n    n: int = 1\n" for kind in kinds)
+    )
+    archive.store(BEN, "pg_class", {})
+    archive.store(CAT, "date", {})
+    archive.refresh()
+    assert archive.rows("select date.n::text, '2030-1-2'::date from date, pg_class_") == [["1", "2030-01-02"]]
+
+
+def test_the_settings_of_a_database_do_not_disturb(postgres: str, tmp_path: Path) -> None:
+    settings = ("datestyle = 'SQL, DMY'", "bytea_output = escape", "extra_float_digits = -3")
+    with psycopg.connect(postgres, autocommit=True) as administrator:
+        for setting in (*settings, "idle_session_timeout = '1h'"):
+            administrator.execute(f"ALTER DATABASE {administrator.info.dbname} SET {setting}")
+        administrator.execute("CREATE PUBLICATION warehouse FOR ALL TABLES")
+    archive = Archive(postgres, tmp_path)
+    with archive.connection as connection:
+        archive.attach(GAME)
+        archive.store(ANN, "player", {"speed": 0.1 + 0.2, "avatar": b"a"})
+        archive.refresh()
+        assert archive.rows("select speed, avatar from player") == [[0.1 + 0.2, "\\x61"]]
+        assert connection.execute("SHOW idle_session_timeout").fetchone() == ("0",)
+
+
+def test_the_command_reads_and_writes_unicode(archive: Archive, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("connserver.cli.sql.load", lambda context: archive.admin.config)
+    runner = CliRunner(charset="latin-1")
+    done = runner.invoke(sql_command, ["--csv", "-"], input="select '日本' as a".encode("utf-16"))
+    assert done.stdout_bytes.decode() == '"a"\n"日本"\n'
+    assert "save it as UTF-8" in str(runner.invoke(sql_command, ["-"], input=b"select '\xe9'").exception)
+
+
 def test_an_inconsistent_archive_is_not_shown(archive: Archive) -> None:
     archive.connection.execute("UPDATE cluster SET round = 5, complete = 0, complete_at = now()")
     archive.store(ANN, "player", None)
@@ -330,6 +401,10 @@ def test_a_query_is_limited_in_time_rows_and_bytes(archive: Archive, monkeypatch
     assert not run_query(archive.admin, "values (1), (2), (3)", 3).truncated
     result = run_query(archive.admin, endless.format("repeat('x', 1000000)"))
     assert (len(result.rows), result.truncated) == (33, True)
+    # This row is small as JSON, so it is refused only if its size is checked before it is converted.
+    huge = "select array_fill(0::bigint, array[4200000])"
+    result = run_query(archive.admin, huge)
+    assert (result.rows, result.truncated) == ([], True)
     assert export_csv(archive.admin, "select named, gold from player where false").lines == [
         '"named","gold"\n'
     ]
@@ -385,6 +460,22 @@ def test_the_views_are_removed_once_nobody_maintains_them(archive: Archive) -> N
     assert archive.rows("select count(*) from player") == [[1]]
     drop_tables(archive.connection)
     assert not archive.schemas.existing(archive.connection), "a reset must not leave a copy of the world"
+
+
+def test_turning_the_views_off_warns_and_keeps_the_operators_tables(archive: Archive) -> None:
+    off = archive.admin.config
+    on = replace(off, storage=replace(off.storage, sql_views=True))
+    assert deletions(on, off) == []
+    archive.connection.execute("CREATE TABLE world.notes (); CREATE VIEW rich AS TABLE world.player")
+    assert deletions(on, off) == [
+        "Changing storage.sql_views from true to false drops 1 view that you have built on the SQL views."
+    ]
+    assert remove_views(archive.dsn)
+    left = "SELECT to_regclass('world.notes')::text, to_regclass('world.player'), to_regclass('rich')"
+    assert archive.connection.execute(left).fetchone() == ("world.notes", None, None)
+    archive.restart()
+    archive.refresh()
+    assert archive.rows("select count(*) from player") == [[1]]
 
 
 def test_another_application_keeps_its_schema(postgres: str, tmp_path: Path) -> None:

@@ -59,7 +59,10 @@ class RetentionChange(NamedTuple):
 
     def sentence(self, amount: str) -> str:
         """Describe what the change does to this amount of data."""
-        change = f"{self.retention.setting} from {self.old:.12g} to {self.new:.12g}"
+        old, new = (
+            str(each).lower() if isinstance(each, bool) else f"{each:.12g}" for each in (self.old, self.new)
+        )
+        change = f"{self.retention.setting} from {old} to {new}"
         return f"Changing {change} {self.retention.effect.format(amount)}."
 
 
@@ -67,6 +70,12 @@ def _count_history(connection: BoundedConnection, days: float) -> int:
     from connserver.storage.counts import count_history
 
     return count_history(connection, int(days))
+
+
+def _count_dependent_views(connection: BoundedConnection, _: float) -> int:
+    from connserver.storage.view_schemas import ViewSchemas
+
+    return len(ViewSchemas.of(connection).dependent_views(connection))
 
 
 def _count_idle_rooms(connection: BoundedConnection, idle_s: float, kind: str = "") -> int:
@@ -96,6 +105,12 @@ RETENTIONS: Final = (
         noun="row",
         effect="deletes {} of the change history, which backups do not contain by default",
         count=_count_history,
+    ),
+    Retention(
+        setting="storage.sql_views",
+        noun="view",
+        effect="drops {} that you have built on the SQL views",
+        count=_count_dependent_views,
     ),
     Retention(
         setting="rooms.idle_s",

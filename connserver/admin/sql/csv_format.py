@@ -7,8 +7,17 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-_EVALUATED: Final = re.compile(r"[\t\r\n]|\s*[-=+@\uff0d\uff1d\uff0b\uff20]|\s*[\d.][\d.,/:eE%+ -]*\Z")
-"""Matches the start of a formula, also in full-width characters, and what would become a number or date."""
+_MONTH: Final = (
+    "jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?|sep(?:t|tember)?"
+    "|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?"
+)
+_FORMULA: Final = r"[\t\r\n]|\s*+[-=+@\uff0d\uff1d\uff0b\uff20]"
+_NUMBER_OR_DATE: Final = (
+    rf"(?:[\s$€£¥(.]|{_MONTH}|(?<=[a-z])[-/,])*+\d(?:[\d.,/:e%+\s$€£¥)-]|{_MONTH}|[ap]m)*+\Z"
+)
+_CONSTANT: Final = r"\s*+(?:true|false|#n/a)\s*\Z"
+_EVALUATED: Final = re.compile(f"{_FORMULA}|{_NUMBER_OR_DATE}|{_CONSTANT}", re.IGNORECASE)
+"""Matches the start of a formula, also in full-width characters, and text that would become another type."""
 
 
 def csv_line(values: Iterable[object]) -> str:

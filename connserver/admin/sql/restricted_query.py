@@ -41,12 +41,15 @@ LANGUAGE plpgsql SECURITY DEFINER AS $$
 DECLARE
     result record;
     line text;
+    max_row_bytes constant bigint := bytes_left;
 BEGIN
     FOR result IN EXECUTE query LOOP
-        line := pg_catalog.row_to_json(result);
+        -- Converting a huge row takes long, and the timeout cannot interrupt it.
+        line := CASE WHEN pg_catalog.pg_column_size(result) <= max_row_bytes
+            THEN pg_catalog.row_to_json(result) END;
         rows_left := rows_left - 1;
         bytes_left := bytes_left - pg_catalog.octet_length(line);
-        IF rows_left < 0 OR bytes_left < 0 THEN
+        IF line IS NULL OR rows_left < 0 OR bytes_left < 0 THEN
             RETURN NEXT NULL;
             RETURN;
         END IF;
@@ -81,8 +84,8 @@ def run_restricted(
     if not problem:
         connection.execute(SQL("SET LOCAL ROLE {}").format(Identifier(schemas.reader)))
     connection.execute(CREATE_FUNCTION)
-    # With pg_catalog named last, a view wins over a system table of the same name.
-    setup = "SET LOCAL search_path = {}, pg_catalog; SET LOCAL timezone = 'UTC'; SET TRANSACTION READ ONLY"
+    # Each view is also a type. pg_catalog comes first, so that a kind such as `date` does not hide that type.
+    setup = "SET LOCAL search_path = pg_catalog, {}; SET LOCAL timezone = 'UTC'; SET TRANSACTION READ ONLY"
     connection.execute(SQL(setup).format(Identifier(schemas.views)))
     try:
         columns = _column_names(connection, query)
@@ -131,6 +134,8 @@ def _explain(error: psycopg.Error, query: str) -> str:
     if details.statement_position:
         before = query[: int(details.statement_position) - 1].split("\n")
         text += f" (line {len(before)}, column {len(before[-1]) + 1})"
+    if "multiple commands" in text:
+        return f"{text}; run one statement at a time"
     if isinstance(error, psycopg.errors.UndefinedTable):
         return f"{text}; `cs-cluster sql` without a query lists the views"
     return f"{text}. {details.message_hint}" if details.message_hint else text
