@@ -184,6 +184,15 @@ def test_a_backup_is_not_loaded_into_a_database_that_could_not_run_it(
         connection.execute("DROP DATABASE restored_latin1 WITH (FORCE)")
 
 
+def test_pg_dump_is_told_to_choose_the_primary(postgres: str, tmp_path: Path) -> None:
+    ensure_schema(postgres, "old", 1)
+    (tmp_path / "pg_dump").write_text('#!/bin/sh\necho "$@"')
+    (tmp_path / "pg_dump").chmod(0o700)
+    with (tmp_path / "arguments").open("wb") as stream:
+        dump_database(tmp_path, postgres, stream)
+    assert "target_session_attrs=read-write" in (tmp_path / "arguments").read_text()
+
+
 def test_pipes_are_refused(tmp_path: Path) -> None:
     os.mkfifo(pipe := tmp_path / "pipe")
     with pytest.raises(StorageError, match="is a pipe"):
