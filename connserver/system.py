@@ -293,6 +293,13 @@ def process_links(pid: int) -> list[str]:
     return [f"/proc/{pid}/cwd", f"/proc/{pid}/exe"] if LINUX else []
 
 
+def is_readable(descriptor: int) -> bool:
+    """Whether a read from this pipe would return at once."""
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(0))
+
+
 def thread_count() -> int:
     """The number of threads in this process, including those of C libraries; 1 if that is unknown."""
     try:
@@ -359,3 +366,30 @@ def used_memory() -> int:
     import psutil
 
     return psutil.Process().memory_info().rss
+
+
+def memory_cgroup(root: Path = CGROUP, membership: Path = Path("/proc/self/cgroup")) -> Path:
+    """The cgroup (v2) with this process's lowest memory limit, such as a container or a systemd unit."""
+    limits = {}
+    with contextlib.suppress(OSError):
+        own = Path(membership.read_text().rpartition("0::/")[2].strip())
+        for group in (own, *own.parents):
+            with contextlib.suppress(OSError, ValueError):  # "max": no limit
+                limits[root / group] = int((root / group / "memory.max").read_text())
+    return min(limits, key=limits.__getitem__, default=root)
+
+
+def free_swap() -> int:
+    """The bytes of unused swap space; 0 if that is unknown."""
+    try:
+        return int(Path("/proc/meminfo").read_text().partition("SwapFree:")[2].split()[0]) << 10
+    except (OSError, IndexError):
+        return 0
+
+
+def oom_kills(statistics: Path = Path("/proc/vmstat")) -> int:
+    """How many processes the kernel has killed for lack of memory, in any cgroup; 0 if that is unknown."""
+    try:
+        return int(dict(line.split() for line in statistics.read_text().splitlines())["oom_kill"])
+    except (OSError, KeyError, ValueError):
+        return 0

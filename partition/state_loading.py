@@ -3,8 +3,8 @@
 If the archive belongs to another cluster and there is no primary, the group starts empty at op 0 and replays
 its log, provided that the log is complete.
 
-Loading is retried until it succeeds, and always yields the complete state as of one op. Objects are read in a
-thread, so that the event loop is not blocked.
+Loading is retried until it succeeds, and always yields the complete state as of one op. The archive is read
+in a thread, so that the event loop is not blocked.
 """
 
 from __future__ import annotations
@@ -36,7 +36,13 @@ worker may be writing the new group's state to the archive.
 FAST_RETRY_WINDOW_S = 1.0
 
 ARCHIVE_TIMEOUT_S = 1.0
-"""If the archive has not answered by then, the primary is asked too: a hung archive takes seconds to fail."""
+"""If the archive sends nothing for this long, the primary is asked too: a hung archive takes seconds to fail.
+
+An archive that is merely sending a large group is left to finish, because two copies may not fit into memory.
+"""
+
+LIBPQ_MEMORY_ERRORS = ("out of memory for query result", "cannot allocate memory for input buffer")
+"""How libpq reports that this process, not the server, has no memory left."""
 
 TICK_S = 0.1
 
@@ -93,6 +99,9 @@ class StateLoader:
         time.
         """
         self._split_again = split_again
+        self._batches_read = 0
+        self._primary_sends = False
+        """Whether the primary is sending the state in this attempt, which ends a read of the archive."""
 
     async def load(self) -> LoadedState:
         """Load a state that is new enough for the log."""
@@ -126,9 +135,13 @@ class StateLoader:
         return False
 
     async def _try(self) -> LoadedState | None:
+        self._primary_sends = False
         reading = asyncio.ensure_future(asyncio.to_thread(self._read_archive))
-        done, _ = await asyncio.wait([reading], timeout=ARCHIVE_TIMEOUT_S)
-        if not done:
+        batches_before = -1
+        while not reading.done() and self._batches_read != batches_before:
+            batches_before = self._batches_read
+            await asyncio.wait([reading], timeout=ARCHIVE_TIMEOUT_S)
+        if not reading.done():
             reading.add_done_callback(_ignore_outcome)
             snapshot = await self._from_primary()
             if snapshot is not None:
@@ -137,6 +150,8 @@ class StateLoader:
         try:
             return await reading
         except StorageError as error:
+            if any(text in str(error) for text in LIBPQ_MEMORY_ERRORS):
+                raise MemoryError from error
             self.is_foreign = isinstance(error, ForeignArchive)
             self._on_waiting(str(error), error.code if isinstance(error, AwaitingSplit) else "")
         return await self._from_primary() or (self._from_log() if self.is_foreign else None)
@@ -168,7 +183,10 @@ class StateLoader:
         if since <= snapshot.unknown_upto:
             store, since = Store(), 0
         for batch in snapshot.batches(since):
+            if self._primary_sends:
+                raise StorageError("PostgreSQL answered more slowly than the group's primary")
             store.load(batch)
+            self._batches_read += 1
         return store
 
     def _prepare(self, store: Store, snapshot: Snapshot) -> None:
@@ -185,30 +203,37 @@ class StateLoader:
         route = self._route()
         if route is None or route.state != "ready" or route.endpoint in ("", self._endpoint):
             return None
-        fetch = _SnapshotFetch(self._loop, self._context, self._group, route.endpoint)
+        fetch = _SnapshotFetch(self._loop, self._context, self._group, route.endpoint, self._on_part)
         try:
             received = await fetch.finished()
         finally:
             fetch.close()
         if received is None:
             return None
-        log.info("worker.loaded_from_primary", op=received.op, objects=len(received.images))
+        log.info("worker.loaded_from_primary", op=received.op, objects=len(fetch.store))
+        return LoadedState(fetch.store, received.op, received.era, received.archived)
 
-        def build() -> LoadedState:
-            store = Store()
-            store.load(received.images)
-            return LoadedState(store, received.op, received.era, received.archived)
-
-        return await asyncio.to_thread(build)
+    def _on_part(self) -> None:
+        self._primary_sends = True
 
 
 class _SnapshotFetch:
-    """Fetches one snapshot from the primary's worker, over a socket of its own."""
+    """Fetches one snapshot from the primary's worker, over a socket of its own.
+
+    Each part goes into `store` as it arrives, so that the group is never in memory twice.
+    """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, context: sockets.Context, group: int, endpoint: str
+        self,
+        loop: asyncio.AbstractEventLoop,
+        context: sockets.Context,
+        group: int,
+        endpoint: str,
+        on_part: Callable[[], None],
     ) -> None:
+        self._on_part = on_part
         self._loop = loop
+        self.store = Store()
         request = secrets.randbits(62)
         self._receiver = SnapshotReceiver(group, request, loop.time())
         self._end: asyncio.Future[None] = loop.create_future()
@@ -251,6 +276,9 @@ class _SnapshotFetch:
             return
         if isinstance(part, SnapshotPart):
             self._send(self._receiver.receive(part, self._loop.time()))
+            self._on_part()
+            self.store.load(self._receiver.images)
+            self._receiver.images.clear()
             if self._receiver.done:
                 self._finish()
 

@@ -54,6 +54,7 @@ from partition.callbacks.log_attribution import LogAttribution
 from partition.gossip_link import GrantedLog, WorkerGossipLink
 from partition.half_done import end_after_exceptions, end_after_memory_errors
 from partition.listener import WorkerListener
+from partition.load_guard import LoadGuard
 from partition.metrics import primary_samples
 from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
@@ -125,6 +126,12 @@ class Worker:
         self._watchdog = Watchdog(loop)
         self._clock = SteadyClock()
         self._metrics_socket = MetricsSocket(loop, options, self._metrics)
+        self._load_guard: LoadGuard | None = None
+
+    def guard_load(self) -> None:
+        """Exit with an explanation if the group turns out not to fit into memory. Call it before `start`."""
+        limit = self._memory.limit if self._memory else 0
+        self._load_guard = LoadGuard(self._loop, self._lifeline, self._access, self._group, limit)
 
     def start(self) -> None:
         """Load the configured plugins, listen, and connect to the gossip process."""
@@ -283,6 +290,10 @@ class Worker:
             self._state.backup.archived_upto(role.archived)
         announced = before.commit if (before.gossip, before.era) == (role.gossip, role.era) else 0
         self._perform(next_action(role, self._status(announced)), role)
+        backup = self._state.backup
+        if self._load_guard is not None and backup is not None and backup.applied >= role.commit:
+            self._load_guard.finish()
+            self._load_guard = None
         if self._active is not None:
             self._active.primary.set_level(role.level)
             self._active.primary.pulse()
@@ -563,6 +574,7 @@ def main(options: ProcessOptions) -> int:
     telemetry.attribute(log_attribution)
     worker = Worker(loop, options, log_attribution, memory)
     try:
+        worker.guard_load()
         worker.start()
         return loop.run_until_complete(worker.stopped)
     except PluginLoadError as error:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from connserver.system import CGROUP
+from connserver.system import free_swap, memory_cgroup
 
 MIN_FREE_BYTES: Final = 16 << 20
 """A disk with less free space is full: replicated logs and PostgreSQL write files of this size."""
@@ -14,7 +15,7 @@ DISK_FULL: Final = "no room on the disk of"
 """The start of the message with which a node reports that it cannot write its log."""
 
 
-def free_memory(cgroup: Path = CGROUP) -> tuple[int, int, str]:
+def free_memory(cgroup: Path | None = None) -> tuple[int, int, str]:
     """Return the free bytes, the total bytes, and a description of their scope.
 
     The scope is this machine, or the container if that has a smaller fraction free.
@@ -23,16 +24,43 @@ def free_memory(cgroup: Path = CGROUP) -> tuple[int, int, str]:
 
     memory = psutil.virtual_memory()
     free, limit, scope = memory.available, memory.total, "this machine"
-    try:
-        own_limit, used = (int((cgroup / f"memory.{name}").read_text()) for name in ("max", "current"))
-        stat = dict(line.split() for line in (cgroup / "memory.stat").read_text().splitlines())
-        # the kernel can reclaim inactive_file
-        own_free = own_limit - used + int(stat.get("inactive_file", 0))
-        if own_limit < limit and own_free / own_limit < free / limit:
-            free, limit, scope = own_free, own_limit, "the container"
-    except (OSError, ValueError):
-        pass  # there is no limit
+    own_free, own_limit, own_scope = _cgroup_memory(cgroup or memory_cgroup(), ("inactive_file",))
+    if 0 < own_limit < limit and own_free / own_limit < free / limit:
+        return own_free, own_limit, own_scope
     return free, limit, scope
+
+
+def usable_memory(cgroup: Path | None = None) -> tuple[int, int, str]:
+    """Like `free_memory`, but the free bytes are all that can be allocated before the OOM killer acts.
+
+    They include the whole page cache and the swap space. The scope is the one with fewer of them.
+    """
+    import psutil
+
+    memory, cgroup = psutil.virtual_memory(), cgroup or memory_cgroup()
+    swap = own_swap = free_swap()
+    with suppress(OSError, ValueError):  # there is no limit
+        swap_limit, swapped = (
+            int((cgroup / f"memory.swap.{name}").read_text()) for name in ("max", "current")
+        )
+        own_swap = min(swap, swap_limit - swapped)
+    own_free, own_limit, own_scope = _cgroup_memory(
+        cgroup, ("inactive_file", "active_file", "slab_reclaimable")
+    )
+    if own_limit and own_free + own_swap < memory.available + swap:
+        return own_free + own_swap, own_limit, own_scope
+    return memory.available + swap, memory.total, "this machine"
+
+
+def _cgroup_memory(cgroup: Path, reclaimable: tuple[str, ...]) -> tuple[int, int, str]:
+    """Return a cgroup's free bytes, its limit or 0, and its description. `reclaimable` counts as free."""
+    try:
+        limit, used = (int((cgroup / f"memory.{name}").read_text()) for name in ("max", "current"))
+        stat = dict(line.split() for line in (cgroup / "memory.stat").read_text().splitlines())
+        free = limit - used + sum(int(stat.get(name, 0)) for name in reclaimable)
+    except (OSError, ValueError):
+        return 0, 0, ""
+    return free, limit, cgroup.name if cgroup.suffix in (".service", ".slice") else "the container"
 
 
 def disk_full_problem(folder: Path) -> str:

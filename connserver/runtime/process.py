@@ -42,6 +42,12 @@ ABORT_GRACE_S: Final = 0.1
 RESTART_STATUS: Final = 75
 """Exit status of a process that asks for an immediate restart; it does not count as a failure."""
 
+MEMORY_LIMIT_STATUS: Final = 76
+"""Exit status of a worker that needs more than its memory limit."""
+
+HOST_MEMORY_STATUS: Final = 77
+"""Exit status of a worker that needs more memory than its machine or container has free."""
+
 STATUS_REASON_CHARS: Final = 400
 """Longest reason in a status line. A line must fit into one atomic write to a pipe."""
 
@@ -119,6 +125,10 @@ class Lifeline:
         `code` identifies a reason that programs must recognize.
         """
         self._send_status({"waiting": reason[:STATUS_REASON_CHARS]} | ({"code": code} if code else {}))
+
+    def needs(self, objects_memory: int) -> None:
+        """Report the estimated bytes of a worker's objects, so that the supervisor can explain a shortage."""
+        self._send_status({"needs": objects_memory})
 
     def close(self) -> None:
         """Release signals and pipes; can be called twice."""

@@ -1,15 +1,17 @@
-"""Counts what the archive contains, so that commands can say how much they are about to delete."""
+"""Counts what the archive contains, so that commands can say how much they delete or load."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import Final
 
 from msgspec import Struct
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import from_bigint
-from connserver.storage.connection import BoundedConnection
+from connserver.runtime.memory_needs import GroupSize
+from connserver.storage.connection import BoundedConnection, Bounds
 from connserver.storage.ranges import bigint_ranges
 from connserver.storage.tables import own_tables
 from connserver.storage.world import NEWEST
@@ -28,6 +30,22 @@ COUNT_OLD_HISTORY: Final = "SELECT count(*) FROM history WHERE at < now() - make
 READ_RANGES: Final = (
     "SELECT first_partition, last_partition FROM partition_groups WHERE %s OR group_id = ANY(%s::integer[])"
 )
+READ_GROUPS: Final = READ_RANGES.replace("SELECT ", "SELECT group_id, ")
+READ_TABLE_BYTES: Final = "SELECT pg_relation_size('objects')"
+MEASURE_OBJECTS: Final = """
+SELECT count(*), coalesce(sum(octet_length(data)), 0) FROM objects {sample}
+WHERE oid BETWEEN %(low)s AND %(high)s AND NOT EXISTS (SELECT FROM newer WHERE newer.oid = objects.oid)
+"""
+MEASURE_NEWER: Final = """
+SELECT count(size), coalesce(sum(size), 0) FROM (
+    SELECT DISTINCT ON (oid) octet_length(data) AS size FROM newer WHERE oid BETWEEN %(low)s AND %(high)s
+    ORDER BY oid, round DESC
+) AS latest
+"""
+SAMPLE: Final = "TABLESAMPLE SYSTEM (%(percent)s::real)"
+SAMPLE_BYTES: Final = 128 << 20
+"""Sizes are extrapolated from about this much of a larger `objects` table."""
+SIZE_BOUNDS: Final = Bounds(statement_ms=5_000)
 
 
 class Contents(Struct, frozen=True):
@@ -48,6 +66,24 @@ def count_contents(connection: BoundedConnection, groups: Sequence[int] | None =
             if has_history:
                 history_rows += connection.execute(COUNT_HISTORY, bounds).fetchall()[0][0]
     return Contents(objects, history_rows)
+
+
+def group_sizes(connection: BoundedConnection, groups: Sequence[int] | None = None) -> dict[int, GroupSize]:
+    """Measure the latest archived state of these groups, by default of all, including system objects."""
+    share = min(1.0, SAMPLE_BYTES / (connection.execute(READ_TABLE_BYTES).fetchall()[0][0] or 1))
+    measures = (MEASURE_OBJECTS.format(sample=SAMPLE if share < 1 else ""), share), (MEASURE_NEWER, 1.0)
+    sizes = {}
+    for group, first, last in connection.execute(
+        READ_GROUPS, (groups is None, list(groups or ()))
+    ).fetchall():
+        objects = packed_bytes = 0
+        for (low, high), (statement, measured) in product(bigint_ranges(first, last), measures):
+            arguments = {"low": low, "high": high, "percent": 100 * share}
+            count, size = connection.execute(statement, arguments).fetchall()[0]
+            objects += round(count / measured)
+            packed_bytes += round(size / measured)
+        sizes[group] = GroupSize(objects, packed_bytes)
+    return sizes
 
 
 def count_history(connection: BoundedConnection, older_than_days: int) -> int:

@@ -12,6 +12,8 @@ LAST_LINE: Final = "; last log line: "
 """In the reason of an exit: separates the exit status from the last line of the log."""
 LEFT_DOWN: Final = "process.left_down"
 """The LogNote event for a process that crashed too often and is not restarted for now."""
+LACKS_MEMORY: Final = "process.out_of_memory"
+"""The LogNote event for a worker whose group does not fit into memory, and which is not restarted for now."""
 
 # --- events -------------------------------------------------------------------------------------
 
@@ -44,16 +46,25 @@ class Waiting(Struct, frozen=True):
     code: str = ""
 
 
+class Needs(Struct, frozen=True):
+    """A worker has estimated the bytes of memory that its objects need. Only the shell uses that."""
+
+    name: str
+    objects_memory: int
+
+
 class Exited(Struct, frozen=True):
     """The process has exited, or could not be started (pid 0). `reason` is a message for the operator.
 
-    `restart_requested`: its exit status was RESTART_STATUS.
+    `restart_requested`: its exit status was RESTART_STATUS. `out_of_memory`: `reason` describes a shortage.
     """
 
     name: str
     pid: int
     reason: str
     restart_requested: bool = False
+    status: int = 0
+    out_of_memory: bool = False
 
 
 class Replanned(Struct, frozen=True):

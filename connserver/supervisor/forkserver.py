@@ -263,13 +263,16 @@ class ForkServer:
                 return
             if pid == 0:
                 return
-            child = self._children.pop(pid, None)
+            child = self._children.get(pid)
             if child is None:
                 continue  # an orphan that was adopted
             try:
+                if system.is_readable(child.status):
+                    self._read_status(child.status)  # SIGCHLD can overtake the last status line
                 self._poll.unregister(child.status)
             except KeyError:
                 pass  # the child had closed it
+            del self._children[pid]
             os.close(child.status)
             code = os.waitstatus_to_exitcode(status)
             self._send({"event": "exited", "name": child.name, "pid": pid, "status": code})

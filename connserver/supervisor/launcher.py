@@ -26,7 +26,15 @@ from connserver import system
 from connserver.config.serialization import to_text
 from connserver.runtime.hangup import held
 from connserver.runtime.process import RESTART_STATUS, describe_exit
-from connserver.supervisor.events import LAST_LINE, BecameReady, Exited, Forked, SupervisorEvent, Waiting
+from connserver.supervisor.events import (
+    LAST_LINE,
+    BecameReady,
+    Exited,
+    Forked,
+    Needs,
+    SupervisorEvent,
+    Waiting,
+)
 from connserver.supervisor.forkserver import LINE_BYTES, Lines
 from connserver.supervisor.plan import FORK_SERVER
 
@@ -49,10 +57,10 @@ _C_STACK = (
 )
 """How the lines of the C stack begin, which faulthandler also dumps since Python 3.14."""
 
-OnEvent = Callable[[SupervisorEvent], None]
+OnEvent = Callable[[SupervisorEvent | Needs], None]
 
 
-def status_event(name: str, pid: int, status: Any) -> SupervisorEvent | None:
+def status_event(name: str, pid: int, status: Any) -> SupervisorEvent | Needs | None:
     """Convert a status line of a child to an event; None if it is invalid."""
     if not isinstance(status, dict):
         return None
@@ -60,6 +68,8 @@ def status_event(name: str, pid: int, status: Any) -> SupervisorEvent | None:
         return BecameReady(name, pid, str(status.get("endpoint", "")))
     if "waiting" in status:
         return Waiting(name, pid, str(status["waiting"]), str(status.get("code", "")))
+    if isinstance(status.get("needs"), int):
+        return Needs(name, status["needs"])
     return None
 
 
@@ -118,7 +128,7 @@ class Launcher:
     def _report_exit(self, name: str, pid: int, status: int) -> None:
         line = last_log_line(self._locations.log_file(name)) if status else ""
         reason = f"{describe_exit(status)}{LAST_LINE}{line}" if line else describe_exit(status)
-        self._on_event(Exited(name, pid, reason, restart_requested=status == RESTART_STATUS))
+        self._on_event(Exited(name, pid, reason, restart_requested=status == RESTART_STATUS, status=status))
 
 
 class ForkLauncher(Launcher):
@@ -290,6 +300,8 @@ class SpawnLauncher(Launcher):
                 self._on_event(event)
 
     def _on_exit(self, name: str, pid: int, status: int) -> None:
+        if system.is_readable(self._status[pid][1]):
+            self._on_readable(pid)  # SIGCHLD can overtake the last status line
         _, pipe, _ = self._status.pop(pid)
         self._loop.remove_reader(pipe)
         os.close(pipe)

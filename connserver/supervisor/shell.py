@@ -30,6 +30,7 @@ from connserver.supervisor.events import (
     Exited,
     Forked,
     LogNote,
+    Needs,
     Replanned,
     RestartRequested,
     Signal,
@@ -42,12 +43,14 @@ from connserver.supervisor.events import (
 )
 from connserver.supervisor.launcher import ForkLauncher, SpawnLauncher
 from connserver.supervisor.node_settings import NodeConfigs
+from connserver.supervisor.out_of_memory import MemoryShortages
 from connserver.supervisor.plan import (
     CONSOLE,
     FORK_SERVER,
     METRICS,
     SQL,
     STORAGE,
+    WORKER,
     GroupNodes,
     ProcessSpec,
     default_placement,
@@ -130,6 +133,7 @@ class Supervisor:
         self._tree = ProcessTree(self._plan(), STARTS_PER_CORE * system.usable_cores())
         self._events: deque[SupervisorEvent] = deque()
         self._tasks: dict[str, Task] = {}
+        self._shortages = MemoryShortages()
         self._busy = False
         self._timer: asyncio.TimerHandle | None = None
         self._rotation_timer: asyncio.TimerHandle | None = None
@@ -306,14 +310,20 @@ class Supervisor:
         names.append(CONSOLE)
         return [*names, METRICS] if (before.metrics, before.log) != (config.metrics, config.log) else names
 
-    def _handle(self, event: SupervisorEvent) -> None:
+    def _handle(self, event: SupervisorEvent | Needs) -> None:
         """Pass an event to the tree and perform its effects. Events that the effects cause are queued."""
+        if isinstance(event, Needs):
+            self._shortages.estimated(event.name, event.objects_memory)
+            return
         name = getattr(event, "name", "")
         if name in self._tasks or name not in self._tree:
             self._on_task_event(name, event)
             return
         if isinstance(event, BecameReady) and self._tree.spec(name).role == "gossip":
             self._configs.on_gossip_ready(self._tree.spec(name).node)
+        if isinstance(event, Exited) and (spec := self._tree.spec(name)).role == WORKER:
+            limit_mb = self._configs.of(spec.node).limits.worker_memory_mb
+            event = self._shortages.explain(event, spec.group, limit_mb)
         self._events.append(event)
         if self._busy:
             return
@@ -390,11 +400,20 @@ class Supervisor:
         if full != self._full_disk:
             self._full_disk = full
             self._perform(TableChanged())
+        self._retry_with_more_memory()
         if self._reporter is not None:
             nodes = [self._locations.node_dir(node.name) / "log" for node in self._configs.host.host_nodes]
             folders = [self._locations.cluster_dir, *nodes, folder]
             self._reporter.low_disk = low_disk(folders, self._configs.host.replication.wal_max_bytes)
             self._reporter.low_memory = low_memory()
+
+    def _retry_with_more_memory(self) -> None:
+        """Restart the workers that are down for lack of memory, if the host has gained some."""
+        relieved = self._shortages.poll()
+        if down := [
+            row.name for row in self._tree.records() if row.name in relieved and row.state == "failed"
+        ]:
+            self.restart(tuple(down))
 
 
 def loading_order(modules: dict[str, str], provider: str = "") -> list[str]:

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Final
 
 from connserver.runtime.free_space import free_memory
-from connserver.system import CGROUP
 
 LOW_DIVISOR: Final = 10
 """Free memory or disk space is low below the total divided by this number."""
@@ -33,7 +32,7 @@ def low_disk(folders: Iterable[Path], log_bytes: int) -> str:
     return ""
 
 
-def low_memory(cgroup: Path = CGROUP) -> str:
+def low_memory(cgroup: Path | None = None) -> str:
     """Return a warning if this machine or container is low on memory, or ""."""
     free, limit, whose = free_memory(cgroup)
     if free * LOW_DIVISOR >= limit:

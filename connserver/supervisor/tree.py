@@ -8,6 +8,8 @@
   30 s, because the cause can go away, such as a full disk.
 * A process can request a restart by its exit status. This is immediate and not a crash, unless it happens
   too often.
+* A worker that runs out of memory while it starts, or repeatedly later, has failed too. Each attempt loads
+  its group, so the retries become rare.
 * Stopping goes by rank, gateways first: SIGTERM, then SIGKILL after a grace period. A stop at once kills
   processes that have nothing to save.
 
@@ -29,7 +31,9 @@ from typing import assert_never
 from msgspec import Struct, field
 
 from connserver.cluster.messages import ProcessRecord
+from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.supervisor.events import (
+    LACKS_MEMORY,
     LEFT_DOWN,
     AllStopped,
     BecameReady,
@@ -62,6 +66,12 @@ QUICK_RESTART_LIMIT = 20
 """Restarts that a process may request within CRASH_WINDOW_S; further ones count as crashes. A failover needs
 one.
 """
+SHORTAGE_LIMIT = 3
+"""A worker that runs out of memory this often after it was ready has failed."""
+SHORTAGE_WINDOW_S = 600.0
+"""A worker that runs for this long has overcome its earlier memory shortages."""
+SHORTAGE_RETRY_S = Backoff(15.0, 600.0)
+"""Delay before a worker that has failed for lack of memory is tried again."""
 START_SLOT_S = 3.0
 """A starting worker occupies a start slot for at most this long, and frees it if it reports a wait."""
 STOP_GRACE_S = 10.0
@@ -105,6 +115,8 @@ class _Process(Struct):
     crashes: list[float] = field(default_factory=list)
     quick_restarts: list[float] = field(default_factory=list)
     """Times of the restarts that it has requested within the last CRASH_WINDOW_S."""
+    shortages: int = 0
+    """How often it has run out of memory in a row."""
     was_ready: bool = False
     settled: bool = False
     """Whether it has ever been ready or exited."""
@@ -185,7 +197,7 @@ class ProcessTree:
                 endpoint=process.endpoint or process.spec.listen,
                 reason=process.reason,
                 last_end=process.last_end,
-                reason_code=process.reason_code if process.state is ProcessState.STARTING else "",
+                reason_code=process.reason_code,
             )
             for process in self._processes.values()
         ]
@@ -214,8 +226,8 @@ class ProcessTree:
                 self._on_ready(process, pid, endpoint)
             case Waiting(pid=pid, reason=reason, code=code):
                 self._on_waiting(process, pid, reason, code)
-            case Exited(pid=pid, reason=reason, restart_requested=requested):
-                self._on_exited(process, pid, reason, requested, now)
+            case Exited():
+                self._on_exited(process, event, now)
 
     def _replan(self, specs: tuple[ProcessSpec, ...], now: float) -> None:
         planned = {spec.name: spec for spec in specs}
@@ -244,7 +256,7 @@ class ProcessTree:
             return  # reported before it was stopped or exited
         process.endpoint = process.last_endpoint = endpoint
         process.was_ready = process.settled = True
-        process.reason = ""
+        process.reason = process.reason_code = ""
         self._set_state(process, ProcessState.READY)
 
     def _on_waiting(self, process: _Process, pid: int, reason: str, code: str) -> None:
@@ -253,22 +265,45 @@ class ProcessTree:
             process.is_waiting = True
             self._set_state(process, ProcessState.STARTING)
 
-    def _on_exited(self, process: _Process, pid: int, reason: str, requested: bool, now: float) -> None:
-        if not process.alive or pid != process.pid:
+    def _on_exited(self, process: _Process, event: Exited, now: float) -> None:
+        if not process.alive or event.pid != process.pid:
             return
+        reason, requested = event.reason, event.restart_requested
         stopped = process.state is ProcessState.STOPPING
+        has_failed = not stopped and self._count_shortage(process, event, now)
         self._clear(process)
         if process.removed:
             del self._processes[process.spec.name]
             self._changed = True
         elif self._stopping:
             self._set_state(process, ProcessState.STOPPED)
+        elif has_failed:
+            self._hold_for_memory(process, reason, now)
         elif stopped or (requested and self._may_restart_at_once(process, reason, now)):
             self._set_state(process, ProcessState.PENDING)
         else:
             self._count_crash(process, reason, now)
         if process.spec.role == FORK_SERVER:
             self._on_fork_server_exit()
+
+    def _count_shortage(self, process: _Process, event: Exited, now: float) -> bool:
+        """Count an exit for lack of memory. Return whether a restart would probably end the same way."""
+        if now - process.started_at >= SHORTAGE_WINDOW_S and process.state is ProcessState.READY:
+            process.shortages = 0
+        if not event.out_of_memory:
+            return False
+        process.shortages += 1
+        if process.state is ProcessState.STARTING:
+            process.shortages = max(process.shortages, SHORTAGE_LIMIT)
+        return process.shortages >= SHORTAGE_LIMIT
+
+    def _hold_for_memory(self, process: _Process, reason: str, now: float) -> None:
+        """Leave a worker down for now. Its reason stays during the next attempt, and so does the alert."""
+        process.due = now + SHORTAGE_RETRY_S.delay(process.shortages - SHORTAGE_LIMIT + 1)
+        process.reason = process.last_end = reason
+        process.reason_code = OUT_OF_MEMORY
+        self._set_state(process, ProcessState.FAILED)
+        self._effects.append(LogNote(LACKS_MEMORY, process.spec.name, reason))
 
     def _may_restart_at_once(self, process: _Process, reason: str, now: float) -> bool:
         """Grant and count a requested restart, unless the process has requested too many."""
@@ -312,6 +347,9 @@ class ProcessTree:
             case ProcessState.BACKOFF | ProcessState.FAILED:
                 process.crashes.clear()
                 process.quick_restarts.clear()
+                if process.reason_code == OUT_OF_MEMORY:  # the limit may have changed
+                    process.reason = process.reason_code = ""
+                process.shortages = 0
                 process.due = None
                 self._set_state(process, ProcessState.PENDING)
             case ProcessState.PENDING | ProcessState.STOPPING | ProcessState.STOPPED:
@@ -390,7 +428,7 @@ class ProcessTree:
     def _terminate(self, process: _Process, now: float) -> None:
         process.due = now + STOP_GRACE_S
         process.endpoint = ""
-        process.reason = "stopping"
+        process.reason, process.reason_code = "stopping", ""
         self._set_state(process, ProcessState.STOPPING)
         if process.pid:
             self._effects.append(Signal(process.spec.name, process.pid, hard=False))
@@ -421,6 +459,7 @@ class ProcessTree:
             )
             assert process.state is not ProcessState.READY or process.was_ready
             assert len(process.quick_restarts) <= QUICK_RESTART_LIMIT
-            assert (process.state is not ProcessState.FAILED) or len(process.crashes) >= CRASH_LIMIT
+            if process.state is ProcessState.FAILED:
+                assert len(process.crashes) >= CRASH_LIMIT or process.shortages >= SHORTAGE_LIMIT
         if self._ended:
             assert not any(process.alive for process in self._processes.values())

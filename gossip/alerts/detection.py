@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
+from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from gossip.alerts.registry import AFTER_S, Alert
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.partial_outages import misplaced
@@ -122,7 +123,7 @@ def _why_dead(cluster: ClusterState, name: str) -> str:
 
 def _processes(cluster: ClusterState) -> Iterable[Alert]:
     for row in cluster.processes:
-        if row.state == "failed":
+        if row.state == "failed" or row.reason_code == OUT_OF_MEMORY:
             reason = row.reason or "it crashed repeatedly"
             text = f"Process {row.name} on {row.node} is down: {reason}. See `cs-cluster logs`."
             yield Alert("process-down", f"process:{row.name}", text)

@@ -22,6 +22,7 @@ from connserver.protocol.ids import (
     parse_oid,
     partition_of,
 )
+from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.placement.placement import ABLE
 from gossip.workers.worker_processes import DOWN, worker_name
@@ -149,10 +150,12 @@ def _worker_condition(cluster: ClusterState, group: int, node: str) -> tuple[str
         return READY, ""
     if row and row.state == "ready":
         return STARTING, f"{name} is attached, but has no grant yet"
+    process = cluster.process(node, name)
+    if process and process.reason_code == OUT_OF_MEMORY:
+        return UNAVAILABLE, f"{name} is down: {process.reason}"
     if row and row.state == "loading":
         storage = f"; storage: {row.storage_error}" if row.storage_error else ""
         return STARTING, f"{name} is loading the objects of group {group}{storage}"
-    process = cluster.process(node, name)
     if process and process.state == "failed":
         return UNAVAILABLE, f"{name} is down: {process.reason or 'it failed'}; see its log, then restart it"
     if process and process.reason:

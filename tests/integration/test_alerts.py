@@ -10,6 +10,7 @@ import os
 import signal
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -33,7 +34,9 @@ import time
 from pathlib import Path
 from connserver.system import used_memory
 
-if Path({broken!r}).exists():
+if Path({broken!r}).with_name("large").exists():
+    table = bytearray(180 << 20)
+elif Path({broken!r}).exists():
     raise RuntimeError("on purpose")
 kept = []
 
@@ -70,9 +73,14 @@ def ring(ctx: Context, me: Object) -> None:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The folder of the plugins, and of the files that change what they do when they are imported."""
+    return tmp_path_factory.mktemp("plugins")
+
+
+@pytest.fixture(scope="module")
+def cluster(place: Path) -> Iterator[Cluster]:
     """A cluster with everything that `test_each_fault_raises_its_alert` expects."""
-    place = tmp_path_factory.mktemp("plugins")
     broken = place / "broken"
     code = {"alarm": ALARM.format(broken=str(broken)), "bell": BELL}
     plugins = [plugin_folder(place / name, name, text) for name, text in code.items()]
@@ -202,3 +210,23 @@ def test_unresponsive_processes_raise_alerts_until_they_resume(
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
     wait_for("their end", lambda: not expected & alerts(cluster), 20)
+
+
+def test_a_worker_that_exceeds_its_limit_at_the_start_stays_down_and_says_why(
+    cluster: Cluster, place: Path
+) -> None:
+    name = backup(cluster, 0)
+    text = (
+        f"{name} on {name[2:4]} is down: ran out of memory: group 0 needs more than the worker's limit of 256"
+    )
+    (place / "large").touch()
+    try:
+        os.kill(cluster.pid(name), signal.SIGKILL)
+        wait_for("the alert", lambda: any(text in row["text"] for row in cluster.status()["alerts"]), 20)
+    finally:
+        (place / "large").unlink()
+    assert "event=worker.out_of_memory" in (cluster.log_dir / f"{name}.log").read_text()
+    supervisor = cluster.log_dir / "supervisor.log"
+    wait_for("its exit", lambda: f"event=process.out_of_memory name={name}" in supervisor.read_text(), 20)
+    with login(cluster.gateways[0], names_in_groups("user", "cleo", GROUPS)[0]) as voice:
+        voice.good("alarm.fill", mb=0)  # the other replicas serve the group

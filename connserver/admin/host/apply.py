@@ -9,6 +9,7 @@ from connserver.admin.client import Admin
 from connserver.admin.following import continuing
 from connserver.admin.host.check import validate
 from connserver.admin.host.deletions import deletions
+from connserver.admin.host.memory import memory_warnings
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import few_nodes
 from connserver.admin.host.settings import (
@@ -124,6 +125,10 @@ def plan_apply(
             "attach` and `cs-cluster plugin detach` change them."
         )
     active = with_shared(first, before.settings.text or shared_text(first))
+    if any(
+        each.limits.worker_memory_mb != config.limits.worker_memory_mb for each in (active, *running.values())
+    ):
+        notes += memory_warnings(with_dsn(config))
     deletes = deletions(active, with_dsn(config), show)
     return ApplyPlan(
         change=change,

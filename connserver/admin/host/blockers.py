@@ -1,7 +1,8 @@
 """Startup blockers: why a host's processes are running but cannot serve.
 
-Other nodes may be down or refuse this one, or the database may belong to another cluster. `up` shows the
-blockers during the start, and `up --detach` returns instead of waiting for them to clear.
+Other nodes may be down or refuse this one, the database may belong to another cluster, or a group may not fit
+into memory. `up` shows the blockers during the start, and `up --detach` returns instead of waiting for them
+to clear.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from connserver.admin.client import Admin
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus, Status
 from connserver.errors import ClusterError
+from connserver.runtime.memory_needs import OUT_OF_MEMORY
+from connserver.supervisor.plan import group_of_worker
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
@@ -50,9 +53,19 @@ def find_blockers(status: Status, local_nodes: Collection[str]) -> StartupBlocke
     if foreign and not down and all(group.state != "ready" for group in status.groups):
         return StartupBlockers(foreign, refused)
     if is_served or not down:
-        return StartupBlockers(refused=refused)
+        return StartupBlockers(_memory_shortages(status), refused)
     waits = tuple(reasons) or (f"{', '.join(down)} must run before all groups are served",)
     return StartupBlockers(waits, refused)
+
+
+def _memory_shortages(status: Status) -> tuple[str, ...]:
+    """Describe the workers that lack memory, if their groups are unavailable for it."""
+    unavailable = {group.id for group in status.groups if group.state == "unavailable"}
+    short = (process for process in status.processes if process.reason_code == OUT_OF_MEMORY)
+    groups = sorted(unavailable & {group_of_worker(process.name) for process in short})
+    return tuple(
+        f"group {group} is not served until one of its workers has enough memory" for group in groups
+    )
 
 
 def read_blockers(config: ClusterConfig, locations: Locations) -> StartupBlockers:

@@ -10,6 +10,7 @@ from msgspec import field
 from connserver.admin.client import Admin
 from connserver.admin.group_ports import next_ports
 from connserver.admin.host.deletions import deletions_at_start
+from connserver.admin.host.memory import memory_warnings
 from connserver.admin.host.prerequisites import (
     certificate_problem,
     exposed_secrets,
@@ -53,7 +54,7 @@ def check_config(admin: Admin, show: Callable[[str], None] = ignore) -> CheckRes
     from connserver.config.groups import current_group_count
 
     config = admin.config
-    notes = examine(config, show)
+    notes = [*examine(config, show), *memory_warnings(config)]
     # Not in `examine`, because an outdated file must not block an upgrade.
     fault, note = missing_nodes_problem(admin)
     if fault:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from connserver.cluster.messages import ProcessRecord
+from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.supervisor.plan import CONSOLE, FORK_SERVER, METRICS, SQL, STORAGE, group_of_worker
 
 ROLES: Final = {
@@ -113,7 +114,12 @@ def _unserved(records: Sequence[ProcessRecord]) -> tuple[int, ...]:
     if not any(record.state == "starting" and record.reason for record in gateways):
         return ()
     groups = {group_of_worker(record.name) for record in workers}
-    viable = {group_of_worker(record.name) for record in workers if record.state != "failed"}
+    # A worker that lacks memory is retried. After an abandoned start, systemd would reload it in a loop.
+    viable = {
+        group_of_worker(record.name)
+        for record in workers
+        if record.state != "failed" or record.reason_code == OUT_OF_MEMORY
+    }
     return tuple(sorted(groups - viable))
 
 

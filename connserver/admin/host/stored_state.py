@@ -6,6 +6,7 @@ at the next start.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -112,6 +113,17 @@ def stored_cluster_id(config: ClusterConfig) -> str:
     """Return the id of the cluster that this host belongs to, or "" if it has none yet."""
     placement = _placement(config.local.state_dir / config.cluster.name)
     return placement.cluster_id if placement else ""
+
+
+def groups_on(config: ClusterConfig, node: str, groups: Collection[int]) -> list[int]:
+    """Return those of `groups` that a node of this host holds, or would hold after the first start."""
+    from gossip.placement.placement import compute
+
+    placement = _placement(config.local.state_dir / config.cluster.name)
+    if placement is None and groups:
+        any_id = "0" * 16  # it has no influence on the placement
+        placement = compute(config.cluster.name, any_id, [each.name for each in config.nodes], len(groups))
+    return [group for group in groups if placement and group in placement.groups_of(node)]
 
 
 def _known_nodes(config: ClusterConfig, folder: Path) -> list[str]:

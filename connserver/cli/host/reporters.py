@@ -24,6 +24,7 @@ NOTIFY_SOCKET: Final = "NOTIFY_SOCKET"
 CRASHES: Final = {
     "process.died": "{} crashed and is restarting: {}",
     "process.left_down": "{} {}",
+    "process.out_of_memory": "{} is down: {}",
     TASK_FAILED: "{1}",
 }
 """Log events of the supervisor that are also shown on the terminal, with their texts."""

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from connserver.cluster.messages import ProcessRecord, ProcessTable
+from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.supervisor import shortages
 from gossip.alerts.detection import BEHIND_ENTRIES
 from gossip.alerts.registry import AFTER_S, ActiveAlerts, Alert
@@ -68,6 +69,14 @@ def test_a_shortage_of_a_host_is_one_alert_for_all_its_nodes(mesh: Mesh) -> None
             mesh.local(name, b"supervisor:1", table)
         mesh.run(2.0)
     assert names(mesh) == [("disk-low", "node:n2"), ("memory-low", "node:n2")]
+
+
+def test_a_worker_that_lacks_memory_stays_an_alert_while_it_is_retried(mesh: Mesh) -> None:
+    for code, expected in ((OUT_OF_MEMORY, [("process-down", "process:w-n2-0")]), ("", [])):
+        row = ProcessRecord("n2", "worker", "w-n2-0", 0, "starting", 1, "", "too large", "", code)
+        mesh.local("n2", b"supervisor:1", ProcessTable("host", [row], {"state": "ok"}))
+        mesh.run(1.5)
+        assert names(mesh) == expected
 
 
 def test_a_full_disk_is_one_alert_in_the_place_of_the_warning(mesh: Mesh) -> None:

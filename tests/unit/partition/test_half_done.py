@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from connserver import telemetry
-from connserver.runtime.process import RESTART_STATUS
+from connserver.runtime.process import MEMORY_LIMIT_STATUS, RESTART_STATUS
 from partition import half_done
 
 
@@ -27,6 +27,7 @@ def ends(monkeypatch: pytest.MonkeyPatch) -> Ends:
 
 
 EXIT = f"exit {RESTART_STATUS}"
+NO_MEMORY = f"exit {MEMORY_LIMIT_STATUS}"
 
 
 async def no_memory() -> None:
@@ -48,7 +49,8 @@ def test_an_exception_in_a_callback_ends_the_worker(ends: Ends, error: Exception
         await asyncio.sleep(0)
 
     asyncio.run(main())
-    assert ends == ["no limit", EXIT], "the limit is removed first, for the log"
+    expected = NO_MEMORY if isinstance(error, MemoryError) else EXIT
+    assert ends == ["no limit", expected], "the limit is removed first, for the log"
 
 
 def test_a_task_without_memory_ends_the_worker_though_nothing_waits_for_it(ends: Ends) -> None:
@@ -62,7 +64,7 @@ def test_a_task_without_memory_ends_the_worker_though_nothing_waits_for_it(ends:
         await asyncio.sleep(0.01)
 
     asyncio.run(main())
-    assert ends == [EXIT]
+    assert ends == [NO_MEMORY]
 
 
 def test_a_thread_without_memory_ends_the_worker(ends: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -72,4 +74,4 @@ def test_a_thread_without_memory_ends_the_worker(ends: Ends, monkeypatch: pytest
     threading.excepthook(SimpleNamespace(exc_value=ValueError()))  # type: ignore[arg-type]
     assert ends == ["logged"], "a plugin's thread may fail as it likes"
     sys.unraisablehook(SimpleNamespace(exc_value=MemoryError()))  # type: ignore[arg-type]
-    assert ends == ["logged", "no limit", "logged", EXIT]
+    assert ends == ["logged", "no limit", "logged", NO_MEMORY]

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import count
+from unittest.mock import Mock
 
 import pytest
 
+from connserver.cluster.messages import Image
 from connserver.errors import StorageError
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
 from connserver.transport import sockets
@@ -117,6 +120,44 @@ def test_a_slow_archive_is_waited_for_without_a_primary(monkeypatch: pytest.Monk
         assert (await Nobody([slow], []).load()).op == 40
 
     asyncio.run(run())
+
+
+def test_the_primary_is_not_asked_for_a_second_copy_while_the_archive_sends(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    may_send, has_sent = threading.Semaphore(0), threading.Semaphore(0)
+
+    def batches(since: int) -> Iterator[list[Image]]:
+        for number in range(3):
+            assert may_send.acquire(timeout=30)
+            yield [Image(1 << 30 | number, "thing", 1, b"\x80")]
+            has_sent.release()
+
+    async def one_batch_per_timeout(futures: list[asyncio.Future[LoadedState]], timeout: float) -> None:
+        may_send.release()
+        if next(timeouts) == 2:
+            await futures[0]
+        assert await asyncio.to_thread(has_sent.acquire, timeout=30)
+
+    async def run() -> None:
+        snapshot = Mock(unknown_upto=0, batches=batches)
+        sources: Sources = Sources([lambda: LoadedState(sources._read_objects(snapshot), 40, 1, 40)], [])
+        assert len((await sources.load()).store) == 3
+
+    timeouts = count()
+    monkeypatch.setattr(asyncio, "wait", one_batch_per_timeout)
+    asyncio.run(run())
+
+
+def test_a_lack_of_memory_in_libpq_is_not_retried_like_an_outage() -> None:
+    def no_memory() -> LoadedState:
+        raise StorageError("PostgreSQL (db): out of memory for query result")
+
+    async def run() -> None:
+        await Sources([no_memory], []).load()
+
+    with pytest.raises(MemoryError):
+        asyncio.run(run())
 
 
 @pytest.mark.parametrize("needed", [(2, 0), (1, 41)])

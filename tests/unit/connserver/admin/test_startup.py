@@ -20,6 +20,7 @@ from connserver.admin.host.prerequisites import (
     refuse_renamed_node,
     remember_file,
 )
+from connserver.admin.host.startup_progress import progress
 from connserver.cli.screen import SLOW_S, Screen
 from connserver.cluster.admin_api.status import Alert, Status
 from connserver.cluster.messages import ProcessRecord
@@ -35,8 +36,9 @@ from connserver.config import (
 )
 from connserver.errors import ClusterError
 from connserver.runtime import free_space
+from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from tests.support.ports import free_ports
-from tests.support.status import cluster_status, group_status, node_status
+from tests.support.status import cluster_status, group_status, node_status, process_status
 
 FOREIGN = Alert("", "critical", "The archive belongs to another cluster.", "storage", "storage-foreign")
 REFUSED = Alert("", "critical", "Node n3 has another secret.", "node:n3")
@@ -76,6 +78,17 @@ def status(
 )
 def test_blockers_are_derived_from_the_status(given: Status, expected: StartupBlockers) -> None:
     assert find_blockers(given, {"n1"}) == expected
+
+
+def test_a_group_that_lacks_memory_blocks_the_start_but_does_not_end_it() -> None:
+    worker = ProcessRecord("n1", "worker", "w-n1-0", 0, "failed", 0, "", "too large", "", OUT_OF_MEMORY)
+    now = progress([worker, ProcessRecord("n1", "gateway", "gw-n1-0", 7, "starting", 0, "", "waiting")])
+    assert not now.unserved and not now.hopeless
+    processes = [process_status("w-n1-0", state="failed", reason_code=OUT_OF_MEMORY)]
+    blocked = "group 0 is not served until one of its workers has enough memory"
+    for state, waits in (("unavailable", (blocked,)), ("ready", ())):
+        given = cluster_status(groups=[group_status(0, state=state)], processes=processes)
+        assert find_blockers(given, {"n1"}) == StartupBlockers(waits)
 
 
 def test_the_state_of_a_renamed_node_is_named(tmp_path: Path) -> None:

@@ -9,7 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.supervisor.events import (
+    LACKS_MEMORY,
     AllStopped,
     BecameReady,
     Exited,
@@ -34,6 +36,8 @@ from connserver.supervisor.tree import (
     CRASH_WINDOW_S,
     QUICK_RESTART_LIMIT,
     RETRY_S,
+    SHORTAGE_LIMIT,
+    SHORTAGE_WINDOW_S,
     START_SLOT_S,
     STOP_GRACE_S,
     ProcessTree,
@@ -120,6 +124,51 @@ def spawned(effects: list[SupervisorEffect]) -> list[str]:
 
 def signalled(effects: list[SupervisorEffect]) -> list[tuple[str, bool]]:
     return [(effect.name, effect.hard) for effect in effects if isinstance(effect, Signal)]
+
+
+class TestMemoryShortage:
+    @staticmethod
+    def run_out(host: Host) -> list[SupervisorEffect]:
+        return host.handle(
+            Exited("w0", host.pids["w0"], "too large", restart_requested=True, out_of_memory=True)
+        )
+
+    @staticmethod
+    def shown(host: Host) -> tuple[str, str, str]:
+        row = next(row for row in host.tree.records() if row.name == "w0")
+        return row.state, row.reason, row.reason_code
+
+    def test_a_worker_that_cannot_load_is_retried_ever_more_rarely(self, host: Host) -> None:
+        host.handle(Start())
+        host.start(FORK_SERVER, STORAGE, "g", "w1")
+        for delay in (15, 30, 60, 120, 240, 480, 600, 600):
+            host.fork("w0")
+            assert LogNote(LACKS_MEMORY, "w0", "too large") in self.run_out(host)
+            assert self.shown(host) == ("failed", "too large", OUT_OF_MEMORY)
+            assert "w0" not in spawned(host.wait(delay - 1))
+            assert spawned(host.wait(1)) == ["w0"]
+            assert self.shown(host) == ("starting", "too large", OUT_OF_MEMORY), "the alert stays"
+        host.start("w0")
+        assert self.shown(host) == ("ready", "", "")
+
+    def test_new_settings_start_it_at_once(self, running: Host) -> None:
+        running.handle(
+            Waiting("w0", running.pids["w0"], "too large", OUT_OF_MEMORY)
+        )  # while replaying the log
+        assert not spawned(self.run_out(running))
+        assert spawned(running.handle(RestartRequested(("w0",)))) == ["w0"]
+        assert self.shown(running) == ("starting", "", "")
+
+    @pytest.mark.parametrize(("lifetime", "state"), [(100.0, "failed"), (SHORTAGE_WINDOW_S, "starting")])
+    def test_a_running_worker_fails_only_after_a_series(
+        self, running: Host, lifetime: float, state: str
+    ) -> None:
+        for _ in range(SHORTAGE_LIMIT - 1):
+            assert spawned(self.run_out(running)) == ["w0"]
+            running.start("w0")
+            running.wait(lifetime)
+        self.run_out(running)
+        assert running.state("w0") == state
 
 
 class TestStart:

@@ -1,0 +1,70 @@
+"""Estimates the memory that a group's worker needs, and describes a shortage for operators. Pure.
+
+The worker, its supervisor and `cs-cluster check` use the same figures and the same words.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+
+OBJECT_BYTES: Final = 200
+"""The memory of a stored object in a worker, in addition to its packed size."""
+EMPTY_WORKER_BYTES: Final = 100 << 20
+"""What a worker without objects counts against `worker_memory_mb`."""
+EMPTY_WORKER_RESIDENT_BYTES: Final = 30 << 20
+"""The part of EMPTY_WORKER_BYTES that occupies the machine's memory. The rest is mostly unused stacks."""
+LIMIT_STEP_MIB: Final = 64
+"""A suggested limit is a multiple of this."""
+
+OUT_OF_MEMORY: Final = "out_of_memory"
+"""The `reason_code` of a worker that is down because its group does not fit into memory."""
+
+
+class GroupSize(Struct, frozen=True):
+    """The number of a group's stored objects, and their total packed size."""
+
+    objects: int
+    packed_bytes: int
+
+    @property
+    def memory(self) -> int:
+        """The estimated memory of the objects in a worker."""
+        return self.objects * OBJECT_BYTES + self.packed_bytes
+
+    @property
+    def least_memory(self) -> int:
+        """A lower bound of that memory, which is certain enough to refuse a load."""
+        return self.objects * OBJECT_BYTES // 2 + self.packed_bytes
+
+
+def mebibytes(size: int) -> str:
+    """Format a number of bytes, such as "1,024 MiB"."""
+    return f"{size >> 20:,} MiB"
+
+
+def suggested_limit(needed: int) -> int:
+    """The `worker_memory_mb` with which a worker that needs this many bytes has room to grow."""
+    return -(-(needed * 3 // 2 >> 20) // LIMIT_STEP_MIB) * LIMIT_STEP_MIB
+
+
+def over_limit(group: int, objects_memory: int, limit: int) -> str:
+    """Explain that a group exceeds `worker_memory_mb`. `objects_memory` is an estimate, or 0 if unknown."""
+    needed = EMPTY_WORKER_BYTES + objects_memory
+    amount = f"about {mebibytes(needed)}, " if needed >> 20 > limit >> 20 else ""
+    return (
+        f"ran out of memory: group {group} needs {amount}more than the worker's limit of {mebibytes(limit)}; "
+        f"raise `worker_memory_mb` in `[limits]` to {suggested_limit(max(needed, limit))} or more, and run "
+        "`cs-cluster apply`"
+    )
+
+
+def over_host(group: int, objects_memory: int, total: int, scope: str, *, is_killed: bool = False) -> str:
+    """Explain that a group does not fit into the `total` memory of `scope`, such as "this machine"."""
+    needed = f"about {mebibytes(EMPTY_WORKER_RESIDENT_BYTES + objects_memory)}, " if objects_memory else ""
+    event = "was killed by the OOM killer" if is_killed else "ran out of memory"
+    return (
+        f"{event}: group {group} needs {needed}more than is free of the {mebibytes(total)} that {scope} has; "
+        "add memory, stop other programs there, or add nodes"
+    )
