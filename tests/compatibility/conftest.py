@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import shutil
-import tempfile
-from collections.abc import Iterator
-from pathlib import Path
+from functools import partial
 
 import pytest
 
 from tests.compatibility.releases import RELEASES, Release
+from tests.support.shared import once
 
 
 @pytest.fixture(scope="session", params=RELEASES)
-def release(request: pytest.FixtureRequest) -> Iterator[Release]:
-    """The unpacked tree of a release."""
-    folder = Path(tempfile.mkdtemp(prefix="cs-release-"))
-    folder.chmod(0o755)  # for the account of PostgreSQL
-    try:
-        yield Release.unpacked(request.param, folder)
-    finally:
-        shutil.rmtree(folder)
+def release(request: pytest.FixtureRequest) -> Release:
+    """The unpacked tree of a release. All tests share it, so that its bytecode is compiled only once."""
+    commit = request.param
+    return Release(commit, once(f"release-{commit}", partial(Release.unpacked, commit)))

@@ -31,6 +31,12 @@ except ImportError as error:
 """
 
 
+@pytest.fixture(autouse=True)
+def _compile_on_import(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Compiling every module of every library would take most of pip's time."""
+    monkeypatch.setenv("PIP_COMPILE", "0")
+
+
 def files_of(archive: Path) -> set[str]:
     if archive.suffix == ".whl":
         with zipfile.ZipFile(archive) as wheel:
