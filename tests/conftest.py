@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -76,10 +77,10 @@ def _runs_whole_suite(config: pytest.Config) -> bool:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Use one worker per core, more for the whole slow suite, and none for a single file or test."""
+    """Use one worker per core, more with the whole slow suite, and none for a single file or test."""
     if len(config.args) == 1 and ".py" in config.args[0]:
         return 0
-    is_whole = config.args == config.getini("testpaths") and suites.selected_suite(config) == "slow"
+    is_whole = config.args == config.getini("testpaths") and any(map(config.getoption, ("slow", "all")))
     return distribution.PROCESSORS + (len(distribution.ADDITIONAL) if is_whole else 0)
 
 
@@ -88,6 +89,20 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> distribution
     """Replace the scheduler of `--dist loadgroup`, which is this project's default."""
     is_default = config.getoption("dist") == "loadgroup"
     return distribution.Distribution(config, log) if is_default else None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide the imported modules and collected tests from the garbage collector.
+
+    They live until the end of the run, and scanning them would pause a test for half a second each time.
+    """
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -3,18 +3,35 @@
 There is one worker per CPU core, and the slow suite adds two. Tests that start clusters often wait, and the
 additional workers use that time. They run at a lower priority and never start a busy cluster, because more
 busy clusters than cores would disturb each other.
+
+Each worker first takes the tests that suit it best. Busy clusters then finish early instead of forming a
+tail, and throughout the run one worker has computation to do while the clusters of the others wait.
 """
 
 from __future__ import annotations
+
+from enum import Enum, auto
 
 from xdist.scheduler import LoadGroupScheduling
 from xdist.workermanage import WorkerController
 
 from connserver.system import usable_cores
 
+
+class Load(Enum):
+    """What a group of tests runs, in the order that the regular workers prefer."""
+
+    BUSY_CLUSTER = auto()
+    QUIET_CLUSTER = auto()
+    NO_CLUSTER = auto()
+
+
 PROCESSORS = usable_cores()
-ADDITIONAL = (f"gw{PROCESSORS}", f"gw{PROCESSORS + 1}")
-"""The names of the additional workers."""
+ADDITIONAL = {
+    f"gw{PROCESSORS}": (Load.QUIET_CLUSTER, Load.NO_CLUSTER),
+    f"gw{PROCESSORS + 1}": (Load.NO_CLUSTER, Load.QUIET_CLUSTER),
+}
+"""The names of the additional workers, and the loads that each accepts, in order of preference."""
 PRIORITY = 5
 """The increment of the additional workers' nice value."""
 WITHOUT_CLUSTER = (
@@ -30,19 +47,21 @@ QUIET = (
 """Tests whose clusters are mostly idle or serve only a few clients."""
 
 
-def may_be_added(group: str) -> bool:
-    """Return whether an additional worker may run a group, which is a file or the id of a single test."""
-    return group.removeprefix("tests/").startswith((*WITHOUT_CLUSTER, *QUIET))
+def load_of(group: str) -> Load:
+    """Classify a group, which is a file or the id of a single test."""
+    name = group.removeprefix("tests/")
+    if name.startswith(WITHOUT_CLUSTER):
+        return Load.NO_CLUSTER
+    return Load.QUIET_CLUSTER if name.startswith(QUIET) else Load.BUSY_CLUSTER
 
 
 class Distribution(LoadGroupScheduling):
-    """Assigns groups in test order, and gives the additional workers only those that `may_be_added`."""
+    """Gives a worker the first group, in test order, of the load that it prefers."""
 
     def _assign_work_unit(self, node: WorkerController) -> None:
-        if node.gateway.id in ADDITIONAL:
-            first = next(filter(may_be_added, self.workqueue), None)
-            if first is None:
-                node.shutdown()
+        for load in ADDITIONAL.get(node.gateway.id, tuple(Load)):
+            if first := next((group for group in self.workqueue if load_of(group) is load), None):
+                self.workqueue.move_to_end(first, last=False)
+                super()._assign_work_unit(node)
                 return
-            self.workqueue.move_to_end(first, last=False)
-        super()._assign_work_unit(node)
+        node.shutdown()

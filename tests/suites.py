@@ -1,7 +1,8 @@
 """A pytest plugin that divides the tests into the quick suite (`./cs test`) and the slow one (`--slow`).
 
 Every test is in exactly one of them. A quick test needs no browser, compiler, Node, Mono or root, and takes
-at most a few seconds. Tests that are selected by path, `-k` or `-m` run whichever suite they are in.
+at most a few seconds. `--all` runs both suites together, and tests that are selected by path, `-k` or `-m`
+run whichever suite they are in.
 """
 
 from __future__ import annotations
@@ -22,12 +23,15 @@ NOT_APPLICABLE = "not applicable: "
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="run the slow suite instead of the quick one")
+    parser.addoption("--all", action="store_true", help="run the quick and the slow suite together")
     parser.addoption("--fail-on-skip", action="store_true", help="a test that is skipped fails")
     parser.addoption("--postgres", type=Path, metavar="BIN", help="the PostgreSQL for tests of the archive")
 
 
 def selected_suite(config: pytest.Config) -> str:
     """Return "quick", "slow", or "" if the command line selects tests from both."""
+    if config.getoption("all"):
+        return ""
     if config.getoption("slow"):
         return "slow"
     is_selection = (

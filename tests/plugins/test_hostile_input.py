@@ -326,10 +326,10 @@ def _measurable(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     cheap = {"iterations": 1, "lanes": 1, "memory_cost": 8}
     monkeypatch.setattr(argon2, "Argon2id", lambda real=argon2.Argon2id, **options: real(**options | cheap))
     alarm = signal.getsignal(signal.SIGALRM)
-    gc.freeze()
+    gc.collect()
+    gc.freeze()  # for good, because `unfreeze` would also undo that of tests/conftest.py
     yield
     signal.signal(signal.SIGALRM, alarm)
-    gc.unfreeze()
 
 
 @pytest.mark.parametrize("game", STAGES)

@@ -32,6 +32,6 @@ def observe(status: Mapping[str, Any]) -> None:
 
 
 def never_raised(suite: str) -> list[str]:
-    """Return the alerts that the "quick" or "slow" suite must raise, but that nothing has observed."""
-    expected = QUICK_SUITE if suite == "quick" else SEVERITIES.keys() - QUICK_SUITE
+    """Return the alerts that the "quick" suite, the "slow" one or both ("") must raise, but have not."""
+    expected = {"quick": QUICK_SUITE, "slow": SEVERITIES.keys() - QUICK_SUITE, "": SEVERITIES.keys()}[suite]
     return sorted(expected - {path.name for path in _folder().iterdir()})

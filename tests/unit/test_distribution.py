@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections import OrderedDict
 from types import SimpleNamespace
 
-from tests.distribution import ADDITIONAL, Distribution
+import pytest
 
-GROUPS = ("failures", "integration/test_up.py", "unit/a.py", "tests/simulation/test_whole.py::test_x[1]")
+from tests.distribution import PROCESSORS, Distribution
+
+BUSY = ["failures", "integration/test_up.py"]
+QUIET = ["clients/test_cpp.py"]
+WITHOUT_CLUSTER = ["tests/simulation/test_whole.py::test_x[1]", "unit/a.py"]
+GROUPS = (BUSY[0], WITHOUT_CLUSTER[0], *QUIET, BUSY[1], WITHOUT_CLUSTER[1])
 
 
 class Process:
@@ -25,13 +30,20 @@ class Process:
         self.ended = True
 
 
-def test_clusters_are_left_to_the_others() -> None:
-    one, additional = Process("gw0"), Process(ADDITIONAL[-1])
-    made = object.__new__(Distribution)
-    made.workqueue = OrderedDict((group, {group: False}) for group in GROUPS)
-    made.assigned_work = {}
-    made.registered_collections = dict.fromkeys((one, additional), GROUPS)  # type: ignore[assignment]
-    for process in (one, additional, additional, additional, one):
-        made._assign_work_unit(process)  # type: ignore[arg-type]
-    assert (one.got, one.ended) == ([0, 1], False)
-    assert (additional.got, additional.ended) == ([2, 3], True)
+@pytest.mark.parametrize(
+    ("number", "expected"),
+    [
+        (0, BUSY + QUIET + WITHOUT_CLUSTER),
+        (PROCESSORS, QUIET + WITHOUT_CLUSTER),
+        (PROCESSORS + 1, WITHOUT_CLUSTER + QUIET),
+    ],
+)
+def test_each_process_takes_what_suits_it_first(number: int, expected: list[str]) -> None:
+    process = Process(f"gw{number}")
+    scheduler = object.__new__(Distribution)
+    scheduler.workqueue = OrderedDict((group, {group: False}) for group in GROUPS)
+    scheduler.assigned_work = {}
+    scheduler.registered_collections = {process: GROUPS}  # type: ignore[dict-item]
+    while not process.ended:
+        scheduler._assign_work_unit(process)  # type: ignore[arg-type]
+    assert [GROUPS[index] for index in process.got] == expected

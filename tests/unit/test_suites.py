@@ -28,6 +28,7 @@ FILES = {
         ("", {"quick"}, set()),
         ("--slow", {"marked", "by_directory"}, set()),
         ("--slow --fail-on-skip", {"marked", "by_directory"}, {"skipped"}),
+        ("--all", {"quick", "marked", "by_directory"}, set()),
         ("tests/unit", {"quick", "marked"}, set()),
         ("-k directory", {"by_directory"}, set()),
     ],
