@@ -280,8 +280,12 @@ def _group(
     group.secrets.decrypt = lambda name, ciphertext: decrypt(key_file(config), name, ciphertext)
     use_secrets(group.secrets.source())
     group.set_time(services.clock())
-    group.load(services.note.step, on_turn)
-    gc.freeze()  # what has been loaded mostly stays
+    gc.disable()  # what is loaded mostly stays, so a collection would only lengthen the pause
+    try:
+        group.load(services.note.step, on_turn)
+        gc.freeze()
+    finally:
+        gc.enable()
     return group
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import time
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from connserver.plugin import Result
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import pack
 from partition.callbacks.assembly import assemble
+from partition.group.group import Group
 from partition.group.messaging.call_routing import MAX_HOPS_PER_TURN
 from partition.group.messaging.operations import Send
 from partition.objects.store import Store
@@ -84,6 +86,15 @@ def test_requests_never_wait_for_each_other(tmp_path: Path, durability: str) -> 
         worker.primary.committed(worker.primary.queue.head)
     worker.active.stop()
     assert False not in worker.reading
+
+
+def test_no_garbage_is_collected_while_the_group_loads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    was_enabled: list[bool] = []
+    monkeypatch.setattr(Group, "load", lambda *_: was_enabled.append(gc.isenabled()))
+    Promoted(tmp_path, assemble([])).active.stop()
+    assert was_enabled == [False] and gc.isenabled()
 
 
 def test_loading_a_large_group_reports_progress(tmp_path: Path) -> None:
