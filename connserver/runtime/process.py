@@ -21,6 +21,7 @@ import signal
 import sys
 import traceback
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from msgspec import Struct
@@ -108,12 +109,19 @@ class Lifeline:
         self._last_status: dict[str, Any] = {}
         self._stopping = False
         self._closed = False
-        loop.add_signal_handler(signal.SIGTERM, self._on_signal, "received SIGTERM")
-        loop.add_signal_handler(signal.SIGINT, self._on_signal, "received SIGINT")
+        self._handle(signal.SIGTERM)
+        self._handle(signal.SIGINT)
         # The fork server blocks SIGTERM, so one that arrived before this line is handled now.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
         if options.lifeline_fd >= 0:
             loop.add_reader(options.lifeline_fd, self._on_lifeline_readable)
+
+    def _handle(self, number: signal.Signals) -> None:
+        stop = partial(self._on_signal, f"received {number.name}")
+        self._loop.add_signal_handler(number, stop)
+        # uvloop loses a signal that arrives before it runs, for example while a worker loads its plugins.
+        signal.signal(number, lambda *_: self._loop.call_soon_threadsafe(stop))
+        signal.siginterrupt(number, False)
 
     def ready(self, endpoint: str = "") -> None:
         """Report to the supervisor that this process is ready, and its endpoint if it has one."""

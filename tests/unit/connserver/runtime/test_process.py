@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import uvloop
 
 from connserver.config import ClusterConfig, Locations
 from connserver.runtime.process import (
@@ -110,15 +111,16 @@ def test_signals_stop_the_process_and_the_first_reason_is_kept(
     assert parent.reasons == [f"received {number.name}"]
 
 
-def test_a_signal_during_the_start_stops_the_process_after_it(
-    loop: asyncio.AbstractEventLoop, parent: Parent
-) -> None:
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_a_signal_during_the_start_stops_the_process_after_it(new_loop, parent: Parent) -> None:
     """A gossip process has opened its log by then, and must mark it complete."""
+    loop = new_loop()
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})  # as the fork server does
     signal.raise_signal(signal.SIGTERM)  # for this thread: others do not block it
     made = Lifeline(loop, parent.options, parent.reasons.append)
     turn(loop)
     made.close()
+    loop.close()
     assert parent.reasons == ["received SIGTERM"]
 
 
