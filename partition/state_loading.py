@@ -166,10 +166,13 @@ class StateLoader:
 
     def _read_archive(self) -> LoadedState:
         with open_snapshot(self._access, self._group) as snapshot:
+            if snapshot.comes_from is not None and not snapshot.lacks_split:
+                self._prepare(self._read_objects(snapshot), snapshot)
+                snapshot.renew()  # that took some time, in which the split may even have happened
             if not snapshot.lacks_split:
                 store = self._read_objects(snapshot)
                 if snapshot.comes_from is not None:
-                    self._prepare(store, snapshot)
+                    self._prepared = store, snapshot.round
                     raise AwaitingSplit(snapshot.comes_from)
                 op = snapshot.archived_op
                 return LoadedState(store, op, snapshot.era, op, snapshot.view)
@@ -196,8 +199,6 @@ class StateLoader:
         self._on_prepared(store)
         store.load(Image(image.oid, image.kind, image.schema, None) for image in copied)
         self._prepared = store, snapshot.round
-        snapshot.renew()  # that took some time
-        self._prepared = self._read_objects(snapshot), snapshot.round
 
     async def _from_primary(self) -> LoadedState | None:
         route = self._route()

@@ -185,6 +185,24 @@ def test_a_new_group_is_preloaded_before_the_split(postgres: str, is_late: bool)
     assert list(loaded.store.images()) == list(bank.mesh.members[1].store.images())
 
 
+def test_a_split_during_the_preload_is_noticed_at_once(postgres: str) -> None:
+    bank = ArchivedBank(postgres, 1, 1)
+    bank.mesh.members[0].splitter.reserve(even_groups(2))
+    bank.archive(0, 2)
+
+    def split(store: object) -> None:
+        bank.give_all()
+        bank.mesh.drain()
+        bank.mesh.split(0)
+        bank.write(0, 2, bank.mesh.images())
+
+    loader = Loader(bank.access, 1)
+    loader._on_prepared = split
+    loaded = loader.read()
+    assert isinstance(loaded, LoadedState), loaded
+    assert list(loaded.store.images()) == list(bank.mesh.members[1].store.images())
+
+
 def test_no_log_replaces_a_split_world(postgres: str) -> None:
     bank = split_bank(postgres, 1)
     with pytest.raises(StorageError, match="a group was divided"):

@@ -98,7 +98,10 @@ class Splitter:
         known = tuple(stored["firsts"]) if stored is not None else groups.firsts[:-1]
         if groups.firsts not in (known, (*known, groups.firsts[-1])):
             at = known[-1]
-            raise ValueError(f"another split, at partition {at}, is not finished: repeat that one first")
+            raise ValueError(
+                f"another split, at partition {at}, is not finished; run this command again when "
+                "`cs-cluster status` no longer lists it"
+            )
         self._rounds.enter(2)  # workers of the new group follow the archive by rounds
         self._objects.write(object_id(0, NEXT_LOCAL), NEXT, {"firsts": [*groups.firsts]})
 
