@@ -45,6 +45,11 @@ def is_one_machine(nodes: tuple[NodeConfig, ...]) -> bool:
     return len({node.host for node in nodes}) == 1 and is_loopback(nodes[0].host)
 
 
+def lacks_secret(config: ClusterConfig) -> bool:
+    """Whether the nodes would connect over the network without a secret, and `insecure_network` is off."""
+    return not (is_one_machine(config.nodes) or config.cluster.insecure_network or config.cluster_secret_file)
+
+
 def has_password(dsn: str) -> bool:
     """Whether a DSN contains a password."""
     return _PASSWORD.search(dsn) is not None
@@ -67,7 +72,7 @@ def _check_node_names(config: ClusterConfig) -> Iterator[Problem]:
 
 
 def _check_cluster_secret(config: ClusterConfig) -> Iterator[Problem]:
-    if is_one_machine(config.nodes) or config.cluster.insecure_network or config.cluster_secret_file:
+    if not lacks_secret(config):
         return
     for index, node in enumerate(config.nodes):
         if node.host != config.nodes[0].host or not is_loopback(node.host):

@@ -19,7 +19,7 @@ from connserver import telemetry
 from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.release import release
 from connserver.config.active_settings import begin, store_settings, stored_settings
-from connserver.config.checks import is_one_machine
+from connserver.config.checks import is_one_machine, lacks_secret
 from connserver.config.machine import has_moved
 from connserver.config.serialization import from_text, to_text, without_secrets
 from connserver.config.shared import nodes_in, shared_text, with_shared
@@ -45,6 +45,8 @@ class NodeConfigs:
     def __init__(self, locations: Locations, config: ClusterConfig) -> None:
         self.host = config
         self.outdated: tuple[str, ...] = ()
+        self._announced: tuple[str, ...] = ()
+        """The value of `outdated` that the caller knows."""
         self._nodes = {node.name: config for node in config.host_nodes}
         self._locations = locations
         self._folder = locations.cluster_dir
@@ -74,16 +76,19 @@ class NodeConfigs:
 
     def reload(self) -> bool:
         """Reload the file if a command has replaced it, and return whether `outdated` changed."""
+        self._read_pending()
+        before, self._announced = self._announced, self.outdated
+        return self.outdated != before
+
+    def _read_pending(self) -> None:
         if not self._file.has_changed():
-            return False
-        before = self.outdated
+            return
         try:
             configs = read_settings(self._folder)
             self._pending = {node: with_dsn(configs[node]) for node in self._nodes if node in configs}
         except ClusterError as error:
             log.error("settings.refused", reason=str(error))
         self.outdated = tuple(node for node in self._nodes if self._differs(node))
-        return self.outdated != before
 
     def _differs(self, node: str) -> bool:
         """Whether a node must restart, because settings of this host have changed."""
@@ -102,12 +107,18 @@ class NodeConfigs:
         """
         if node not in self._nodes:
             return False
+        # A command may change host settings and shared ones together, and the node's turn can come before
+        # the next poll. The node would start with half of the change, and `write` would drop the rest.
+        self._read_pending()
         config = self._pending.get(node, self._nodes[node])
         text = stored_settings(self._locations.node_dir(node)).text
         if node in nodes_in(text):
             config = with_shared(config, text)
         if config.digest != self.host.digest:
             log.error("settings.refused", reason="they need a full stop")
+            return False
+        if is_one_machine(self.host.nodes) and lacks_secret(config):
+            log.error("settings.refused", reason="connections between machines need a secret")
             return False
         if without_secrets(config) == without_secrets(self._nodes[node]):
             return False
@@ -121,6 +132,7 @@ class NodeConfigs:
             self._nodes = dict.fromkeys(names, config)  # local nodes may have been added or removed
             self._pending = {name: pending for name, pending in self._pending.items() if name in names}
         self.outdated = tuple(name for name in self.outdated if name != node and name in self._nodes)
+        self._announced = self.outdated
         self.write()  # last, because commands learn from the file which nodes run here
         return True
 

@@ -235,3 +235,32 @@ def test_a_dsn_from_a_file_is_read_again_and_never_written(host: Host, tmp_path:
     assert configs.of("n1").storage.dsn == "host=db password=second"
     written = [host.folder / FILE, *host.folder.glob("*/settings")]
     assert len(written) == 4 and not any("password" in file.read_text() for file in written)
+
+
+def opened(host: Host) -> ClusterConfig:
+    """The settings with which the first `node invite` has only n1 listen on the network."""
+    secrets = replace(host.old.local.secrets, cluster_secret_file=host.folder / "cluster.secret")
+    local = replace(host.old.local, node="n1", secrets=secrets)
+    return replace(host.old, nodes=(NodeConfig(name="n1", host="10.0.0.1"),), local=local)
+
+
+def test_a_node_whose_turn_comes_before_the_next_poll_gets_the_new_host_settings(
+    host: Host, configs: NodeConfigs
+) -> None:
+    write_settings(host.folder, {**read_settings(host.folder), "n1": opened(host)})
+    host.bring_into_force(opened(host), *NODES)
+    assert configs.adopt_pending("n1")
+    assert read_settings(host.folder) == {"n1": opened(host)}
+
+
+def test_the_next_poll_reports_host_settings_that_another_turn_has_read(
+    host: Host, configs: NodeConfigs
+) -> None:
+    write_settings(host.folder, {**read_settings(host.folder), "n1": opened(host)})
+    assert not configs.adopt_pending("n2")
+    assert configs.reload() and configs.outdated == ("n1",)
+
+
+def test_a_node_never_leaves_the_loopback_address_without_a_secret(host: Host, configs: NodeConfigs) -> None:
+    host.bring_into_force(opened(host), *NODES)
+    assert not configs.adopt_pending("n1") and configs.of("n1") == host.old
