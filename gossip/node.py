@@ -383,8 +383,10 @@ class GossipNode:
         self._view.spreads |= self.settings.tracker.has_more_nodes
         leaving = self._view.leaving
         # A process that does not know the successor of a leaving node yet would shrink groups to one replica.
-        if {*self.settings.tracker.named} <= {*self.identity.names}:
-            self._view.leaving = self.settings.tracker.leaving
+        known = {*self.identity.names}
+        if (named := {*self.settings.tracker.named} or known) <= known:
+            # Until its restart it also knows the nodes that were dropped, which must not get groups back.
+            self._view.leaving = self.settings.tracker.leaving | (known - named)
         if is_changed or leaving != self._view.leaving:
             self._updates.changed(Urgency.AT_ONCE)
 

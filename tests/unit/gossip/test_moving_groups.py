@@ -20,6 +20,7 @@ from gossip.settings.tracker import StartupSettings
 from gossip.workers.replication import Replication
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.mesh_host import Host
+from tests.unit.gossip.operations_mesh import OperationsMesh, settings
 
 GROUPS = 2
 STEP_S = 0.5
@@ -226,3 +227,15 @@ def test_a_group_is_prepared_for_its_split_when_no_other_moves(deaf: pytest.Monk
         {"n1", "n2", "n4"}
     ] * GROUPS
     assert cluster.result("n1", "groups.prepare", firsts=firsts) == {}
+
+
+@pytest.mark.parametrize("staying", [("n1",), ("n1", "n2")])
+def test_groups_do_not_move_back_to_a_dropped_node_before_the_others_have_restarted(
+    staying: tuple[str, ...],
+) -> None:
+    mesh = OperationsMesh()
+    mesh.propose(settings("n1", "n2", "n3", draining="n3"))
+    mesh.until(lambda: mesh.route("n1", 0).replicas == ["n1"] and mesh.is_idle)
+    mesh.propose(settings(*staying))
+    mesh.run(3.0)  # without supervisors, so that no node restarts or stops
+    assert (mesh.route("n1", 0).replicas, mesh.route("n1", 0).moving_to) == (["n1"], [])
