@@ -2070,9 +2070,10 @@ class Client final : public Shared {
       if (now_ - ready_since_ >= detail::LONGEST_PAUSE_MS) failures_ = 0;
     }
     address_++;
-    const int longest = std::min(detail::LONGEST_PAUSE_MS, detail::FIRST_PAUSE_MS << failures_);
+    const int addresses = static_cast<int>(gateways.size());
+    const int longest = std::min(detail::LONGEST_PAUSE_MS, detail::FIRST_PAUSE_MS << (failures_ / addresses));
     next_at_ = now_ + std::max<Ms>(wait_ms, detail::random() % longest);
-    failures_ = std::min(failures_ + 1, 20);
+    failures_ = std::min(failures_ + 1, 20 * addresses);
     set_state(State::waiting);
   }
 

@@ -338,9 +338,10 @@ class Machine:
                     if now - self._ready_since >= CLIENT_BACKOFF_S.longest:
                         self._failures = 0
                     self._out.append(StateChanged(State.WAITING))
+                delay_s = CLIENT_BACKOFF_S.delay(1 + self._failures // self._address_count)
                 self._failures += 1
                 self._address = (self._address + 1) % self._address_count
-                self._wake_at = now + max(wait_s, CLIENT_BACKOFF_S.delay(self._failures) * self._random())
+                self._wake_at = now + max(wait_s, delay_s * self._random())
 
     def _end(self, error: Exception) -> None:
         if self.state not in (State.NEW, State.WAITING):

@@ -295,7 +295,7 @@ export class Client extends Shares {
     }
     this.#setState("waiting");
     this.#urls.push(this.#urls.shift());
-    const longest = min(5000, 50 * 2 ** this.#failures++);
+    const longest = min(5000, 50 * 2 ** (this.#failures++ / this.#urls.length | 0));
     this.#setTimer(max(waitMs, longest * Math.random()), () => this.#connect());
   }
 

@@ -154,7 +154,8 @@ namespace ConnServer
             }
             Disconnect();
             address++;
-            double pause = Math.Min(LongestPauseMs, FirstPauseMs * Math.Pow(2, failures)) * random.NextDouble();
+            int rounds = failures / gateways.Length;
+            double pause = Math.Min(LongestPauseMs, FirstPauseMs * Math.Pow(2, rounds)) * random.NextDouble();
             connectAt = now + Math.Max(waitMs, (long)pause);
             failures++;
             SetState(ClientState.Waiting);

@@ -1,7 +1,7 @@
 // What inputs, padding, the clock and compact updates look like on the wire. Run with `node --test`.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { CallError, ROOM, connect, random, time, warnings } from "./harness.mjs";
+import { CallError, Client, ROOM, connect, random, time, warnings } from "./harness.mjs";
 
 const T = 1_790_000_000;
 const plain = value => JSON.parse(JSON.stringify(value));
@@ -137,3 +137,22 @@ for (const [problem, bytes] of Object.entries({ truncated: "93 07 ce 00", "of a 
     receive(frame(bytes));
     assert.equal(client.state, "waiting");
   });
+
+test("the pause before a reconnect doubles once all addresses have failed", async context => {
+  context.mock.timers.enable({ apis: ["setTimeout"] });
+  context.mock.method(Math, "random", () => 1);
+  const attempts = [];
+  let elapsedMs = 0;
+  class Refused {
+    constructor() { attempts.push(elapsedMs); queueMicrotask(() => this.onclose({ code: 1006, reason: "" })); }
+    close() {}
+  }
+  const opened = assert.rejects(Client.open(["a:1", "b:1", "c:1"], { WebSocket: Refused }));
+  for (; attempts.length < 8; context.mock.timers.tick(50)) {
+    await settle();
+    elapsedMs += 50;
+  }
+  assert.deepEqual(attempts, [0, 50, 100, 150, 250, 350, 450, 650]);
+  context.mock.timers.tick(60_000);
+  await opened;
+});

@@ -206,8 +206,9 @@ func _lost(reason: String, close_code := 0, wait_ms := 0) -> void:
 		if now - _ready_since >= LONGEST_PAUSE_MS:
 			_failures = 0
 	_address += 1
+	var rounds := floorf(float(_failures) / _client.gateways.size())
 	_next_at = (
-		now + maxi(wait_ms, int(randf() * minf(LONGEST_PAUSE_MS, FIRST_PAUSE_MS * 2 ** _failures)))
+		now + maxi(wait_ms, int(randf() * minf(LONGEST_PAUSE_MS, FIRST_PAUSE_MS * 2.0 ** rounds)))
 	)
 	_failures += 1
 	_set_state(State.WAITING)

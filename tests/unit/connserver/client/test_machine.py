@@ -117,29 +117,29 @@ def test_after_a_reconnect_calls_are_sent_again_with_their_ids(story: Story) -> 
     assert story.said()[1]["resume"] == "t2"
 
 
-def test_reconnect_backoff_grows_up_to_a_limit() -> None:
+def test_reconnect_backoff_grows_with_each_round_of_the_addresses_up_to_a_limit() -> None:
     story = Story()
     story.take(story.machine.start(story.now))
     waits = []
-    for _ in range(12):
+    for _ in range(18):
         story.lose()
         begun = story.now
         story.wait()
         waits.append(round(story.now - begun, 3))
-    assert waits == [0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, *[5.0] * 5]
-    assert story.opened == [0, 1] * 6 + [0]
+    assert waits[::2] == waits[1::2] == [0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5.0, 5.0]
+    assert story.opened == [0, 1] * 9 + [0]
     assert story.machine.last_failure == "broken"
 
 
 def test_backoff_also_grows_if_gateways_drop_clients_after_login(story: Story) -> None:
     waits = []
-    for _ in range(4):
+    for _ in range(8):
         story.lose()
         begun = story.now
         story.wait()
         waits.append(round(story.now - begun, 3))
         story.enter()
-    assert waits == [0.05, 0.1, 0.2, 0.4]
+    assert waits[::2] == waits[1::2] == [0.05, 0.1, 0.2, 0.4]
     story.now += 5
     story.hear({"msg": "ping", "status": 0})
     story.lose()
