@@ -83,7 +83,8 @@ class AdminAnswers:
         if not self._is_cluster_changed and not self._cluster_alerts.is_waiting:
             return
         self._is_cluster_changed = False
-        self._cluster_alerts.update(cluster_alerts(self.cluster, self.routes.entries), now)
+        alerts = cluster_alerts(self.cluster, self.routes.entries)
+        self._cluster_alerts.update(alerts, now, self._operations() if alerts else ())
 
     def alerts(self, now: float) -> list[AlertStatus]:
         """Return the current alerts, as `status` shows them."""

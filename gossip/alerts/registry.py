@@ -6,12 +6,12 @@ clears by itself when its cause does.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from msgspec import Struct
 
-from connserver.cluster.messages import AlertRecord
+from connserver.cluster.messages import AlertRecord, OperationRecord
 
 WARNING, CRITICAL = "warning", "critical"
 
@@ -75,6 +75,8 @@ AFTER_S: Final = {
 }
 """How long a cause must last before it raises an alert, so that a graceful restart does not. The default is
 0."""
+EXPECTED_S: Final = 60.0
+"""The delay of an alert whose cause is a normal part of an operation in progress."""
 
 
 class Alert(Struct, frozen=True):
@@ -90,6 +92,17 @@ class Alert(Struct, frozen=True):
         return SEVERITIES[self.name]
 
 
+def _delay_s(alert: Alert, operations: Collection[OperationRecord]) -> float:
+    """Return how long the cause of an alert must last. Two operations cause one by design: a node is added
+    before it starts, and an archive that is being moved accepts no writes."""
+    is_expected = any(
+        (each.kind, alert.name, alert.about) == ("add", "node-dead", f"node:{each.subject}")
+        or (each.kind, alert.name) == ("relocate", "storage-down")
+        for each in operations
+    )
+    return EXPECTED_S if is_expected else AFTER_S.get(alert.name, 0.0)
+
+
 class ActiveAlerts:
     """The active alerts and when they started. `is_waiting` is set while any cause is within its delay."""
 
@@ -99,7 +112,9 @@ class ActiveAlerts:
         self._causes: dict[tuple[str, str], float] = {}
         """When each cause started. Its text may have changed since."""
 
-    def update(self, alerts: Iterable[Alert], now: float) -> tuple[list[Alert], list[Alert]]:
+    def update(
+        self, alerts: Iterable[Alert], now: float, operations: Collection[OperationRecord] = ()
+    ) -> tuple[list[Alert], list[Alert]]:
         """Replace the active alerts. Returns the new ones and the cleared ones."""
         current = dict.fromkeys(alerts)
         causes = dict.fromkeys((alert.name, alert.about) for alert in current)
@@ -107,7 +122,7 @@ class ActiveAlerts:
         present = {
             alert: None
             for alert in current
-            if now - self._causes[alert.name, alert.about] >= AFTER_S.get(alert.name, 0.0)
+            if now - self._causes[alert.name, alert.about] >= _delay_s(alert, operations)
         }
         self.is_waiting = len(present) < len(current)
         new = [alert for alert in present if alert not in self._since]

@@ -6,13 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cluster.messages import ProcessRecord, ProcessTable
+from connserver.cluster.messages import OperationRecord, ProcessRecord, ProcessTable
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.supervisor import shortages
 from gossip.alerts.detection import BEHIND_ENTRIES
-from gossip.alerts.registry import AFTER_S, ActiveAlerts, Alert
+from gossip.alerts.registry import AFTER_S, EXPECTED_S, ActiveAlerts, Alert
 from gossip.workers.replication import LogProblem
 from tests.unit.gossip.mesh import Mesh
+from tests.unit.gossip.operations_mesh import OperationsMesh, settings
 
 
 @pytest.fixture
@@ -111,6 +112,24 @@ def test_an_alerts_delay_survives_a_change_of_its_text() -> None:
     assert book.update([later], 9.0) == ([], []) and book.is_waiting
     assert book.update([later], 10.0) == ([later], []) and not book.is_waiting
     assert book.update([], 11.0) == ([], [later])
+
+
+def test_an_archive_that_is_being_moved_raises_its_alert_only_after_a_while() -> None:
+    book, moving = ActiveAlerts(), [OperationRecord("relocate", "archive", 1, 2, "copying")]
+    down, dead = Alert("storage-down", "storage", ""), Alert("node-dead", "node:n2", "")
+    assert book.update([down, dead], 0.0, moving) == ([dead], [])
+    assert book.update([down, dead], EXPECTED_S, moving) == ([down], [])
+
+
+def test_a_node_that_is_being_added_counts_as_dead_only_after_a_while(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    mesh = OperationsMesh()
+    mesh.propose(settings("n1", "n2", "n3", "n4"))
+    mesh.until(lambda: mesh.operations().keys() == {"add"} and mesh.states("n1").get("n4") == "dead")
+    assert ("node-dead", "node:n4") not in names(mesh)
+    monkeypatch.setattr("gossip.alerts.registry.EXPECTED_S", 1.0)
+    mesh.until(lambda: ("node-dead", "node:n4") in names(mesh))
 
 
 def test_low_disk_space_is_detected_before_the_disk_is_full(
