@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +31,7 @@ from connserver.util.quantities import counted, megabytes
 
 POLL_INTERVAL_S: Final = 0.2
 STALL_TIMEOUT_S: Final = 60.0
+CONTINUES: Final = "The nodes continue without this command; see `cs-cluster files status`."
 
 
 class NodeFiles(AdminRecord):
@@ -117,7 +119,12 @@ class _Cluster:
         if entries:
             size = f"{counted(len(entries), 'file')}, {megabytes(manifest.size)}"
             progress.say(f"Version {manifest.version.digest}: {size}")
-        return self.describe(self._distribute(GetState(manifest.version, self._local[0]), progress))
+        try:
+            return self.describe(self._distribute(GetState(manifest.version, self._local[0]), progress))
+        except KeyboardInterrupt:
+            with suppress(OSError):  # the reader of a pipe gets the signal too
+                progress.say(CONTINUES)
+            raise
 
     def _distribute(self, offer: GetState, progress: Progress) -> dict[str, FilesState]:
         """Offer a version until each node has it, has failed, or makes no progress."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -20,7 +21,7 @@ from connserver.admin.nodes.changes import (
     wait_for_node,
 )
 from connserver.cli.confirmation import confirm
-from connserver.cli.find import admin, load
+from connserver.cli.find import load
 from connserver.cli.output import TerminalProgress, echo, json_option, print_json
 from connserver.config import Endpoint, Locations, Overrides
 from connserver.config.checks import MAX_NODES
@@ -103,7 +104,7 @@ def invite(
 
     if replaces and count > 1:
         raise click.UsageError("only one machine can replace a node; omit --count")
-    with admin(context) as cluster:
+    with _lazy_admin(context) as cluster:
         if revoke:
             revoked = revoke_invitations(cluster)
             if as_json:
@@ -113,7 +114,10 @@ def invite(
             return
         # Only the commands go to standard output, so that scripts can pass them on.
         callbacks = _callbacks(context, yes=yes, say=partial(echo, err=True))
-        invited = invite_machines(cluster, count, minutes, replaces, host, port, callbacks=callbacks)
+        with _if_interrupted("Run this command again to get the invitations."):
+            invited = invite_machines(
+                cluster, count, minutes, replaces, host, port, callbacks=callbacks, progress=_ErrorLines()
+            )
     if as_json:
         print_json(invited)
         return
@@ -153,6 +157,7 @@ def join(
     Example:
       cs-cluster node join 10.77.0.11:9399 cs1_…
     """
+    from connserver.admin.host.database import is_running
     from connserver.admin.joining.join import join_cluster
     from connserver.admin.joining.token import Token
     from connserver.cli.host.up import up_command
@@ -164,23 +169,25 @@ def join(
         raise click.BadParameter(str(error), param_hint="HOST:PORT") from None
     state_dir = Path(options["state_dir"]) if options["state_dir"] else None
     flags = Overrides(node=name or options["node"], state_dir=state_dir)
-    with TerminalProgress() as progress:
-        joined = join_cluster(
-            Path(options["cluster"]),
-            endpoint,
-            Token.parse(token),
-            address=host,
-            flags=flags,
-            progress=progress,
-        )
-    if no_start:
-        echo(f"This machine is node {joined.name}. Start it with `cs-cluster up`, or as a service.")
-        return 0
-    echo(f"This machine is node {joined.name}, and starts with `cs-cluster up --detach`.")
-    if status := context.invoke(up_command, node=joined.name, detach=True, yes=True):
-        return int(status)
+    with _if_interrupted("This machine has not finished joining. Run the same command again to continue."):
+        with TerminalProgress() as progress:
+            joined = join_cluster(
+                Path(options["cluster"]),
+                endpoint,
+                Token.parse(token),
+                address=host,
+                flags=flags,
+                progress=progress,
+            )
+        if no_start:
+            echo(f"This machine is node {joined.name}. Start it with `cs-cluster up`, or as a service.")
+            return 0
+        if not is_running(load(context)):
+            echo(f"This machine is node {joined.name}. Starting it, as `cs-cluster up --detach` does.")
+            if status := context.invoke(up_command, node=joined.name, detach=True, yes=True):
+                return int(status)
     if not detach:
-        with admin(context) as cluster:
+        with _lazy_admin(context) as cluster:
             wait_for_node(
                 cluster, joined.name, joined.address, joined.replaces, _callbacks(context, yes=True)
             )
@@ -204,7 +211,7 @@ def add(context: click.Context, name: str, address: str, yes: bool, detach: bool
     Example:
       cs-cluster node add n4 10.77.0.14
     """
-    with admin(context) as cluster:
+    with _lazy_admin(context) as cluster:
         add_node(cluster, name, address, detach=detach, callbacks=_callbacks(context, yes=yes))
 
 
@@ -224,9 +231,7 @@ def remove(context: click.Context, name: str, cancel: bool, yes: bool, detach: b
     Example:
       cs-cluster node remove n4
     """
-    config = load(context)
-    # Lazy, because a removal that is finishing may be restarting this node.
-    with Admin(config, Locations(config), lazy=True) as cluster:
+    with _lazy_admin(context) as cluster:
         if cancel:
             cancel_removal(cluster, name, callbacks=_callbacks(context, yes=yes))
         else:
@@ -249,7 +254,7 @@ def replace(context: click.Context, old: str, new: str, address: str, yes: bool,
     Example:
       cs-cluster node replace n2 n5 10.77.0.15
     """
-    with admin(context) as cluster:
+    with _lazy_admin(context) as cluster:
         replace_node(cluster, old, new, address, detach=detach, callbacks=_callbacks(context, yes=yes))
 
 
@@ -262,3 +267,29 @@ def _callbacks(context: click.Context, *, yes: bool, say: Callable[[str], None] 
         confirm("Change the nodes now?", yes=yes)
 
     return Callbacks(load_config=lambda text: load(context, text=text), approve=approve, say=say)
+
+
+def _lazy_admin(context: click.Context) -> Admin:
+    """Do not connect yet, because a change that an interrupted command began may be restarting this node."""
+    config = load(context)
+    return Admin(config, Locations(config), lazy=True)
+
+
+@contextmanager
+def _if_interrupted(advice: str) -> Iterator[None]:
+    try:
+        yield
+    except KeyboardInterrupt:
+        with suppress(OSError):  # the reader of a pipe gets the signal too
+            echo(advice, err=True)
+        raise
+
+
+class _ErrorLines:
+    """A `Progress` that prints its steps to standard error."""
+
+    def say(self, line: str) -> None:
+        echo(line, err=True)
+
+    def show(self, text: str) -> None:
+        pass

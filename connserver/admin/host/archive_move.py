@@ -39,6 +39,13 @@ DSN_FILE: Final = "database.secret"
 """Beside cluster.toml."""
 
 
+def has_moved_to(admin: Admin, dsn: str) -> bool:
+    """Whether all nodes of this host use the database `dsn`. Raises ClusterError if they do not run."""
+    read_snapshot(admin)
+    running = read_settings(admin.locations.cluster_dir).values()
+    return all(with_dsn(config).storage.dsn == dsn for config in running)
+
+
 def check_move(admin: Admin, dsn: str) -> str:
     """Raise ConnServerError if the archive cannot move to `dsn`. Returns a description of that database."""
     from gossip.admin.upgrade import refuse_unfinished
@@ -97,11 +104,11 @@ def move_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
 
     dsn_file, storage_dir = Path(arguments[0]), admin.locations.storage_dir
     dsn = with_dsn(_with_file(admin.config, dsn_file)).storage.dsn
-    task.say("Copying the archive. Players are not affected.")
+    task.say("Copying the archive. Players keep playing, and their changes wait in the replicated log.")
     relocate(embedded_dsn(storage_dir), dsn, read_snapshot(admin).status.level, show)
     _write_setting(admin.config.file, dsn_file)
     task.show("")
-    task.say(f"The copy is complete, and {admin.config.file.name} names it.")
+    task.say(f"The copy is complete. {admin.config.file.name} now reads the DSN from {dsn_file}.")
     task.step(2, "restarting the nodes with the new database")
     before, running = read_snapshot(admin), read_settings(admin.locations.cluster_dir)
     first = next(iter(running.values()))

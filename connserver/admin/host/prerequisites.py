@@ -62,7 +62,7 @@ def few_nodes(config: ClusterConfig) -> Finding:
         return Finding()
     return Finding(
         note="with two nodes, all groups are on one of them, because a majority must be left when one "
-        "fails. Add a third one with `cs-cluster node add`"
+        "fails. Add a third one with `cs-cluster node invite`"
     )
 
 

@@ -1,26 +1,40 @@
-"""Prepares a cluster that runs on the loopback address for other machines, while it keeps serving."""
+"""Prepares a cluster that runs on the loopback address for other machines, while it keeps serving.
+
+That takes several changes of the settings, so it runs as a detached task, which outlives its command. If the
+machine fails, repeating the command finishes it.
+"""
 
 from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.cluster_secret import generate_secret
 from connserver.admin.following import follow
 from connserver.admin.host.ports import why_taken
+from connserver.admin.host.settings_file import ConfigLoader
+from connserver.admin.host.tasks import HostTask, run_detached
 from connserver.admin.nodes.changes import Callbacks, NodePlan
 from connserver.admin.nodes.node_list import NodeList
+from connserver.admin.operations import Progress
 from connserver.cluster.admin_api.status import Status
-from connserver.config import ClusterConfig, Endpoint, find_secret_file
+from connserver.cluster.messages import OperationRecord
+from connserver.config import ClusterConfig, Endpoint, Overrides, find_secret_file, load_cluster
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
 from connserver.util.addresses import is_host, is_loopback, is_wildcard
 
+KIND: Final = "invite"
 
-def open_to_network(admin: Admin, active: ClusterConfig, host: str, callbacks: Callbacks) -> None:
+
+def open_to_network(
+    admin: Admin, active: ClusterConfig, host: str, callbacks: Callbacks, progress: Progress
+) -> None:
     """Leave this machine with its first node only, and have that node listen on `host`."""
     first, *others = active.nodes
     host = host or _only_address()
@@ -42,29 +56,44 @@ def open_to_network(admin: Admin, active: ClusterConfig, host: str, callbacks: C
         if gateway.loopback
     ]
     callbacks.approve(NodePlan(effects, warnings))
+    step = OperationRecord(KIND, "machines", 1, 2, f"moving all groups to {first.name}")
+    run_detached(admin, step, open_task, [host], progress=progress)
+    admin.disconnect()  # the node that it was connected to has restarted, or is gone
+
+
+def open_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
+    """Do the work of `open_to_network`, in the process of a detached task. The argument is the host."""
+    (host,), file, local = arguments, admin.config.file, admin.config.local
+
+    def load_config(text: str | None) -> ClusterConfig:
+        return load_cluster(file, flags=Overrides(node=local.node, state_dir=local.state_dir), text=text)
+
+    active = NodeList(admin, load_config).active
+    first, *others = active.nodes
     if others:
-        _drain_others(admin, callbacks)
-    secret_file = find_secret_file(active.file)
+        _drain_others(admin, load_config, task)
+    task.step(2, f"restarting {first.name} to listen on {host}")
+    secret_file = find_secret_file(file)
     if not secret_file.exists() and not active.cluster.insecure_network:
         generate_secret(secret_file)
         _give_to_cluster(admin, secret_file)
     with admin.on_node(first.name) as own:  # the others are about to stop
-        nodes = NodeList(own, callbacks.load_config)
-        nodes.apply(nodes.plan_address(host), callbacks.say)
+        nodes = NodeList(own, load_config)
+        nodes.apply(nodes.plan_address(host), task.say)
 
 
-def _drain_others(admin: Admin, callbacks: Callbacks) -> None:
+def _drain_others(admin: Admin, load_config: ConfigLoader, progress: Progress) -> None:
     """Move all groups to the first node. That needs no restart, so players wait for only one afterwards."""
-    nodes = NodeList(admin, callbacks.load_config)
+    nodes = NodeList(admin, load_config)
     first, *others = nodes.active.nodes
     drained = [replace(first, leaving=False), *(replace(node, leaving=True) for node in others)]
-    nodes.apply(nodes.plan(drained), callbacks.say)
+    nodes.apply(nodes.plan(drained), progress.say)
 
     def is_drained(status: Status) -> bool:
         return all([*group.replicas] == [first.name] and not group.moving_to for group in status.groups)
 
     with admin.on_node(first.name) as own:
-        follow(own, lambda operation: operation.kind == "move", callbacks.say, is_done=is_drained)
+        follow(own, lambda operation: operation.kind == "move", progress.say, is_done=is_drained)
 
 
 def _give_to_cluster(admin: Admin, file: Path) -> None:

@@ -5,18 +5,21 @@ from __future__ import annotations
 import time
 
 from connserver.admin.client import Admin
+from connserver.admin.host import archive_move
+from connserver.admin.host.tasks import follow_task
+from connserver.admin.joining import first_machine
 from connserver.admin.joining.bundle import Bundle
-from connserver.admin.joining.first_machine import open_to_network
 from connserver.admin.joining.invitations import Invitation, Invitations
 from connserver.admin.joining.server import start_server
 from connserver.admin.nodes.changes import Callbacks
 from connserver.admin.nodes.node_list import NodeList
-from connserver.admin.operations import Effect, operation
+from connserver.admin.operations import Effect, Progress, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config import Endpoint, is_one_machine, node_ports, ranges
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
+from connserver.supervisor.task_file import running_task
 
 
 class Invited(AdminRecord):
@@ -38,11 +41,15 @@ def invite_machines(
     port: int | None = None,
     *,
     callbacks: Callbacks,
+    progress: Progress,
 ) -> Invited:
     """Create `count` single-use invitations. `host` is this machine's address, if it has none yet."""
+    task = running_task(admin.locations.cluster_dir)
+    if task is not None and task.kind in (first_machine.KIND, archive_move.KIND):
+        follow_task(admin.locations.cluster_dir, progress)  # its own command was interrupted
     nodes = _checked_nodes(admin, replaces, callbacks)
     if is_one_machine(nodes.active.nodes):
-        open_to_network(admin, nodes.active, host, callbacks)
+        first_machine.open_to_network(admin, nodes.active, host, callbacks, progress)
         nodes = NodeList(admin, callbacks.load_config)
     if len(nodes.local_nodes) > 1 or nodes.active.local.node is None:
         raise ClusterError(
@@ -56,11 +63,12 @@ def invite_machines(
     invitations, expires_at = Invitations(admin.locations.cluster_dir), int(time.time()) + 60 * minutes
     tokens = [invitations.create(Invitation(expires_at, replaces)) for _ in range(count)]
     start_server(admin.config, own.name, endpoint)
+    splits = sum(each.kind == "split" for each in nodes.status.operations)
     return Invited(
         commands=[f"cs-cluster node join {endpoint} {token.encode()}" for token in tokens],
         expires_at=expires_at,
         endpoint=str(endpoint),
-        node_ports=ranges(node_ports(nodes.active, own.name, len(nodes.status.groups))),
+        node_ports=ranges(node_ports(nodes.active, own.name, len(nodes.status.groups) + splits)),
     )
 
 

@@ -2,6 +2,7 @@
 
 Invariant: the cluster changes only after this machine has all files and has passed its checks, and
 cluster.toml is written only after that. Until then the same command can be run again, and resumes.
+Afterwards it returns the same result, so that its caller can go on to start the node.
 """
 
 from __future__ import annotations
@@ -103,14 +104,18 @@ def join_cluster(
     `flags.node` is the node's name and `address` its `HOST[:PORT]`; both have defaults. Starts nothing.
     """
     file = file.absolute()
+    state_dir = host_state_dir(file, flags)
+    result_file = _token_file(state_dir, token, "result")
     if file.exists():
+        with suppress(OSError, msgspec.DecodeError):
+            return msgspec.json.decode(result_file.read_bytes(), type=Joined)
         raise ClusterError(
             f"{file} exists already. If this machine has joined, run `cs-cluster up`; otherwise run this "
             "command in an empty directory"
         )
     server_address = _resolve(endpoint)
     address = address or _own_address_towards(server_address)
-    claim_file = _claim_file(host_state_dir(file, flags), token)
+    claim_file = _claim_file(state_dir, token)
     context = sockets.context()
     try:
         dealer = sockets.public_dealer(context, f"tcp://{server_address}", token.server_key)
@@ -127,6 +132,9 @@ def join_cluster(
             _install(file, welcome, server.fetch, progress)
         _check_machine(load_cluster(file, flags=replace(flags, node=welcome.name), text=welcome.toml))
         admission = _wait_for_admission(server, flags.node or "", address, progress.say)
+        joined = Joined(admission.name, address, admission.replaces)
+        with write_errors(result_file):
+            replace_file(result_file, msgspec.json.encode(joined).decode())
         _set_local(file, "", {"node": admission.name})
         save(file, admission.toml.encode())
         with suppress(ClusterError):  # the server exits with its last invitation
@@ -134,7 +142,7 @@ def join_cluster(
     finally:
         context.destroy(linger=0)
     claim_file.unlink()
-    return Joined(admission.name, address, admission.replaces)
+    return joined
 
 
 def _resolve(endpoint: Endpoint) -> Endpoint:
@@ -156,9 +164,13 @@ def _own_address_towards(endpoint: Endpoint) -> str:
         raise ClusterError(f"{endpoint} cannot be reached from this machine: {error.strerror}") from None
 
 
+def _token_file(state_dir: Path, token: Token, suffix: str) -> Path:
+    return state_dir / f".join-{sha256(token.secret).hexdigest()[:16]}.{suffix}"
+
+
 def _claim_file(state_dir: Path, token: Token) -> Path:
     """Return the file with this machine's claim on the token, which lets a repeated command use it again."""
-    file = state_dir / f".join-{sha256(token.secret).hexdigest()[:16]}.claim"
+    file = _token_file(state_dir, token, "claim")
     with write_errors(file):
         if not file.exists():
             state_dir.mkdir(mode=0o711, parents=True, exist_ok=True)

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from connserver.admin.client import Admin
 from connserver.admin.following import follow, refuse_previous_release
 from connserver.admin.host.prerequisites import few_nodes
-from connserver.admin.host.settings_file import ConfigLoader
+from connserver.admin.host.settings_file import ConfigLoader, FileState
 from connserver.admin.nodes.forecast import forecast_from
 from connserver.admin.nodes.node_list import NodeEdit, NodeList
 from connserver.admin.operations import Effect, operation
@@ -24,6 +24,7 @@ from connserver.cluster.admin_api.status import OperationStatus, Status
 from connserver.cluster.release import release
 from connserver.config import Endpoint, NodeConfig, node_ports, ranges
 from connserver.config.new_node import new_node
+from connserver.config.shared import shared_text
 from connserver.errors import ClusterError
 from connserver.util.addresses import is_host
 
@@ -67,7 +68,7 @@ def cancel_removal(admin: Admin, name: str, *, callbacks: Callbacks) -> None:
     nodes = NodeList(admin, callbacks.load_config)
     if not any(node.name == name and node.leaving for node in nodes.active.nodes):
         raise ClusterError(
-            f"no node {name} is being removed. To bring back a removed node, use `cs-cluster node add`"
+            f"no node {name} is being removed. To bring back a removed node, use `cs-cluster node invite`"
         )
     kept = [
         replace(node, leaving=False, removing=False) if node.name == name else node
@@ -201,10 +202,21 @@ class _NodeChange:
             return
         edit = self._list.plan([*self._nodes.values()], added=self._added, removed=self._removed)
         if self._nodes == self._active:
-            lines = [f"The cluster already has this change, so only {edit.file.file.name} is updated."]
-        warnings = [note for note in (few_nodes(edit.change.config).note, _unapplied_note(edit)) if note]
-        self._callbacks.approve(NodePlan(lines, warnings))
+            self._say(f"The cluster already has this change, so only {edit.file.file.name} is updated.")
+        else:
+            warnings = [note for note in (few_nodes(edit.change.config).note, _unapplied_note(edit)) if note]
+            self._callbacks.approve(NodePlan([*lines, self._describe_restarts()], warnings))
         self._list.apply(edit, self._say)
+
+    def _describe_restarts(self) -> str:
+        from gossip.placement.moves import REPLICAS
+
+        staying = [name for name in self._active if name != self._removed]
+        which = f"{staying[0]} restarts" if len(staying) == 1 else "The nodes restart one at a time"
+        after = self._nodes.keys() - {self._removed}
+        is_replicated = min(len(self._active), len(after)) >= REPLICAS
+        players = "stay logged in" if is_replicated else "wait for a few seconds, and stay logged in"
+        return f"{which} with the new node list. Players {players}."
 
     def wait(self, *, detach: bool) -> None:
         """Report what the operator must still do, and the progress until all groups have moved."""
@@ -220,6 +232,11 @@ class _NodeChange:
         if self._removed:
             self._finish_removal()
             self._say(f"{self._removed} was removed. If it runs, it stops by itself.")
+            if self._list.active.local.node is not None:  # otherwise it ran on this machine
+                self._say(
+                    "Its machine keeps the cluster's secrets and data until you delete the game's directory "
+                    "and the state directory there."
+                )
 
     def _follow(self) -> None:
         follow(self._admin, self._is_part_of_change, self._say, is_done=self._has_added_node)
@@ -276,7 +293,7 @@ class _NodeChange:
             return f"{node.name} starts on this machine."
         file, secret = self._list.file.file.name, config.cluster_secret_file
         return (
-            f"Start {node.name}: run the command that `cs-cluster node invite` prints on {node.host}. Or "
+            f"Start {node.name} on {node.host}: run `cs-cluster node invite` here, and its command there. Or "
             f"copy {file}{f', {secret.name}' if secret else ''} and the game's files there, and run "
             f"`cs-cluster up {file} --detach`. The other machines must reach its TCP ports "
             f"{ranges(node_ports(config, node.name, self._groups))}."
@@ -287,11 +304,14 @@ def _unapplied_note(edit: NodeEdit) -> str | None:
     """Return a warning if cluster.toml differs from the cluster in other settings than the nodes."""
     if not edit.unapplied:
         return None
+    state = FileState(shared_text(edit.file), edit.change.text, edit.change.text)
+    if not edit.has_pending_edits and len(state.missing) == len(edit.unapplied):
+        return state.stale_note(edit.file.file.name)
     return "\n".join(
         [
             f"{edit.file.file.name} differs from the active settings. This command does not apply the rest:",
             *(f"  {difference}" for difference in edit.unapplied),
-            "If the file is stale, `cs-cluster config pull` updates it.",
+            "`cs-cluster apply` applies the file's edits, and `cs-cluster config pull` adds what it lacks.",
         ]
     )
 

@@ -48,12 +48,13 @@ PLACEMENT_TIMEOUT_S: Final = 10.0
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeEdit:
     """A validated change. `content` is the new cluster.toml and `file` its configuration; `unapplied` lists
-    how that still differs from the new settings."""
+    how that still differs from the new settings. With `has_pending_edits`, the file is not merely stale."""
 
     change: SettingsChange
     content: bytes
     file: ClusterConfig
     unapplied: list[Difference]
+    has_pending_edits: bool
 
 
 class NodeList:
@@ -97,7 +98,13 @@ class NodeList:
         running = [replace(old, local=replace(old.local, node=node)) for node, old in self._running.items()]
         refuse_taken_endpoints(config, running)
         content = encode_like(text, self._content)
-        return NodeEdit(change=change, content=content, file=file, unapplied=unapplied)
+        return NodeEdit(
+            change=change,
+            content=content,
+            file=file,
+            unapplied=unapplied,
+            has_pending_edits=self._has_pending_edits(),
+        )
 
     def plan_address(self, host: str) -> NodeEdit:
         """Validate keeping only the first node, and moving it from the loopback address to `host`."""
@@ -118,7 +125,13 @@ class NodeList:
         change = plan_change(config, self._running, self._snapshot.settings)
         refuse_lost_groups(self.status, [node.name])
         refuse_taken_endpoints(config, self._running.values())
-        return NodeEdit(change=change, content=encode_like(text, self._content), file=file, unapplied=[])
+        return NodeEdit(
+            change=change,
+            content=encode_like(text, self._content),
+            file=file,
+            unapplied=[],
+            has_pending_edits=self._has_pending_edits(),
+        )
 
     def apply(self, edit: NodeEdit, say: Callable[[str], None]) -> None:
         """Write cluster.toml, change the settings, and wait until the nodes have restarted."""
@@ -126,7 +139,7 @@ class NodeList:
         if path.read_bytes() != self._content:
             raise ClusterError(f"{path} was edited meanwhile. Nothing was changed; run the command again")
         # Reporting a file with pending edits as read would keep the next start from applying them.
-        read_file = "" if self._has_pending_edits() else shared_text(edit.file)
+        read_file = "" if edit.has_pending_edits else shared_text(edit.file)
         save(path, edit.content)
         try:
             number = propose_change(self._admin, edit.change, self._snapshot, read_file)

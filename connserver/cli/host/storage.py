@@ -6,9 +6,11 @@ from pathlib import Path
 
 import click
 
+from connserver.admin.client import Admin
 from connserver.cli.confirmation import confirm
-from connserver.cli.find import admin
+from connserver.cli.find import load
 from connserver.cli.output import TerminalProgress, echo
+from connserver.config import Locations
 from connserver.config.checks import MAX_SECRET_FILE_BYTES, has_password
 from connserver.errors import ClusterError
 from connserver.util.text_file import parse_dsn
@@ -44,7 +46,7 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
       cs-cluster storage move "host=10.77.0.10 user=connserver dbname=world"
       cs-cluster storage move --dsn-file database.secret
     """
-    from connserver.admin.host.archive_move import check_move, follow_running_move, move_archive
+    from connserver.admin.host.archive_move import check_move, follow_running_move, has_moved_to, move_archive
 
     if bool(dsn) == bool(dsn_file):
         raise click.UsageError("give either DSN or --dsn-file")
@@ -52,8 +54,13 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
         raise click.UsageError("other users can see a password in a command; use --dsn-file instead")
     dsn = _read_dsn(dsn_file) if dsn_file else dsn
     assert dsn
-    with admin(context) as cluster, TerminalProgress() as progress:
+    config = load(context)
+    # Lazy, because a move that an interrupted command began may be restarting this node.
+    with Admin(config, Locations(config), lazy=True) as cluster, TerminalProgress() as progress:
         if follow_running_move(cluster, progress):
+            return
+        if has_moved_to(cluster, dsn):
+            echo("The archive is in that database already.")
             return
         echo(f"This copies the archive to {check_move(cluster, dsn)}, and then restarts the nodes.")
         confirm("Players stay logged in. Move it now?", yes=yes)

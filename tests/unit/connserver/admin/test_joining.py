@@ -6,19 +6,25 @@ import threading
 import time
 import tomllib
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from click.testing import CliRunner, Result
 
 from connserver.admin.cluster_secret import generate_secret
+from connserver.admin.host.tasks import HostTask
 from connserver.admin.joining.invitations import Invitation, Invitations
 from connserver.admin.joining.inviter import Inviter
 from connserver.admin.joining.join import Joined, join_cluster
 from connserver.admin.joining.messages import MAX_REQUEST_BYTES
 from connserver.admin.joining.token import Token
+from connserver.cli import group
 from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.status import OperationStatus
 from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import OperationRecord
 from connserver.config import ClusterConfig, Endpoint, Locations, Overrides, load_cluster
 from connserver.config.shared import digest_of, nodes_in, shared_text
 from connserver.errors import ClusterError, StorageError
@@ -78,6 +84,7 @@ class Cluster:
             "127.0.0.1", int(sockets.bind(self.router, "tcp://127.0.0.1:*").rpartition(":")[2])
         )
         self.traffic: list[bytes] = []
+        self.operations: list[OperationStatus] = []
         self.stopped = threading.Event()
 
     def load(self, text: str | None) -> ClusterConfig:
@@ -98,8 +105,18 @@ class Cluster:
         if command.startswith("settings"):
             return {"number": 1, "text": self.text, "digest": digest_of(self.text), "former": "", "nodes": {}}
         return to_document(
-            cluster_status(level=KNOWN, nodes=[node_status("n1")], groups=[group_status(0, ["n1"])])
+            cluster_status(
+                level=KNOWN,
+                nodes=[node_status("n1")],
+                groups=[group_status(0, ["n1"])],
+                operations=self.operations,
+            )
         )
+
+    def run(self, *words: str) -> Result:
+        """Run a command on the machine of n1."""
+        options = ["--cluster", str(self.folder / "cluster.toml"), "--state-dir", str(self.root / "state")]
+        return CliRunner().invoke(group, [*options, *words])
 
     def invite(self, seconds: float = 600) -> Token:
         return Token.parse(self.invitations.create(Invitation(time.time() + seconds)).encode())
@@ -169,6 +186,67 @@ def test_a_failed_join_changes_nothing_and_only_that_machine_can_repeat_it(
     with pytest.raises(ClusterError, match="used by another machine"):
         cluster.join(token, "third")
     assert cluster.join(token, "second").name == "n2"
+
+
+@pytest.mark.parametrize("step", ["join.download", "join._wait_for_admission", "join.save", "start"])
+def test_an_interrupted_join_says_so_and_finishes_when_it_is_repeated(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    folder, start = cluster.root / "second", Mock(return_value=0)
+    words = ["--cluster", str(folder / "cluster.toml"), "--state-dir", str(folder / "state"), "node", "join"]
+    words += [str(cluster.endpoint), cluster.invite().encode(), "--host", "10.77.0.12", "--detach"]
+    with monkeypatch.context() as patch:
+        target = "cli.host.up.up_command.callback" if step == "start" else f"admin.joining.{step}"
+        patch.setattr(f"connserver.{target}", Mock(side_effect=KeyboardInterrupt))
+        assert "Run the same command again" in CliRunner().invoke(group, words).stderr
+    monkeypatch.setattr("connserver.cli.host.up.up_command.callback", start)
+    done = CliRunner().invoke(group, words)
+    assert done.exit_code == 0, done.exception
+    assert start.call_args.kwargs["node"] == "n2" and nodes_in(cluster.text) == ("n1", "n2")
+    monkeypatch.setattr("connserver.admin.host.database.is_running", lambda config: True)
+    assert CliRunner().invoke(group, words).exit_code == 0 and start.call_count == 1
+
+
+@pytest.mark.parametrize("kind", ["invite", "relocate"])
+def test_an_invitation_waits_for_the_task_of_an_interrupted_command(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr("connserver.admin.joining.invite.start_server", Mock())
+    with ExitStack() as running:
+        folder = Locations(cluster.load(None)).cluster_dir
+        running.enter_context(HostTask(folder, OperationRecord(kind, "", 1, 2, ""))).say("n1: restarting")
+        monkeypatch.setattr("time.sleep", Mock(side_effect=KeyboardInterrupt))
+        assert "Run this command again" in cluster.run("node", "invite").stderr
+        assert cluster.invitations.count() == 0
+        monkeypatch.setattr("time.sleep", lambda seconds: running.close())
+        done = cluster.run("node", "invite")
+    assert "n1: restarting" in done.stderr and done.stdout.startswith("cs-cluster node join"), done.exception
+
+
+def test_an_invitation_names_the_port_of_a_split_in_progress(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("connserver.admin.joining.invite.start_server", Mock())
+    assert "ports 9400-9402." in cluster.run("node", "invite").stderr
+    cluster.operations = [OperationStatus("split", "group 0", 1, 4, "placing group 1", "", "")]
+    assert "ports 9400-9403." in cluster.run("node", "invite").stderr
+
+
+def test_an_interrupted_publication_says_that_it_continues(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "connserver.admin.web_files._Cluster._distribute", Mock(side_effect=KeyboardInterrupt)
+    )
+    assert "The nodes continue without this command" in cluster.run("files", "publish").output
+    assert "n1 serves version" in cluster.run("files", "status").output
+
+
+def test_repeating_a_finished_storage_move_succeeds(cluster: Cluster) -> None:
+    done = cluster.run("storage", "move", "--dsn-file", str(cluster.root / "dsn"))
+    assert (done.exit_code, done.output) == (0, "The archive is in that database already.\n")
+    done = cluster.run("storage", "move", "dbname=other")
+    assert "does not use the embedded PostgreSQL" in str(done.exception)
 
 
 @pytest.mark.parametrize("case", ["used", "expired", "revoked", "mistyped"])

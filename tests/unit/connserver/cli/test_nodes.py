@@ -141,7 +141,8 @@ def test_a_new_node_is_written_down_and_the_user_told_how_to_start_it(world: Wor
     assert world.applied[0]["n4"] == {"host": "10.77.0.14", "gateways": ["10.77.0.14:9000"]}
     assert world.written() == world.applied[0] and "differs" not in done.output
     assert "n4 gets a copy of group 0." in done.output
-    assert "`cs-cluster node invite` prints on 10.77.0.14" in done.output and "9400-9403" in done.output
+    assert "The nodes restart one at a time with the new node list. Players stay logged in." in done.output
+    assert "on 10.77.0.14: run `cs-cluster node invite` here" in done.output and "9400-9403" in done.output
 
 
 def test_a_living_node_keeps_its_groups_until_others_have_them(world: World) -> None:
@@ -152,7 +153,8 @@ def test_a_living_node_keeps_its_groups_until_others_have_them(world: World) -> 
     first, last = world.applied
     assert first["n3"]["leaving"] and [*last] == ["n1", "n2"]
     assert world.written() == last
-    assert "n3 was removed" in done.output
+    assert "n3 was removed" in done.output and "keeps the cluster's secrets" in done.output
+    assert "Players wait for a few seconds" in done.output
 
 
 @pytest.mark.parametrize("state", ["alive", "dead"])
@@ -264,7 +266,7 @@ def test_an_outdated_file_is_reported_and_not_applied(world: World, words: tuple
     done = world.run(*words, "--yes", "--detach")
     assert done.exit_code == 0, done.exception
     assert {change.setting[:5] for change in changes(before, world.text)} == {"nodes"}
-    assert "storage.history_days: 30 → 0" in done.stderr
+    assert "cluster.toml is stale" in done.stderr and "storage.history_days: 0 → 30" in done.stderr
     assert world.read_files == [shared_text(load_cluster(world.file))], "a restart must not apply it either"
 
 
@@ -281,7 +283,8 @@ def test_settings_applied_while_a_node_drains_survive_its_removal(world: World) 
 def test_pending_edits_stay_pending(world: World) -> None:
     edited = world.file.read_text().replace("10.77.0.12:9000", "10.77.0.12:9100") + "\n[rooms]\nidle_s = 1\n"
     world.file.write_text(edited)
-    assert world.run("add", "n4", "10.77.0.14", "--yes", "--detach").exit_code == 0
+    done = world.run("add", "n4", "10.77.0.14", "--yes", "--detach")
+    assert done.exit_code == 0 and "This command does not apply the rest" in done.stderr
     assert "rooms" not in json.loads(world.text) and world.applied[0]["n2"]["gateways"] == ["10.77.0.12:9000"]
     assert "idle_s = 1" in world.file.read_text() and world.written()["n2"]["gateways"] == ["10.77.0.12:9100"]
     assert not world.read_files, "the next start still sees an edited file"
@@ -304,7 +307,7 @@ def test_a_node_that_only_the_file_has_does_not_join(world: World) -> None:
 def test_repeating_a_command_on_another_machine_updates_only_its_file(world: World) -> None:
     world.add_elsewhere()
     assert "there is a node n4 already" in str(world.run("add", "n4", "10.77.0.19", "--yes").exception)
-    done = world.run("add", "n4", "10.77.0.14", "--yes")
+    done = world.run("add", "n4", "10.77.0.14")
     assert "only cluster.toml is updated" in done.output, done.exception
     assert not world.applied and "n4" in world.written()
 
