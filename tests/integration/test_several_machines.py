@@ -40,6 +40,8 @@ PLACES = {"each": EACH, "others": EACH[1:], "": ()}
 LATE = ("Adding and removing nodes", "Splitting a group")
 """Sections that run after those that follow them, which name the first three machines."""
 TOKEN = "cs1_…"
+LOCAL_NODES = '\n[[nodes]]\nname = "n2"\n[[nodes]]\nname = "n3"\n'
+"""A new game has three nodes, which the first invitation reduces to one."""
 EDITOR = "sed -i 's/^files = .*/&\\nkeepalive_ms = 20000/'"
 
 SCP = """#!/bin/sh
@@ -168,7 +170,7 @@ def three(postgres: str) -> Iterator[Machines]:
 
 
 def run_blocks(page: Machines, tools: dict[str, Any], before: dict[str, Callable[[], None]]) -> None:
-    """Run all code blocks of the page. `before` has extra actions to run before the block with a given
+    """Run all code blocks of the page. `before` has extra actions to run before the command with a given
     text.
     """
     heads = {}
@@ -184,15 +186,15 @@ def run_blocks(page: Machines, tools: dict[str, Any], before: dict[str, Callable
     tokens: list[str] = []
     for block in sorted(tools["blocks_of"](PAGE), key=turn):
         text = "\n".join(block.lines)
-        for known, action in before.items():
-            if known in text:
-                action()
         if block.language == "toml":
-            (page.world("first") / "cluster.toml").write_text(text)
+            (page.world("first") / "cluster.toml").write_text(text + LOCAL_NODES)
         where = block.options.get("on", "")
         for machine in PLACES.get(where, (where,)):
-            steps = tools["steps_of"](block) if block.language == "console" else [(text, [])]
-            for command, shown in steps:
+            lines = [(line, []) for line in block.lines]
+            for command, shown in tools["steps_of"](block) if block.language == "console" else lines:
+                for known, action in before.items():
+                    if known in command:
+                        action()
                 typed = command.replace(TOKEN, tokens.pop(0)) if TOKEN in command else command
                 status, output = page.run(machine, typed)
                 tokens += re.findall(r"cs1_\S+", output)
@@ -217,6 +219,10 @@ def test_the_documented_three_machine_setup_works(three: Machines) -> None:
         return three.run(machine, f"{sys.executable} -c '{FETCH}' {ADDRESSES[machine]}")[1]
 
     def change_page() -> None:
+        status = json.loads(three.run("first", "cs-cluster status --json")[1])
+        assert [(node["name"], node["state"]) for node in status["nodes"]] == [
+            (name, "alive") for name in ("n1", "n2", "n3")
+        ]
         assert all("first version" in page_of(machine) for machine in EACH)
         (three.world("second") / "web/index.html").write_text("second version")
 
