@@ -12,8 +12,9 @@ _MONTH: Final = (
     "|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?"
 )
 _FORMULA: Final = r"[\t\r\n]|\s*+[-=+@\uff0d\uff1d\uff0b\uff20]"
+# Atomic groups, because Debian 12's Python 3.11.2 matches a possessive group, (?:…)*+, incorrectly.
 _NUMBER_OR_DATE: Final = (
-    rf"(?:[\s$€£¥(.]|{_MONTH}|(?<=[a-z])[-/,])*+\d(?:[\d.,/:e%+\s$€£¥)-]|{_MONTH}|[ap]m)*+\Z"
+    rf"(?>(?:[\s$€£¥(.]|{_MONTH}|(?<=[a-z])[-/,])*)\d(?>(?:[\d.,/:e%+\s$€£¥)-]|{_MONTH}|[ap]m)*)\Z"
 )
 _CONSTANT: Final = r"\s*+(?:true|false|#n/a)\s*\Z"
 _EVALUATED: Final = re.compile(f"{_FORMULA}|{_NUMBER_OR_DATE}|{_CONSTANT}", re.IGNORECASE)
