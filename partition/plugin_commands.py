@@ -78,7 +78,9 @@ class PluginCommands:
             request = parse_request(message.command, message.arguments, ignore_unknown=is_listing)
             if isinstance(request, ListGroupPlugins):
                 backup = self._backup()
-                plugins = self._versions.describe(None if backup is None else backup.store)
+                plugins = self._versions.describe(
+                    None if backup is None else backup.store, is_changing=self._busy
+                )
                 self._reply(AdminReply(message.number, request.encode_result(plugins), ""))
                 return
             assert isinstance(request, CheckPluginChange | ChangePlugin)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -164,10 +164,10 @@ def attach_command(
     from connserver.admin.plugins.operations import attach_plugin
 
     warnings: list[str] = []
-    with admin(context) as cluster:
+    with admin(context) as cluster, _rollout_progress() as show:
         handlers = _announcing_losses(cluster.config, yes=True)  # `attach` has no --yes, so it never asks
         report = attach_plugin(
-            cluster, path, groups, timeout_ms=timeout_ms, handlers=handlers, warn=warnings.append
+            cluster, path, groups, timeout_ms=timeout_ms, handlers=handlers, warn=warnings.append, show=show
         )
     _print_report(report, as_json, warnings)
 
@@ -188,8 +188,9 @@ def detach_command(context: click.Context, name: str, groups: str, as_json: bool
     """
     from connserver.admin.plugins.operations import detach_plugin
 
-    with admin(context) as cluster:
-        report = detach_plugin(cluster, name, groups, handlers=_announcing_losses(cluster.config, yes=False))
+    with admin(context) as cluster, _rollout_progress() as show:
+        handlers = _announcing_losses(cluster.config, yes=False)
+        report = detach_plugin(cluster, name, groups, handlers=handlers, show=show)
     _print_report(report, as_json)
 
 
@@ -222,9 +223,11 @@ def reload_command(
     """
     from connserver.admin.plugins.operations import reload_plugin
 
-    with admin(context) as cluster:
+    with admin(context) as cluster, _rollout_progress() as show:
         handlers = _announcing_losses(cluster.config, yes=yes)
-        report = reload_plugin(cluster, name, path, groups, timeout_ms=timeout_ms, handlers=handlers)
+        report = reload_plugin(
+            cluster, name, path, groups, timeout_ms=timeout_ms, handlers=handlers, show=show
+        )
     _print_report(report, as_json)
 
 
@@ -268,8 +271,8 @@ def check_command(context: click.Context, name: str, path: str | None, groups: s
 def rollback_command(context: click.Context, name: str, groups: str, yes: bool, as_json: bool) -> None:
     """Roll plugin NAME back to the version before its last reload.
 
-    The rollback is rejected if that version cannot read the stored objects. A second rollback switches
-    forward again.
+    The rollback is rejected if that version cannot read the stored objects, or differs between the groups. A
+    second rollback switches forward again.
 
     \b
     Example:
@@ -277,8 +280,9 @@ def rollback_command(context: click.Context, name: str, groups: str, yes: bool, 
     """
     from connserver.admin.plugins.operations import roll_back_plugin
 
-    with admin(context) as cluster:
-        report = roll_back_plugin(cluster, name, groups, handlers=_announcing_losses(cluster.config, yes=yes))
+    with admin(context) as cluster, _rollout_progress() as show:
+        handlers = _announcing_losses(cluster.config, yes=yes)
+        report = roll_back_plugin(cluster, name, groups, handlers=handlers, show=show)
     _print_report(report, as_json)
 
 
@@ -338,6 +342,18 @@ def print_pending_reloads(config: ClusterConfig, reload_command: str) -> None:
     with suppress(ClusterError), Admin(config, Locations(config)) as cluster:
         for line in describe_pending_reloads(cluster, folders, reload_command):
             echo(line)
+
+
+@contextmanager
+def _rollout_progress() -> Iterator[Callable[[str], None]]:
+    """Yield a function that shows the current step. After Ctrl-C, print how far the change has come."""
+    try:
+        with TerminalProgress() as progress:
+            yield progress.show
+    except KeyboardInterrupt as interrupt:
+        for note in getattr(interrupt, "__notes__", ()):
+            echo(as_typed(note), err=True)
+        raise
 
 
 def _announcing_losses(config: ClusterConfig, *, yes: bool) -> DataLossHandlers:

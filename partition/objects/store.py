@@ -264,14 +264,19 @@ class Store:
         if kinds is self._kinds:
             return []
         carried_over = dict(self._transients_to_keep(kinds))
-        was_live = sorted(carried_over.keys() & self._live.keys())
+        # Objects whose transient fields have their defaults lose nothing, so players need not wait for them.
+        with_values = [
+            oid
+            for oid in sorted(carried_over.keys() & self._live.keys())
+            if not (self._has_transients(self._live[oid]) and self.has_default_transients(oid))
+        ]
         self._kinds = kinds
         self._suspect_images = dict.fromkeys(self._suspect_images)
         self._live.clear()
         self.drop_unused_indexes()
         self._unread_transients = carried_over
         reset: dict[tuple[str, str], str] = {}
-        for oid in was_live:
+        for oid in with_values:
             kind = kinds.of_image(self._images[oid])
             if kind is not None and not carried_over[oid].need_conversion(kind):
                 for name, reason in self.restore_transients(oid, carried_over.pop(oid).values).items():

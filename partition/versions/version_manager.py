@@ -396,12 +396,13 @@ class VersionManager:
 
     # --- for operators ---
 
-    def describe(self, store: Store | None) -> GroupPlugins:
+    def describe(self, store: Store | None, *, is_changing: bool = False) -> GroupPlugins:
         """Describe the current plugin set. `store` is None while the group's state is loading."""
         return GroupPlugins(
             revision=self.current.plugin_set.revision,
             plugins=convert(self.describe_plugins(), list[PluginRow]),
             fixed_kinds=[] if store is None else self.fixed_kinds(store),
+            is_changing=is_changing,
         )
 
     def fixed_kinds(self, store: Store) -> list[str]:

@@ -30,6 +30,7 @@ class PluginCluster(FakeAdmin):
             for group in range(2)
         ]
         self.revision = 4
+        self.is_changing = False
         self.first_partitions = even_groups(2).firsts
         self.dead_nodes: set[str] = set()
         self.fixed_kinds: list[str] = []
@@ -71,7 +72,8 @@ class PluginCluster(FakeAdmin):
             raise ClusterError("it says no; nothing was changed")
         if command == LIST:
             plugins = [row for row in self.plugins if row.group == group]
-            return {"revision": self.revision, "plugins": plugins, "fixed_kinds": self.fixed_kinds}
+            listing = {"revision": self.revision, "plugins": plugins, "fixed_kinds": self.fixed_kinds}
+            return listing | {"is_changing": self.is_changing}
         assert arguments["revision"] == 4
         plan = {"name": "toys", "was": "1.0", "now": "2.0", "digest": "", "revision": 4, **self.plan_extras}
         plan["invisible"] = [field.row() for field in self.invisible]

@@ -4,8 +4,8 @@
   rejects it, nothing is changed.
 * If a worker crashes during the switch, its successor is asked whether the change committed, and makes it if
   not.
-* If the change fails after some groups have switched, the error names those groups and the command that
-  completes the change.
+* If the change fails or is interrupted after some groups have switched, the error names those groups and the
+  command that completes the change.
 * If a group splits before it has switched, the new group gets the change as well.
 """
 
@@ -22,6 +22,7 @@ from typing import Final, Literal, TypeAlias, TypeVar
 from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
+from connserver.admin.operations import ignore
 from connserver.admin.polling import until
 from connserver.admin.status import route_of
 from connserver.cluster.admin_api.plugins import (
@@ -150,18 +151,27 @@ def roll_out(
     handlers: DataLossHandlers = NO_HANDLERS,
     *,
     dry_run: bool = False,
+    show: Callable[[str], None] = ignore,
 ) -> Rollout:
-    """Make a change in these groups. After a ClusterError nothing has changed, unless its message says so."""
+    """Make a change in these groups. After a ClusterError nothing has changed, unless its message says so.
+
+    `show` gets the current step, and "" before a handler is called.
+    """
     started_at, group_count = time.monotonic(), len(admin.groups)
     skipped = _groups_with_change(admin, change, groups)
     checked_nodes: set[str] = set()
-    plans = {group: _check(admin, change, group, checked_nodes) for group in groups if group not in skipped}
+    plans: dict[int, PluginPlan] = {}
+    for group in (group for group in groups if group not in skipped):
+        show(f"checking the {change.action} in group {group}")
+        plans[group] = _check(admin, change, group, checked_nodes)
+    show("")
+    _refuse_diverging_rollback(change, plans)
     if shorter := {kind for plan in plans.values() for kind in plan.shorter_kept_s}:
         handlers.on_shorter_retention(sorted(shorter))
     resets = distinct(ResetField(**asdict(reset)) for plan in plans.values() for reset in plan.resets)
     if resets:
         handlers.on_resets(resets)
-    switched = [] if dry_run else _switch_all(admin, change, plans, group_count)
+    switched = [] if dry_run else _switch_all(admin, change, plans, group_count, show)
     results: Sequence[PluginPlan] = switched or list(plans.values())
     is_partial_attach = change.action == "attach" and len(groups) < len(admin.groups)
     return Rollout(
@@ -234,6 +244,21 @@ def _check(admin: Admin, change: Change, group: int, checked_nodes: set[str]) ->
     return plan
 
 
+def _refuse_diverging_rollback(change: Change, plans: dict[int, PluginPlan]) -> None:
+    """After a change of only some groups, a rollback of all would swap their versions or add a third."""
+    by_digest: dict[str, list[int]] = {}
+    for group, plan in plans.items():
+        by_digest.setdefault(plan.digest, []).append(group)
+    if change.action == "rollback" and len(by_digest) > 1:
+        outcomes = (
+            f"{plans[groups[0]].now} in group {', '.join(map(str, groups))}" for groups in by_digest.values()
+        )
+        raise ClusterError(
+            f"the groups have different previous versions of {change.name}: {' and '.join(outcomes)}. See "
+            f"`cs-cluster plugin list`, and choose the groups to roll back with --groups{UNCHANGED}"
+        )
+
+
 def _read_plugin_set(admin: Admin, group: int) -> GroupPlugins:
     try:
         return _with_retries(admin, group, lambda: admin.call(ListGroupPlugins(group=group)))
@@ -251,7 +276,7 @@ def _unchanged(error: ClusterError, where: str) -> ClusterError:
 
 
 def _switch_all(
-    admin: Admin, change: Change, plans: dict[int, PluginPlan], group_count: int
+    admin: Admin, change: Change, plans: dict[int, PluginPlan], group_count: int, show: Callable[[str], None]
 ) -> list[PluginChanged]:
     """Make a checked change in one group after another.
 
@@ -261,8 +286,15 @@ def _switch_all(
     while len(switched) < len(plans):
         groups = list(plans)
         for group in groups[len(switched) :]:
+            show(
+                f"switching group {group} ({len(switched) + 1} of {len(groups)}), once its indexes are built"
+            )
             try:
                 switched.append(_switch(admin, change, group, plans[group]))
+            except KeyboardInterrupt as interrupt:
+                unknown = OutcomeUnknown("Interrupted; `cs-cluster plugin list` shows what runs")
+                interrupt.add_note(str(_partial_failure(change, groups, len(switched), unknown)))
+                raise
             except ClusterError as error:
                 if not switched:
                     raise
@@ -292,7 +324,7 @@ def _switch(admin: Admin, change: Change, group: int, plan: PluginPlan) -> Plugi
     def attempt() -> PluginChanged:
         nonlocal was_sent
         # The worker may have crashed between the commit and its reply.
-        if was_sent and _has_committed(admin.call(ListGroupPlugins(group=group)), plan):
+        if was_sent and _has_committed(_wait_for_change(admin, group), plan):
             return PluginChanged(**asdict(plan), way_back="", paths=[])
         was_sent = True
         return admin.call(change.request(group, plan.revision))
@@ -303,6 +335,13 @@ def _switch(admin: Admin, change: Change, group: int, plan: PluginPlan) -> Plugi
         raise OutcomeUnknown(f"{error} (group {group}; `cs-cluster plugin list` shows what runs)") from None
     except ClusterError as error:
         raise ClusterError(f"{error} (group {group})") from None
+
+
+def _wait_for_change(admin: Admin, group: int) -> GroupPlugins:
+    """Return a group's plugins once its primary is not changing them. Indexing can outlast a request."""
+    while (plugin_set := admin.call(ListGroupPlugins(group=group))).is_changing:
+        time.sleep(RETRY_INTERVAL_S)
+    return plugin_set
 
 
 def _has_committed(plugin_set: GroupPlugins, plan: PluginPlan) -> bool:
@@ -318,11 +357,14 @@ def _partial_failure(change: Change, groups: Sequence[int], count: int, error: C
         arguments += f" {shlex.quote(change.folder)}"
     if change.timeout_ms is not None:
         arguments += f" --handler-timeout-ms {change.timeout_ms}"
-    others = "not in the others"
+    outcomes = [f"was done in group {changed}"] if count else []
     if isinstance(error, OutcomeUnknown):
-        others = f"perhaps in group {groups[count]}; if so, leave that one out of the next command"
+        perhaps = "perhaps" if count else "may have been done"
+        outcomes.append(f"{perhaps} in group {groups[count]}; if so, leave that one out of the next command")
+    else:
+        outcomes.append("not in the others")
     return ClusterError(
-        f"{error}. The {change.action} was done in group {changed} and {others}. "
+        f"{error}. The {change.action} {' and '.join(outcomes)}. "
         f"Continue with `cs-cluster plugin {change.action} {arguments} --groups {remaining}`"
     )
 

@@ -75,13 +75,14 @@ def attach_plugin(
     timeout_ms: int | None = None,
     handlers: DataLossHandlers = NO_HANDLERS,
     warn: Callable[[str], None] = ignore,
+    show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Attach the plugin in a folder. `warn` is called if its HTTP routes will not be served."""
     folder = find_folder(path, admin.config)
     change = Change(
         action="attach", package=pack_folder(folder), folder=str(folder.resolve()), timeout_ms=timeout_ms
     )
-    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers, show=show)
     if routes := rollout.unreachable_routes:
         warn(f"{', '.join(routes)}: found only when all groups have the plugin, not just some")
     return _report("attach", rollout)
@@ -96,6 +97,7 @@ def reload_plugin(
     *,
     timeout_ms: int | None = None,
     handlers: DataLossHandlers | None = None,
+    show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Reload a plugin from `path`, or from its source folder.
 
@@ -104,7 +106,7 @@ def reload_plugin(
     deletes: list[str] = []
     handlers = handlers or _collecting_deletions(admin, deletes, ignore)
     change = plan_reload(admin, name, path, groups, timeout_ms)
-    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers, show=show)
     return replace(_report("reload", rollout), deletes=deletes)
 
 
@@ -121,26 +123,36 @@ def check_reload(
     deletes: list[str] = []
     handlers = _collecting_deletions(admin, deletes, show)
     change = plan_reload(admin, name, path, groups)
-    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers, dry_run=True)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers, dry_run=True, show=show)
     return replace(_report("check", rollout), way_back=UNSET, deletes=deletes)
 
 
 @operation("plugin.rollback", OPERATOR, Effect.DISRUPTS)
 def roll_back_plugin(
-    admin: Admin, name: Name, groups: Name = "all", *, handlers: DataLossHandlers = NO_HANDLERS
+    admin: Admin,
+    name: Name,
+    groups: Name = "all",
+    *,
+    handlers: DataLossHandlers = NO_HANDLERS,
+    show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Switch a plugin to the version that ran before its last reload or rollback."""
     change = Change(action="rollback", name=name)
-    return _report("rollback", roll_out(admin, change, parse_groups(admin, groups), handlers))
+    return _report("rollback", roll_out(admin, change, parse_groups(admin, groups), handlers, show=show))
 
 
 @operation("plugin.detach", OPERATOR, Effect.DISRUPTS)
 def detach_plugin(
-    admin: Admin, name: Name, groups: Name = "all", *, handlers: DataLossHandlers = NO_HANDLERS
+    admin: Admin,
+    name: Name,
+    groups: Name = "all",
+    *,
+    handlers: DataLossHandlers = NO_HANDLERS,
+    show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Detach a plugin. Its objects and timers are kept."""
     change = Change(action="detach", name=name)
-    return _report("detach", roll_out(admin, change, parse_groups(admin, groups), handlers))
+    return _report("detach", roll_out(admin, change, parse_groups(admin, groups), handlers, show=show))
 
 
 @operation("plugin.release", OPERATOR, Effect.CHANGES)

@@ -79,6 +79,8 @@ class GroupPlugins(AdminRecord):
     plugins: list[PluginRow]
     fixed_kinds: list[str] = fallback([])
     """The kinds with fixed options of which the group has objects."""
+    is_changing: bool = fallback(False)
+    """Whether the worker is checking or preparing a change."""
 
 
 class ListGroupPlugins(Request[GroupPlugins]):

@@ -167,6 +167,56 @@ def test_a_rollback_is_not_repeated_if_its_reply_is_lost() -> None:
     assert cluster.switched_groups == [0]
 
 
+def test_a_change_that_outlasts_its_request_is_awaited_and_not_sent_again() -> None:
+    cluster, polls = PluginCluster(toys="new"), []
+
+    def index_slowly(command: str, arguments: dict[str, Any]) -> None:
+        if command == SWITCH:
+            cluster.is_changing = True
+            raise OutcomeUnknown("the worker of group 0 did not answer within 30 s")
+        if command == LIST and cluster.is_changing:
+            polls.append(command)
+            if len(polls) == 3:
+                cluster.is_changing, cluster.revision, cluster.plugins = False, 5, []
+
+    cluster.on_request = index_slowly
+    assert roll_out(cluster, DETACH, [0]).groups == [0] == cluster.switched_groups
+
+
+def test_a_rollback_to_different_versions_is_refused() -> None:
+    cluster = PluginCluster(toys="d")
+
+    def plan(command: str, arguments: dict[str, Any]) -> None:
+        cluster.plan_extras = {"now": f"{arguments['group']}.0", "digest": str(arguments["group"])}
+
+    cluster.on_request = plan
+    rollback = Change(action="rollback", name="toys")
+    with pytest.raises(ClusterError, match=r"toys: 0.0 in group 0 and 1.0 in group 1\. .*--groups"):
+        roll_out(cluster, rollback, BOTH_GROUPS)
+    assert not cluster.switched_groups
+    assert roll_out(cluster, rollback, [1]).groups == [1]
+
+
+@pytest.mark.parametrize(
+    ("group", "expected"),
+    [
+        (0, "may have been done in group 0; .* --groups 0,1`"),
+        (1, "done in group 0 and perhaps .* --groups 1`"),
+    ],
+)
+def test_an_interrupted_change_names_the_next_command(group: int, expected: str) -> None:
+    cluster, steps = PluginCluster(toys="d"), []
+
+    def interrupt(command: str, arguments: dict[str, Any]) -> None:
+        if (command, arguments["group"]) == (SWITCH, group):
+            raise KeyboardInterrupt
+
+    cluster.on_request = interrupt
+    with pytest.raises(KeyboardInterrupt, match=expected):
+        roll_out(cluster, DETACH, BOTH_GROUPS, show=steps.append)
+    assert steps[-1].startswith(f"switching group {group} ({group + 1} of 2)")
+
+
 def test_groups_that_have_the_change_already_are_skipped(tmp_path: Path) -> None:
     folder = plugin_folder(tmp_path / "toys", "toys", "")
     package = pack_folder(folder)

@@ -120,6 +120,8 @@ def test_an_interrupted_lookup_continues_where_it_was(
 
     def interrupt(frame: Any, event: str, argument: Any) -> Any:
         nonlocal steps
+        if not frame.f_globals["__name__"].startswith("partition."):
+            return None
         steps += 1
         if steps % period == 0:
             raise TimeoutError
