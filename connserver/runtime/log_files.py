@@ -20,7 +20,7 @@ LogFields: TypeAlias = dict[str, object]
 """The fields of a log line, which depend on its event."""
 
 _PAIR = re.compile(r'([A-Za-z0-9_.-]+)=("(?:[^"\\]|\\.)*"|\S*)')
-_EXCEPTION = re.compile(r"^  File .*\n(?: .*\n)*+(\S.*)", re.MULTILINE)
+_EXCEPTION = re.compile(r"^  File .*\n(?>(?: .*\n)*)(\S.*)", re.MULTILINE)
 """Matches a frame of a traceback, and captures the first line after it that is not indented."""
 TIME_PREFIX = re.compile(r'(?:time=|\{"time":")(\d{4}-\d\d-\d\dT[0-9:.]+Z)')
 

@@ -24,9 +24,10 @@ from connserver.protocol.model import Message, Value, check_message, unique_map
 
 _separator = re.compile(rb'"[ \t\r\n]*:').findall
 
-_TEXT = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+(?:"|\\?\Z)'
+# Atomic groups, because Debian 12's Python 3.11.2 matches a possessive group, (?:…)*+, incorrectly.
+_TEXT = rb'"[^"\\]*+(?>(?:\\.[^"\\]*+)*)(?:"|\\?\Z)'
 _tokens = re.compile(
-    rb'[^][{}"]*+(?:([][{}])|(%b)(?:[ \t\r\n]*+:[ \t\r\n]*+(%b|[^][{},": \t\r\n]++(?!\Z))?+)?+|\Z)'
+    rb'[^][{}"]*+(?:([][{}])|(%b)(?>(?:[ \t\r\n]*+:[ \t\r\n]*+(?>(%b|[^][{},": \t\r\n]++(?!\Z))?))?)|\Z)'
     % (_TEXT, _TEXT),
     re.DOTALL,
 ).finditer
