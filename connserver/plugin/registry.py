@@ -109,6 +109,7 @@ class Plugin:
           `@plugin.migrate`.
         * `index`: fields to index, which makes `ctx.objects.where` queries on them fast.
         * `unique`: fields whose values must be unique among the objects of this kind within one partition.
+          Duplicates that were stored before the field became unique stay until they are changed.
           None is exempt. A duplicate is rejected with the error `conflict`.
         * `undo`: how `cs-cluster undo` treats objects of this kind. `"reverse"` reverses their changes.
           `"skip"` leaves them as they are and reverses the rest of the action. With `"protect"`, an action

@@ -331,9 +331,9 @@ class Transaction:
                 if value is None:
                     continue
                 holders = self._store.index(kind).holders(name, value, self.partition)
-                if (kind.name, name, value) in claimed or any(
-                    oid != live._oid and self._has(oid, name, value) for oid in holders
-                ):
+                if live._oid in holders:
+                    continue  # unchanged; duplicates from before the field was unique must stay usable
+                if (kind.name, name, value) in claimed or any(self._has(oid, name, value) for oid in holders):
                     raise ClientError("conflict", f"{kind.name}: {name} {value!r} is already taken")
                 claimed.add((kind.name, name, value))
 

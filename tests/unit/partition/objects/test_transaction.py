@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from connserver import Context, Object, Plugin, Ref, Refused, WrongPartition, transient
+from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import copied
 from tests.unit.partition.stages import ANN, ELSEWHERE, HERE, Stage
@@ -364,6 +365,22 @@ def test_a_callback_sees_its_own_changes(stage: Stage) -> None:
 def test_where_refuses_unknown_fields(stage: Stage) -> None:
     assert play(stage, lambda ctx, me: ctx.objects.where(Thing, colour=1)).error.error == "plugin_error"
     assert "no field 'colour'" in stage.incidents[-1]
+
+
+def test_duplicates_from_before_a_field_was_unique_stay_usable(stage: Stage) -> None:
+    play_ok(stage, lambda ctx, me: ctx.objects.create(Thing, name="a", code=1) and None)
+    play_ok(stage, lambda ctx, me: ctx.objects.create(Thing, name="a", code=2) and None)
+    first, second = stage.store.images("thing")
+    stage.store.put(Image(second.oid, "thing", second.schema, first.data))
+
+    def rename(ctx: Context, me: Player) -> None:
+        for thing in ctx.objects.where(Thing, code=1):
+            thing.name = "b"
+
+    play_ok(stage, rename)
+    assert [stage.store.live(image.oid).name for image in (first, second)] == ["b", "b"]
+    clash = play(stage, lambda ctx, me: ctx.objects.create(Thing, name="c", code=1))
+    assert clash.error.error == "conflict"
 
 
 def test_a_unique_value_can_be_used_once_per_partition(stage: Stage) -> None:
