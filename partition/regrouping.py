@@ -8,11 +8,12 @@ exactly once and before all later calls, and the numbering of calls restarts.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import pairwise
 from typing import Final
 
 from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
-from connserver.protocol.ids import Groups, object_id
+from connserver.protocol.ids import MAX_GROUPS, Groups, even_groups, object_id
 from connserver.protocol.records import replace
 from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE
 from partition.group.administration.plugin_secrets import SECRETS_LOCAL, StoredSecrets
@@ -113,11 +114,28 @@ def _common_plugins(
 ) -> PluginSet | None:
     """Return the plugin set that all `previous` groups run, or None if they have not stored one."""
     chosen, *others = (read_plugin_set(store, groups.firsts[group]) for group in sorted(previous))
-    if any((plugin_set and plugin_set.plugins) != (chosen and chosen.plugins) for plugin_set in others):
-        raise ClusterError(f"its groups run different plugins, so there must be {len(groups)} of them again")
+    if any(_plugins(plugin_set) != _plugins(chosen) for plugin_set in others):
+        raise ClusterError(f"the groups of the stored world run different plugins; {_remedy(store, groups)}")
     if chosen is not None and chosen.digests - code.keys():
-        raise ClusterError(f"the code of a plugin is damaged, so there must be {len(groups)} groups again")
+        raise ClusterError(
+            "the code of a plugin in the stored world is damaged, so its groups cannot change; set "
+            f"`partition_groups = {len(groups)}` in `[cluster]`"
+        )
     return chosen
+
+
+def _plugins(plugin_set: PluginSet | None) -> object:
+    return plugin_set and plugin_set.plugins
+
+
+def _remedy(store: Store, groups: Groups) -> str:
+    """Name the smallest number of groups that keeps the partitions with different plugins apart."""
+    plugins = {first: _plugins(read_plugin_set(store, first)) for first in sorted(groups.firsts)}
+    borders = {upper for lower, upper in pairwise(plugins) if plugins[lower] != plugins[upper]}
+    for count in range(2, MAX_GROUPS + 1):
+        if borders.issubset(even_groups(count).firsts):
+            return f"set `partition_groups = {count}` in `[cluster]`, which keeps them apart"
+    return "use a backup from a time when all groups ran the same ones"
 
 
 def calls_in_flight(store: Store, groups: Groups) -> Iterator[tuple[int, bytes]]:

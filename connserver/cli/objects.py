@@ -20,11 +20,11 @@ from connserver.admin.objects import (
 from connserver.cli import output
 from connserver.cli.find import admin
 from connserver.cli.history import print_history
-from connserver.cli.output import echo, json_option, on_one_line, print_json
+from connserver.cli.output import TerminalProgress, echo, json_option, on_one_line, print_json
 from connserver.cli.time_options import PastTime
 from connserver.cluster.admin_api.base import GameFields
 from connserver.cluster.admin_api.objects import GetObject, StoredObject
-from connserver.protocol.ids import is_oid, named_id, parse_oid
+from connserver.protocol.ids import PARTITIONS, is_oid, named_id, parse_oid, partition_of
 from connserver.protocol.model import unique_map
 
 
@@ -92,15 +92,19 @@ def list_command(
     """
     if kind is None and not search:
         raise click.UsageError("write --kind, --search or both")
-    with admin(context) as cluster:
+    with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
         page = list_objects(cluster, kind or "", search, after, limit, group=group)
+        while page.next and not page.rows and not as_json:
+            progress.show(f"searching partition {partition_of(parse_oid(page.next)):,} of {PARTITIONS:,}")
+            page = list_objects(cluster, kind or "", search, page.next, limit, group=group)
     if as_json:
         print_json(page)
         return
     for stored in page.rows:
         print_json(stored, pretty=False)
     if page.next:
-        echo(f"there are more objects; continue with --after {page.next}", err=True)
+        rest = "not all objects were searched yet" if search else "there are more objects"
+        echo(f"{rest}; continue with --after {page.next}", err=True)
 
 
 @object_command.command("put")

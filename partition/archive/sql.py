@@ -378,7 +378,10 @@ def _next_groups(connection: BoundedConnection, group: int) -> Image:
         next_image = Image(oid, NEXT, 1, row[0])
         if group < len(groups_in(next_image)):
             return next_image
-    raise StorageError(f"the archive has no partition group {group}; is this the cluster's database?")
+    raise StorageError(
+        f"the archive has no partition group {group}; unless a split is about to create it, check that "
+        "this is the cluster's database"
+    )
 
 
 def _images(rows: list[TupleRow]) -> list[Image]:

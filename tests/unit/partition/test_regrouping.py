@@ -8,7 +8,7 @@ import pytest
 
 from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
-from connserver.protocol.ids import even_groups
+from connserver.protocol.ids import Groups, even_groups
 from partition.group.faults.suspects import SUSPECT, Suspects, count_crashes
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import Operation
@@ -113,6 +113,13 @@ def test_quarantined_callbacks_stay_quarantined_where_they_can_run(groups: int) 
 
 def test_groups_with_different_plugins_keep_their_number() -> None:
     images = plugins_of("1", "2")
-    with pytest.raises(ClusterError, match="there must be 2 of them again"):
+    with pytest.raises(ClusterError, match="set `partition_groups = 2`"):
         regrouped(images, even_groups(2), even_groups(3), 5)
     assert {image.kind for image in regrouped(images, even_groups(2), even_groups(2), 5)} == {"cs.round"}
+
+
+def test_a_split_world_with_different_plugins_gets_a_number_of_groups_that_works() -> None:
+    split, images = Groups((0, 32_768, 16_384)), plugins_of("1", "2", "2", "2")
+    with pytest.raises(ClusterError, match="set `partition_groups = 4`"):
+        regrouped(images, split, even_groups(3), 5)
+    assert regrouped(images, split, even_groups(4), 5)

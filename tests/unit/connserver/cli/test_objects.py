@@ -1,4 +1,4 @@
-"""`cs-cluster object delete` tells people what it has deleted, and keeps its output for scripts."""
+"""`cs-cluster object`: what people and scripts see of a deletion and of a search."""
 
 from contextlib import nullcontext
 from typing import Any
@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from connserver.admin import objects as operations
 from connserver.cli import objects, output
 from connserver.protocol.ids import format_oid, named_id
 from tests.support.admin import FakeAdmin
@@ -24,6 +25,10 @@ class Cluster(FakeAdmin):
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
         if command == "object.get":
             return {"oid": self.oid, "kind": self.kind, "schema": 1, "name": "ann b", "fields": {"gold": 5}}
+        if command == "object.list":
+            page = int(arguments.get("after") or "0", 16) + 1
+            rows = [self.answer("object.get", {})] if page == 3 else []
+            return {"rows": rows, "next": format_oid(page)}
         self.is_deleted = True
         return {}
 
@@ -60,3 +65,11 @@ def test_scripts_get_json(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, red
         monkeypatch.setattr(redirected, "at_terminal", lambda: False)
     done = delete() if redirected else delete("--json")
     assert done.output == "{}\n" and cluster.is_deleted
+
+
+def test_a_long_search_goes_on_until_it_has_a_match(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(operations, "PAGE_TIMEOUT_S", -1.0)
+    done = CliRunner().invoke(objects.list_command, ["--search", "ann"])
+    assert OID in done.output and f"searched yet; continue with --after {format_oid(3)}" in done.output
