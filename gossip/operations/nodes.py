@@ -17,6 +17,7 @@ from gossip.operations.rollouts import restarting_nodes
 from gossip.operations.step import Observation, Step
 from gossip.placement.moves import all_moves
 from gossip.routing.table import READY, move_condition
+from gossip.settings.rollout import absence
 
 
 def node_steps(seen: Observation) -> Iterator[Step]:
@@ -26,22 +27,31 @@ def node_steps(seen: Observation) -> Iterator[Step]:
         return
     named, removing = nodes_in(settings.text), removing_in(settings.text)
     placed = dict.fromkeys(chain.from_iterable(cluster.placement.groups))
-    for name in named:
-        if not cluster.incarnations.get(name) and name not in placed and name not in removing:
-            text = f"waiting for {name} to start"
-            yield Step(OperationRecord("add", name, 1, 1, text, cancel=f"cs-cluster node remove {name}"))
+    leaving = [*removing, *(name for name in placed if name not in named)]
+    awaited = [name for name in named if not (cluster.incarnations.get(name) or name in (*placed, *removing))]
+    for name in awaited:
+        text = f"waiting for {name} to start; run or repeat `cs-cluster node join` or `up` on its machine"
+        # Removing the successor would not cancel a replacement, but leave the cluster one node short.
+        cancel = "" if leaving else f"cs-cluster node remove {name}"
+        yield Step(OperationRecord("add", name, 1, 1, text, cancel=cancel))
     has_successor = bool(settings.former) and not {*named} <= {*nodes_in(settings.former)}
-    for name in (*removing, *(name for name in placed if name not in named)):
-        yield _removal(seen, "replace" if has_successor else "remove", name, is_named=name in named)
+    for name in leaving:
+        yield _removal(seen, "replace" if has_successor or awaited else "remove", name, awaited)
 
 
-def _removal(seen: Observation, kind: str, name: str, *, is_named: bool) -> Step:
+def _removal(seen: Observation, kind: str, name: str, awaited: list[str]) -> Step:
     cluster, settings = seen.cluster, seen.settings
     assert cluster.placement is not None
-    cancel = f"cs-cluster node remove {name} --cancel" if is_named else ""
+    cancel = f"cs-cluster node remove {name} --cancel" if name in nodes_in(settings.text) else ""
     if count := len(cluster.placement.groups_of(name)):
         text = f"{count} {'group has' if count == 1 else 'groups have'} yet to move to other nodes"
-        return Step(OperationRecord(kind, name, 1, 2, text, cancel=cancel))
+        if cluster.move is not None or _count_moves(cluster):
+            return Step(OperationRecord(kind, name, 1, 2, text, cancel=cancel))
+        if awaited:
+            return Step(OperationRecord(kind, name, 1, 2, f"{text}, once {awaited[0]} runs", cancel=cancel))
+        staying = (node for node in nodes_in(settings.text) if node != name)
+        problem = next(filter(None, (absence(cluster, node) for node in staying)), "")
+        return Step(OperationRecord(kind, name, 1, 2, text, problem, cancel))
     record = OperationRecord(kind, name, 2, 2, f"taking {name} out of the node list", cancel=cancel)
     # Served groups prove that the placement is current. A minority could supersede a change of the majority.
     others = [node for node in nodes_in(settings.text) if node != name]

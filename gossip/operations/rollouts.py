@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from connserver.cluster.messages import OperationRecord, SettingsUse
 from connserver.config.differences import listed
 from connserver.config.shared import nodes_in
+from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.operations.step import Observation, Step
 from gossip.settings.rollout import AWAY, RestartPhase
 
@@ -39,14 +40,28 @@ def apply_steps(seen: Observation) -> Iterator[Step]:
     """Yield a step while nodes restart with new settings."""
     if not (nodes := restarting_nodes(seen)):
         return
-    total = sum(name in seen.cluster.records for name in nodes_in(seen.settings.text))
+    cluster, settings = seen.cluster, seen.settings
+    others = [name for name in nodes_in(settings.text) if name not in nodes]
+    uses = (record.settings for name in others if (record := cluster.records.get(name)))
+    done = sum(use is not None and use.running == settings.digest for use in uses)
+    # A node that has just restarted has yet to receive the records of the others.
+    unknown = sum(name not in cluster.records and _has_groups(cluster, name) for name in others)
     active = [f"{name} {PHASES[use.turn]}" for name, use in nodes.items() if use.turn in PHASES]
     text = active[0] if active else f"waiting to restart {listed([*nodes])}"
     # While one node restarts, the others wait for it, which is no problem.
-    is_busy = any(use.turn in AWAY and seen.cluster.states[name] != "dead" for name, use in nodes.items())
+    is_busy = any(use.turn in AWAY and cluster.states[name] != "dead" for name, use in nodes.items())
     problem = "" if is_busy else next((use.waits for use in nodes.values() if use.waits), "")
-    cancel = "cs-cluster apply --undo" if seen.settings.former else ""
-    yield Step(OperationRecord("apply", "settings", total - len(nodes) + 1, total, text, problem, cancel))
+    subject, cancel = "settings", "cs-cluster apply --undo" if settings.former else ""
+    if settings.former and nodes_in(settings.former) != nodes_in(settings.text):
+        subject, cancel = "the node list", ""  # part of adding or removing a node, which has its own command
+    yield Step(
+        OperationRecord("apply", subject, done + 1, done + len(nodes) + unknown, text, problem, cancel)
+    )
+
+
+def _has_groups(cluster: ClusterState, name: str) -> bool:
+    is_living = cluster.states.get(name) in LIVING
+    return is_living and cluster.placement is not None and bool(cluster.placement.groups_of(name))
 
 
 def upgrade_steps(seen: Observation) -> Iterator[Step]:

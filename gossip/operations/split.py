@@ -21,6 +21,7 @@ from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.operations.step import Observation, StartLog, Step
 from gossip.placement.placement import ABLE
 from gossip.routing.table import NEW, READY
+from gossip.settings.rollout import absence
 from gossip.workers.worker_processes import worker_name
 
 STEPS = 4
@@ -72,8 +73,7 @@ def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_pla
     has_log = 2 * sum(row.status in ABLE and row.era >= SPLIT_ERA for row in logs.values()) > len(replicas)
     if not has_log and (absent := [name for name in replicas if name not in live]):
         if listed := [name for name in absent if name in cluster.states]:
-            problem = f"node {listed[0]} is {cluster.states[listed[0]]}; start it, or replace it"
-            return Step(_record(groups, 2, text, problem))
+            return Step(_record(groups, 2, text, absence(cluster, listed[0])))
         is_unformed = all(row.status in NEW and row.era < SPLIT_ERA for row in logs.values())
         # A first start needs all replicas, and a removed node never answers. While the old group serves these
         # partitions, the new one has no data that a majority could lose.

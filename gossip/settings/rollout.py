@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Sequence
 from enum import Enum
 from typing import Final
 
+from connserver.cluster.admin_api.status import is_restarting_host
 from connserver.cluster.messages import Heartbeat, NodeRecord, RouteEntry
 from connserver.runtime.process import ENTRY_MODULES
 from gossip.membership.cluster_state import LIVING, ClusterState
@@ -91,7 +92,7 @@ class Rollout:
         blockers = (
             restart_blocker(cluster, name, newest, is_named=name in named) for name in self._peers(cluster)
         )
-        self.reason = next(filter(None, blockers), "")
+        self.reason = next(filter(None, blockers), "") or _upgrade_in_progress(cluster)
         if self.phase is RestartPhase.RESTARTING and now - self._begun_at >= RESTART_TIMEOUT_S:
             self.reason = "other nodes do not serve its groups, or its supervisor does not restart it"
         if not is_outdated or self.reason:
@@ -233,9 +234,28 @@ def _unready_replica(cluster: ClusterState, name: str, groups: Collection[int]) 
     """Why a node could not serve one of these groups, or ""."""
     record = cluster.current(name) if cluster.states[name] == "alive" else None
     if record is None:
-        return f"node {name} is {cluster.states[name]}" if groups else ""
+        return (absence(cluster, name) or f"node {name} is {cluster.states[name]}") if groups else ""
     lacking = sorted({*groups} - {row.group for row in record.positions if row.ready})
     return f"the copy of group {lacking[0]} on {name} is not up to date" if lacking else ""
+
+
+def _upgrade_in_progress(cluster: ClusterState) -> str:
+    """Name a node, which may be this one, whose upgrade is about to restart it or has just done so."""
+    for name, state in cluster.states.items():
+        record = cluster.current(name) if state in LIVING else None
+        if record is not None and record.task is not None and is_restarting_host(record.task):
+            return f"node {name} is being upgraded"
+    return ""
+
+
+def absence(cluster: ClusterState, name: str) -> str:
+    """Why a node does not run and what to do about it, or ""."""
+    state = cluster.states.get(name)
+    if state is None or state in LIVING:
+        return ""
+    if state == "stopped" and _phase_of(cluster.records.get(name)) in AWAY:
+        return f"node {name} is restarting with new settings"
+    return f"node {name} is {state}; start it, or replace it"
 
 
 def _phase_of(record: NodeRecord | None) -> str:

@@ -7,6 +7,7 @@ The full form extends each record of the summary.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from connserver.cluster.admin_api.base import (
     AdminRecord,
@@ -18,6 +19,9 @@ from connserver.cluster.admin_api.base import (
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord
 from connserver.protocol.records import fallback
+
+UPGRADE_STEPS: Final = 4
+"""A host waits for its turn, hands its groups off, restarts, and catches up."""
 
 # --- status ---
 
@@ -162,6 +166,11 @@ class OperationStatus(AdminRecord):
     text: str
     problem: str
     cancel: str
+
+
+def is_restarting_host(operation: OperationStatus | OperationRecord) -> bool:
+    """Whether this is the upgrade of a host that has its turn, so that no other node may restart."""
+    return operation.kind == "upgrade" and operation.steps == UPGRADE_STEPS and operation.step > 1
 
 
 def describe_operation(operation: OperationStatus | OperationRecord) -> str:

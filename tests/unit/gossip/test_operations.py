@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from connserver.cluster.admin_api.status import UPGRADE_STEPS
 from connserver.cluster.messages import OperationRecord
 from connserver.config.shared import nodes_in
 from gossip.alerts.registry import AFTER_S
@@ -114,6 +115,9 @@ def test_a_replacement_finishes_after_a_crash_at_any_step(
     mesh = OperationsMesh()
     mesh.propose(settings(*NODES, "n4", removing="n3"))
     assert mesh.operations()["replace"]["cancel"] == "cs-cluster node remove n3 --cancel"
+    assert [mesh.operations()[kind]["cancel"] for kind in ("add", "apply")] == ["", ""], (
+        "they would not undo it"
+    )
     if kind != "add":
         mesh.start_machine("n4")
     mesh.until_step(kind, step)
@@ -131,6 +135,44 @@ def test_a_replaced_node_keeps_its_groups_until_its_successor_runs() -> None:
     mesh.until(lambda: mesh.operations().keys() == {"add", "replace"} and len(mesh.running) == 3)
     mesh.pass_time(1.0)
     assert placement(mesh) == [{*NODES}] and active_nodes(mesh) == {(*NODES, "n4")}
+    assert mesh.operations()["replace"]["text"].endswith("once n4 runs")
+    mesh.propose(settings(*NODES, "n4"))
+    assert mesh.operations()["add"]["cancel"] == "cs-cluster node remove n4"
+
+
+@pytest.mark.parametrize("victim", ["n3", "n4"], ids=["old", "new"])
+def test_a_replacement_finishes_after_a_crash_of_either_of_its_nodes(victim: str) -> None:
+    mesh = OperationsMesh()
+    mesh.propose(settings(*NODES, "n4", removing="n3"))
+    mesh.start_machine("n4")
+    mesh.until_step("move", 1)
+    mesh.crash(victim)
+    mesh.until(lambda: active_nodes(mesh) == {("n1", "n2", "n4")} and mesh.is_idle and len(mesh.running) == 3)
+    assert placement(mesh) == [{"n1", "n2", "n4"}]
+
+
+@pytest.mark.parametrize(
+    ("kind", "step", "victims"),
+    [("remove", 1, ("n1",)), ("move", 1, ("n3",)), ("move", 1, NODES), ("remove", 2, NODES)],
+)
+def test_a_removal_finishes_after_a_crash_at_any_step(kind: str, step: int, victims: tuple[str, ...]) -> None:
+    mesh = OperationsMesh()
+    mesh.propose(settings(*NODES, removing="n3"))
+    mesh.until_step(kind, step)
+    mesh.crash(*(name for name in victims if mesh.hosts[name].node))
+    mesh.until(lambda: active_nodes(mesh) == {("n1", "n2")} and mesh.is_idle and len(mesh.running) == 2)
+    assert placement(mesh) in ([{"n1"}], [{"n2"}])
+
+
+def test_a_removal_says_which_node_it_needs() -> None:
+    mesh = OperationsMesh((*NODES, "n4"))
+    assert placement(mesh) == [{*NODES}]
+    mesh.kill("n4")
+    mesh.until(lambda: mesh.states("n1")["n4"] == "dead")
+    mesh.propose(settings(*NODES, "n4", removing="n3"))
+    mesh.until(lambda: mesh.operations()["remove"]["problem"] == "node n4 is dead; start it, or replace it")
+    mesh.start("n4")
+    mesh.until(lambda: placement(mesh) == [{"n1", "n2", "n4"}] and mesh.is_idle)
 
 
 def test_a_node_that_is_only_drained_stays_in_the_cluster() -> None:
@@ -162,6 +204,42 @@ def test_new_settings_are_applied_after_a_crash_at_any_step(step: int, victims: 
     mesh.until(lambda: mesh.is_idle)
     assert [host.disk.settings.text for host in mesh.running] == [text] * 3
     assert not any(host.machine.settings.tracker.is_outdated for host in mesh.running)
+
+
+@pytest.mark.parametrize("step", [1, 2, 3])
+def test_new_settings_can_be_undone_at_any_step(step: int) -> None:
+    mesh = OperationsMesh()
+    mesh.propose(settings(*NODES, burst=2))
+    mesh.until_step("apply", step)
+    mesh.propose(settings(*NODES))
+    mesh.until(
+        lambda: mesh.is_idle and all(host.disk.settings.text == settings(*NODES) for host in mesh.running)
+    )
+    assert not any(host.machine.settings.tracker.is_outdated for host in mesh.running)
+
+
+def test_the_steps_of_new_settings_count_only_the_nodes_that_run() -> None:
+    mesh = OperationsMesh()
+    mesh.kill("n3")
+    mesh.until(lambda: mesh.states("n1")["n3"] == "dead")
+    mesh.propose(settings(*NODES, burst=2))
+    mesh.pass_time(1.0)
+    step = mesh.operations()["apply"]
+    assert (step["step"], step["steps"], step["problem"]) == (
+        1,
+        2,
+        "node n3 is dead; start it, or replace it",
+    )
+
+
+def test_no_node_restarts_with_new_settings_while_another_is_upgraded() -> None:
+    mesh = OperationsMesh()
+    mesh.tasks["n3"] = OperationRecord("upgrade", "n3", 2, UPGRADE_STEPS, "handing off")
+    mesh.until(lambda: "upgrade" in mesh.operations())
+    mesh.propose(settings(*NODES, burst=2))
+    mesh.until(lambda: mesh.operations()["apply"]["problem"] == "node n3 is being upgraded")
+    del mesh.tasks["n3"]
+    mesh.until(lambda: mesh.is_idle)
 
 
 # --- operations that other processes perform ---
