@@ -12,7 +12,6 @@ import shlex
 import socket
 import time
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import zmq
@@ -33,8 +32,8 @@ from connserver.errors import (
     Retryable,
 )
 from connserver.protocol.ids import Groups, named_id
-from connserver.storage.lock import LOCK_FILE, holder
-from connserver.supervisor.task_file import read_task, running_task
+from connserver.storage.lock import LOCK_FILE, holder, is_locked
+from connserver.supervisor.task_file import describe_failure, is_task_running, running_task
 from connserver.transport import sockets
 
 if TYPE_CHECKING:
@@ -267,12 +266,9 @@ def listens(endpoint: str) -> bool:
     return True
 
 
-def _task_failure(folder: Path) -> str:
-    """Return a sentence about this host's latest task if it has not finished, which may be why it is down."""
-    if (task := read_task(folder)) is None or task.is_done:
-        return ""
-    outcome = f"has failed: {task.error}" if task.error else "was interrupted"
-    return f". The operation `{task.record.kind}` ({task.record.subject}) {outcome}"
+def is_starting_or_running(locations: Locations) -> bool:
+    """Whether this host's gossip processes run or will be started, so that waiting for them makes sense."""
+    return is_locked(locations.cluster_dir / LOCK_FILE) or is_task_running(locations.cluster_dir)
 
 
 def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
@@ -284,9 +280,10 @@ def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
     try:
         supervisor = holder(folder / LOCK_FILE)
     except ClusterError:
+        failure = describe_failure(folder)
         return (
             f"the cluster {name!r} does not run on this host (no process listens in {locations.run_dir()}); "
-            f"start it with `cs-cluster up {shlex.quote(str(config.file))}`{_task_failure(folder)}"
+            f"start it with `cs-cluster up {shlex.quote(str(config.file))}`{failure and '. '}{failure}"
         )
     return (
         f"the cluster {name!r} is starting or stopping: its supervisor (pid {supervisor.pid}) runs, but none "

@@ -8,9 +8,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import Final, TypeVar
 
-from connserver.admin.client import Admin
+from connserver.admin.client import Admin, is_starting_or_running
+from connserver.cluster.admin_api.base import Request
 from connserver.cluster.admin_api.status import GetStatus, OperationStatus, Status, describe_operation
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.release import release
@@ -19,9 +20,13 @@ from connserver.errors import ClusterError
 POLL_INTERVAL_S: Final = 0.2
 REPLY_TIMEOUT_S: Final = 2.0
 """Short, because the gossip process that is asked may be restarting."""
+RESTART_TIMEOUT_S: Final = 20.0
+"""How long a command waits for this host's node while another operation restarts it."""
 BLOCKED_TIMEOUT_S: Final = 60.0
 """How long a command waits for an operation that is blocked by one problem."""
 CONTINUES: Final = "The operation continues without this command; `cs-cluster status` shows its progress"
+
+ResultT = TypeVar("ResultT")
 
 
 @contextmanager
@@ -33,6 +38,19 @@ def continuing(say: Callable[[str], None]) -> Iterator[None]:
         with suppress(OSError):  # the reader of a pipe gets the signal too
             say(f"{CONTINUES}.")
         raise
+
+
+def call_across_restart(admin: Admin, request: Request[ResultT]) -> ResultT:
+    """Send a request that changes nothing. If this host's node is restarting, wait for it."""
+    deadline = time.monotonic() + RESTART_TIMEOUT_S
+    while True:
+        try:
+            return admin.call(request, timeout_s=REPLY_TIMEOUT_S)
+        except ClusterError:
+            if time.monotonic() >= deadline or not is_starting_or_running(admin.locations):
+                raise
+        admin.disconnect()
+        time.sleep(POLL_INTERVAL_S)
 
 
 def refuse_previous_release(status: Status) -> None:

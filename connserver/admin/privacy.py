@@ -14,7 +14,7 @@ from connserver.admin.roles import OPERATOR
 from connserver.admin.users import identify_user, require_user
 from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import CallMethodIfExists
-from connserver.cluster.admin_api.players import EraseUser, Erasure, ListErasures
+from connserver.cluster.admin_api.players import ERASURE_PHASES, EraseUser, Erasure, ListErasures
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
@@ -112,12 +112,11 @@ def erase_user(
     *,
     must_exist: bool = True,
     timeout_s: float = ERASURE_TIMEOUT_S,
-    on_change: Callable[[Erasure], None] = lambda erasure: None,
 ) -> FinishedErasure | UnfinishedErasure:
     """Erase a user, and wait as `wait_for_erasure` does. Without `must_exist`, `user` is a login name."""
     name = require_user(admin, user).user if must_exist else user
     admin.call(EraseUser(group=admin.group_of("user", name), user=name, operator=admin.operator.name))
-    return wait_for_erasure(admin, name, timeout_s, on_change)
+    return wait_for_erasure(admin, name, timeout_s, lambda erasure: None)
 
 
 def wait_for_erasure(
@@ -125,14 +124,20 @@ def wait_for_erasure(
 ) -> FinishedErasure | UnfinishedErasure:
     """Wait until the erasure of a login name is done, or for `timeout_s`. `on_change` gets each new state."""
     deadline, previous = time.monotonic() + timeout_s, None
-    while (erasure := find_erasure(admin, user)) is not None:
+    while True:
+        try:
+            erasure = find_erasure(admin, user)
+        except ClusterError as error:  # the group is failing over, or this host's node is restarting
+            admin.disconnect()
+            erasure = Erasure(user, previous.phase if previous else next(iter(ERASURE_PHASES)), str(error))
+        if erasure is None:
+            return FinishedErasure(user)
         if time.monotonic() >= deadline:
             return UnfinishedErasure(user, erasure.phase, erasure.problem)
         if erasure != previous:
             on_change(erasure)
             previous = erasure
         time.sleep(POLL_INTERVAL_S)
-    return FinishedErasure(user)
 
 
 def find_erasure(admin: Admin, user: str) -> Erasure | None:

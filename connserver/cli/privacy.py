@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from textwrap import shorten
 from typing import Final
 
 import click
 
 from connserver.admin.client import Admin
+from connserver.admin.following import continuing
 from connserver.admin.objects import get_object
-from connserver.admin.privacy import all_erasures, erase_user, export_user, find_erasure, wait_for_erasure
+from connserver.admin.privacy import (
+    FinishedErasure,
+    UnfinishedErasure,
+    all_erasures,
+    erase_user,
+    export_user,
+    find_erasure,
+    wait_for_erasure,
+)
 from connserver.admin.users import User, find_user, login_name_of
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
@@ -80,11 +90,13 @@ def delete_command(
         stored = find_user(cluster, name)
         is_resuming = stored is None and find_erasure(cluster, name) is not None
         if is_resuming:
-            result = wait_for_erasure(cluster, name, wait_s, _print_phase)
+            result = _follow(cluster, name, wait_s)
         elif stored is not None or force:
             confirm(f"{_describe_loss(cluster, name, stored)} This cannot be undone. Erase {name}?", yes=yes)
             echo(f"erasing {name}; if this command is interrupted, repeat it with that login name", err=True)
-            result = erase_user(cluster, name, must_exist=False, timeout_s=wait_s, on_change=_print_phase)
+            result = erase_user(cluster, name, must_exist=False, timeout_s=0)
+            if not result.done:
+                result = _follow(cluster, name, wait_s)
         else:
             raise ClusterError(_explain_missing(cluster, user))
     if as_json:
@@ -110,8 +122,10 @@ def _names_erased_user(cluster: Admin, name: str, *, force: bool) -> bool:
     return force or find_erasure(cluster, name_forms(name)[-1]) is not None
 
 
-def _print_phase(erasure: Erasure) -> None:
-    echo(_describe_phase(erasure), err=True)
+def _follow(cluster: Admin, name: str, wait_s: float) -> FinishedErasure | UnfinishedErasure:
+    say = partial(echo, err=True)
+    with continuing(say):
+        return wait_for_erasure(cluster, name, wait_s, lambda erasure: say(_describe_phase(erasure)))
 
 
 def _describe_phase(erasure: Erasure) -> str:

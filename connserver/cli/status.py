@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from connserver.admin.client import Admin
+from connserver.admin.client import Admin, is_starting_or_running
+from connserver.admin.following import REPLY_TIMEOUT_S
 from connserver.admin.status import format_view
 from connserver.cli.find import admin
 from connserver.cli.output import Column, console, echo, json_option, print_json, record_table, table, words
@@ -31,6 +32,7 @@ from connserver.cluster.admin_api.status import (
 )
 from connserver.errors import ClusterError
 from connserver.supervisor.events import LAST_LINE
+from connserver.supervisor.task_file import describe_failure
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -71,13 +73,23 @@ def status_command(context: click.Context, watch: bool, as_json: bool) -> None:
     with admin(context) as cluster:
         if as_json:
             print_json(cluster.call(GetStatusSummary()), pretty=not watch)
-            while watch:
-                time.sleep(WATCH_INTERVAL_S)
-                print_json(cluster.call(GetStatusSummary()), pretty=False)
+            if watch:
+                _watch_json(cluster)
         elif watch:
             _watch(cluster)
         else:
-            console().print(_report(cluster.call(GetStatus())))
+            console().print(_report(cluster, cluster.call(GetStatus())))
+
+
+def _watch_json(cluster: Admin) -> None:
+    while True:
+        time.sleep(WATCH_INTERVAL_S)
+        try:
+            print_json(cluster.call(GetStatusSummary(), timeout_s=REPLY_TIMEOUT_S), pretty=False)
+        except ClusterError:
+            cluster.disconnect()
+            if not is_starting_or_running(cluster.locations):
+                print_json(cluster.call(GetStatusSummary()), pretty=False)  # raises why it is not running
 
 
 def _watch(cluster: Admin) -> None:
@@ -86,23 +98,26 @@ def _watch(cluster: Admin) -> None:
     with Live(console=console(), auto_refresh=False, screen=True) as live:
         while True:
             try:
-                report = _report(cluster.call(GetStatus()))
+                report = _report(cluster, cluster.call(GetStatus()))
             except ClusterError as error:
+                cluster.disconnect()  # the next attempt then says what this host is doing
                 report = words(f"{error}\ntrying again …", style="yellow")
             live.update(report, refresh=True)
             time.sleep(WATCH_INTERVAL_S)
 
 
-def _report(status: Status) -> RenderableType:
+def _report(cluster: Admin, status: Status) -> RenderableType:
     from rich.console import Group
 
     storage = status.storage
     storage_error = f": {storage.error}" if storage.error else ""
+    failure = describe_failure(cluster.config.local.state_dir / cluster.config.cluster.name)
     return Group(
         words(f"cluster {status.cluster}", style="bold"),
         words(f"storage {storage.state}, {storage.lag_ops} operations not archived yet{storage_error}"),
         *([_alert_line(alert) for alert in status.alerts] or [words("no alerts", style="green")]),
         *map(_operation_line, status.operations),
+        *([words(as_typed(f"last on this machine: {failure}"), style="yellow")] if failure else []),
         words(),
         _node_table(status.nodes),
         words(),

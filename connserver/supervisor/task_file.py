@@ -22,6 +22,8 @@ from connserver.supervisor.control_file import replace_file
 
 FILE: Final = "task.json"
 LOCK_FILE: Final = "task.lock"
+CANCEL_FILE: Final = "task.cancel"
+"""Asks the running task to end. The next task deletes it."""
 
 
 class TaskState(Struct):
@@ -61,6 +63,15 @@ def running_task(folder: Path) -> OperationRecord | None:
     """Return the current step of the task that is running, if any."""
     state = read_task(folder) if is_task_running(folder) else None
     return None if state is None or state.is_done else state.record
+
+
+def describe_failure(folder: Path) -> str:
+    """Say how the latest task has ended if it has not succeeded, or return ""."""
+    # The lock is tested first, so that the state that is read is the final one.
+    if is_task_running(folder) or (task := read_task(folder)) is None or task.is_done:
+        return ""
+    outcome = f"has failed: {task.error}" if task.error else "was interrupted"
+    return f"The operation `{task.record.kind}` ({task.record.subject}) {outcome}"
 
 
 def forget_ended_task(folder: Path) -> None:

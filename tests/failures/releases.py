@@ -14,6 +14,7 @@ from pathlib import Path
 
 import psutil
 
+from connserver.admin.host.upgrade import STARTING
 from connserver.cluster.feature_levels import KNOWN, LOG_FORMATS
 from connserver.storage.schema import VERSION
 from connserver.supervisor.task_file import is_task_running, read_task
@@ -108,8 +109,13 @@ def upgrade(node: Node, environment: dict[str, str]) -> str:
 def interrupt_upgrade(node: Node, environment: dict[str, str], step: int) -> None:
     """Start an upgrade, and kill its command at this step. The node must complete the upgrade by itself."""
     node.environment, folder = environment, node.state / "failures"
+
+    def has_reached_step() -> bool:
+        task = read_task(folder)
+        return task is not None and task.record.step >= step and task.record.text != STARTING
+
     with node.spawn("upgrade", "--yes") as command:
-        wait_for(f"step {step}", lambda: (task := read_task(folder)) and task.record.step >= step, UPGRADE_S)
+        wait_for(f"step {step}", has_reached_step, UPGRADE_S)
         os.killpg(command.pid, signal.SIGKILL)
     wait_for("the end of the upgrade", lambda: not is_task_running(folder), UPGRADE_S)
     follow(node)

@@ -22,7 +22,7 @@ import pytest
 from connserver.admin.cluster_secret import create_secret_file
 from connserver.errors import ConnServerError
 from tests.failures.nodes import Node
-from tests.failures.releases import interrupt_upgrade, make_next, run, start, upgrade
+from tests.failures.releases import interrupt_upgrade, make_next, run, start
 from tests.integration.players import Players, write_bank
 from tests.support.cluster import wait_for
 from tests.support.network import Network, possible
@@ -168,7 +168,7 @@ def test_membership_changes_under_load_lose_nothing(machines: Machines, tmp_path
             interrupt_upgrade(machines.nodes[name], next_release, step)
             players.wait_until_served()
         assert "upgrade cluster, step 1 of 2" in machines.run("status")
-        upgrade(machines.nodes["n5"], next_release)
+        interrupt_upgrade(machines.nodes["n5"], next_release, 4)
         players.wait_until_served()
         machines.run("upgrade", "--finish")
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from connserver.admin.client import Admin
+from connserver.admin.host.tasks import cancel_task
 from connserver.admin.operations import Effect, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
@@ -16,6 +17,7 @@ from connserver.errors import ClusterError
 from connserver.runtime.log_files import LogFile, parse
 from connserver.storage.lock import LOCK_FILE, holder, is_locked
 from connserver.supervisor.plan import group_of_worker
+from connserver.supervisor.task_file import running_task
 
 if TYPE_CHECKING:
     import psutil
@@ -37,17 +39,20 @@ class Shutdown(AdminRecord, omit_defaults=True):
 
 @operation("down", OPERATOR, Effect.DISRUPTS, in_console=False)
 def stop_host(admin: Admin) -> Shutdown:
-    """Shut down this host's processes, if they are running."""
-    lock = admin.locations.cluster_dir / LOCK_FILE
-    is_running = is_locked(lock)
+    """Shut down this host's processes, if they are running. An upgrade of this host ends first."""
+    folder = admin.locations.cluster_dir
+    lock = folder / LOCK_FILE
     # Opened at their current end, so that only this shutdown's lines are read.
     worker_logs = [LogFile(path, 0) for path in admin.locations.log_dir.glob("w-*.log")]
-    if is_running:
+    is_upgrading = (task := running_task(folder)) is not None and task.kind == "upgrade"
+    if is_upgrading:  # it would start the processes again
+        cancel_task(folder, SHUTDOWN_TIMEOUT_S)
+    if is_running := is_locked(lock):
         stop_supervisor(holder(lock))
     errors = _archive_errors(worker_logs)
     return Shutdown(
         cluster=admin.config.cluster.name,
-        stopped=is_running,
+        stopped=is_running or is_upgrading,
         not_archived=tuple(sorted(errors)),
         archive_errors=tuple(dict.fromkeys(filter(None, errors.values()))),
     )

@@ -19,7 +19,8 @@ REPLY_TIMEOUT_S: Final = 2.0
 REPORT_DELAY_S: Final = 3.0
 """What a node is waiting for is reported once it has been unchanged for this long."""
 NO_ANSWER: Final = "no gossip process of this host answers"
-SETTINGS_ALERTS: Final = ("settings-differ", "settings-wait")
+WAITING_ALERTS: Final = ("settings-differ", "settings-wait", "operation-blocked")
+"""Alerts about work that may itself be waiting for the restarted node."""
 
 
 def processes_of(status: Status, node: str) -> list[ProcessStatus]:
@@ -74,23 +75,25 @@ def why_not_ready(status: Status, node: str) -> str:
 
 
 def why_not_recovered(before: Status, now: Status, node: str) -> str:
-    """Like `why_not_ready`, but also name unserved groups and new alerts, except those about settings."""
+    """Like `why_not_ready`, but also name unserved groups and new alerts, except WAITING_ALERTS."""
     unserved = (f"group {group.id}: {group.reason}" for group in now.groups if group.state != "ready")
     old_alerts = {(alert.name, alert.about) for alert in before.alerts}
     new_alerts = (
         alert.text
         for alert in now.alerts
-        if alert.name not in SETTINGS_ALERTS and (alert.name, alert.about) not in old_alerts
+        if alert.name not in WAITING_ALERTS and (alert.name, alert.about) not in old_alerts
     )
     return why_not_ready(now, node) or next(unserved, "") or next(new_alerts, "")
 
 
-def why_needed(status: Status | None, node: str) -> str:
+def why_needed(status: Status, node: str) -> str:
     """Explain why a group would stop without this node. Groups with no other replica are ignored."""
-    if status is None:
-        return NO_ANSWER
     groups = [group for group in status.groups if node in group.replicas]
-    return _stale_replica(groups, {name for group in groups for name in group.replicas} - {node})
+    others = {name for group in groups for name in group.replicas} - {node}
+    for peer in status.nodes:
+        if peer.name in others and peer.state in ("dead", "stopped"):
+            return f"node {peer.name} is {peer.state}; start it, or replace it"
+    return _stale_replica(groups, others)
 
 
 def _stale_replica(groups: Iterable[GroupStatus], nodes: Collection[str]) -> str:

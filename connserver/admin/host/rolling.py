@@ -23,6 +23,7 @@ from connserver.admin.host.readiness import (
     why_not_restarted,
 )
 from connserver.admin.operations import ignore
+from connserver.admin.status import route_of
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Status
 from connserver.errors import ClusterError
 
@@ -42,19 +43,34 @@ def try_status(admin: Admin) -> Status | None:
 
 
 class RollingRestart:
-    """The steps of a rolling restart, which it reports to `say`. They raise ClusterError if they fail."""
+    """The steps of a rolling restart, which it reports to `say`. They raise ClusterError if they fail.
 
-    def __init__(self, admin: Admin, say: Callable[[str], None] = ignore) -> None:
+    `checkpoint` is called throughout every wait, and can end it with an exception.
+    """
+
+    def __init__(
+        self, admin: Admin, say: Callable[[str], None] = ignore, checkpoint: Callable[[], None] = lambda: None
+    ) -> None:
         self._admin = admin
         self._say = say
+        self._checkpoint = checkpoint
+
+    def wait_until_dispensable(self, node: str, why_not: Callable[[Status], str] = lambda status: "") -> None:
+        """Wait until the other nodes can serve a node's groups, and `why_not` returns no further reason."""
+
+        def poll() -> str:
+            status = self._status()
+            return NO_ANSWER if status is None else why_not(status) or why_needed(status, node)
+
+        if problem := _wait(poll, PEERS_TIMEOUT_S, lambda text: self._say(f"{node} waits: {text}")):
+            raise ClusterError(
+                f"{node} was not restarted, because its groups would stop: {problem}. See `cs-cluster "
+                "status`, and run this command again when that has changed"
+            )
 
     def restart_node(self, node: str, restart: Callable[[], None], version: str) -> None:
         """Hand off a node's primaries, call `restart`, wait for the node, and move the primaries back."""
-        if problem := _wait(lambda: why_needed(try_status(self._admin), node), PEERS_TIMEOUT_S):
-            raise ClusterError(
-                f"{node} was not restarted, because its groups would stop: {problem}. Repair that first; see "
-                "`cs-cluster status`"
-            )
+        self.wait_until_dispensable(node)
         started_at = time.monotonic()
         # A group's alerts disappear at a handoff until its new primary reports them. They are not new then.
         alerts = self._admin.call(GetStatus()).alerts
@@ -71,7 +87,8 @@ class RollingRestart:
         self.wait_until_recovered(replace(before, alerts=[*alerts, *before.alerts]), node)
         for group in moved:
             try:
-                hand_off(self._admin, group, node)
+                if route_of(self._admin, group).node != node:
+                    hand_off(self._admin, group, node)
             except ClusterError as error:
                 self._say(f"{node}: {error}. `cs-cluster balance` moves it back later")
         self._say(f"{node}: runs with version {version}, after {time.monotonic() - started_at:.1f} s")
@@ -80,7 +97,7 @@ class RollingRestart:
         """Wait until a node has restarted, and the cluster is as healthy as it was `before`."""
 
         def poll() -> str:
-            status = try_status(self._admin)
+            status = self._status()
             # Checked again, because another node may answer with an older status than the previous one.
             problem = why_not_restarted(before, status, node)
             if status is None or problem:
@@ -89,7 +106,7 @@ class RollingRestart:
                 raise ClusterError(f"{node} is not complete again: {failure}")
             return why_not_recovered(before, status, node)
 
-        problem = _wait(lambda: why_not_restarted(before, try_status(self._admin), node), STOP_TIMEOUT_S)
+        problem = _wait(lambda: why_not_restarted(before, self._status(), node), STOP_TIMEOUT_S)
         if problem := problem or _wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
             raise ClusterError(f"{node} is not complete again: {problem}")
 
@@ -97,11 +114,15 @@ class RollingRestart:
         """Wait until all processes and replicas of a node are ready."""
 
         def poll() -> str:
-            status = try_status(self._admin)
+            status = self._status()
             return NO_ANSWER if status is None else why_not_ready(status, node)
 
         if problem := _wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
             raise ClusterError(f"{node} is not complete: {problem}")
+
+    def _status(self) -> Status | None:
+        self._checkpoint()
+        return try_status(self._admin)
 
 
 def _wait(poll: Callable[[], str], timeout_s: float, report: Callable[[str], None] = ignore) -> str:

@@ -12,11 +12,11 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from connserver.admin.client import Admin
+from connserver.admin.following import call_across_restart
 from connserver.admin.host.readiness import (
     NO_ANSWER,
     POLL_INTERVAL_S,
     READY_TIMEOUT_S,
-    REPLY_TIMEOUT_S,
     REPORT_DELAY_S,
     has_restarted,
     processes_of,
@@ -81,8 +81,7 @@ class SettingsChange:
 def read_snapshot(admin: Admin) -> Snapshot:
     """Read the status and the settings. Reconnects first, because gossip processes may have restarted."""
     admin.disconnect()
-    status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
-    return Snapshot(status, admin.call(GetActiveSettings(), timeout_s=REPLY_TIMEOUT_S))
+    return Snapshot(call_across_restart(admin, GetStatus()), call_across_restart(admin, GetActiveSettings()))
 
 
 def on_this_host(config: ClusterConfig, running: ClusterConfig) -> ClusterConfig:
@@ -159,6 +158,7 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     """
     folder, number = admin.locations.cluster_dir, change.replaces
     running = read_settings(folder)
+    read_snapshot(admin)  # waits for a local node that an earlier change has restarted since `before`
     # Local state is written first, because local nodes may restart as soon as the cluster has the change.
     with ExitStack() as rollback:
         for node in running if file_text else ():

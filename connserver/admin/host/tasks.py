@@ -23,8 +23,10 @@ from connserver.admin.polling import until
 from connserver.cluster.admin_api.status import describe_operation
 from connserver.cluster.messages import OperationRecord
 from connserver.errors import ClusterError
+from connserver.limits import RECORD_TEXT_CHARS
 from connserver.protocol.records import replace
 from connserver.supervisor.task_file import (
+    CANCEL_FILE,
     LOCK_FILE,
     TaskState,
     is_task_running,
@@ -36,9 +38,14 @@ from connserver.supervisor.task_file import (
 LOCK_TIMEOUT_S: Final = 0.5
 """Readers hold the lock for an instant to test it, which must not count as another task."""
 POLL_INTERVAL_S: Final = 0.05
+CANCELLED: Final = "`cs-cluster down` has ended the operation; start this host with `cs-cluster up`"
 
 Work: TypeAlias = Callable[[Admin, "HostTask", Sequence[str]], None]
 """A module-level function that performs a task, given its arguments."""
+
+
+class TaskCancelled(ClusterError):
+    """Raised in a task that `cancel_task` has asked to end."""
 
 
 class HostTask:
@@ -61,15 +68,23 @@ class HostTask:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._state.is_done = error is None
-        self._state.error = str(error) if isinstance(error, Exception) else ""
+        is_failure = isinstance(error, Exception) and not isinstance(error, TaskCancelled)
+        self._state.error = str(error) if is_failure else ""
         write_task(self._folder, self._state)
         os.close(self.lock)
 
-    def step(self, number: int, text: str) -> None:
-        """Report the current step, or its progress, in `status`."""
-        if (record := replace(self._state.record, step=number, text=text)) != self._state.record:
+    def step(self, number: int, text: str, problem: str = "") -> None:
+        """Report the current step, or its progress, in `status`. Raises `TaskCancelled`."""
+        self.checkpoint()
+        record = replace(self._state.record, step=number, text=text, problem=problem[:RECORD_TEXT_CHARS])
+        if record != self._state.record:
             self._state.record = record
             write_task(self._folder, self._state)
+
+    def checkpoint(self) -> None:
+        """Raise `TaskCancelled` if this task was asked to end."""
+        if (self._folder / CANCEL_FILE).exists():
+            raise TaskCancelled(CANCELLED)
 
     def say(self, line: str) -> None:
         """Report a line to the commands that follow the task."""
@@ -100,7 +115,24 @@ def _take_lock(folder: Path) -> int:
         other = running_task(folder)
         which = f" ({describe_operation(other)})" if other else ""
         raise ClusterError(f"another operation is running on this machine{which}; wait until it has ended")
+    (folder / CANCEL_FILE).unlink(missing_ok=True)
     return descriptor
+
+
+def cancel_task(folder: Path, timeout_s: float) -> None:
+    """End the running task at its next checkpoint. Raises ClusterError if it has not ended in time."""
+    try:
+        os.close(os.open(folder / CANCEL_FILE, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600))
+    except OSError as error:
+        raise ClusterError(
+            f"cannot create {folder / CANCEL_FILE} ({error.strerror}); run this command again when the "
+            "operation that `cs-cluster status` shows has ended"
+        ) from None
+    if not until(lambda: not is_task_running(folder), timeout_s):
+        raise ClusterError(
+            f"the operation on this machine has not ended within {timeout_s:g} s; see `cs-cluster status`, "
+            "and run this command again"
+        )
 
 
 def run_detached(
@@ -155,6 +187,8 @@ def follow_task(folder: Path, progress: Progress) -> None:
                 reported = len(state.lines)
                 progress.show(state.shown)
     if state is None or not state.is_done:
+        if (folder / CANCEL_FILE).exists():
+            raise TaskCancelled(CANCELLED)
         raise ClusterError(
             (state.error if state else "")
             or "the process that performed the operation has exited without a result; see `cs-cluster "

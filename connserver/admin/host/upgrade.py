@@ -18,18 +18,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver.admin.client import Admin
+from connserver.admin.following import call_across_restart
 from connserver.admin.host.database import postgres_programs
 from connserver.admin.host.detached import start_detached
 from connserver.admin.host.down import stop_supervisor
-from connserver.admin.host.readiness import REPLY_TIMEOUT_S
 from connserver.admin.host.rolling import RollingRestart, try_status
 from connserver.admin.host.service import install, system_unit, user_unit
 from connserver.admin.host.settings import on_this_host, refuse_full_stop
-from connserver.admin.host.tasks import HostTask, follow_task, run_detached
+from connserver.admin.host.tasks import HostTask, TaskCancelled, follow_task, run_detached
+from connserver.admin.host.upgrade_turn import WAITING, take_turn
 from connserver.admin.operations import Effect, Progress, ignore, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.cluster.admin_api.status import GetStatus, Status
+from connserver.cluster.admin_api.status import UPGRADE_STEPS, GetStatus, Status
 from connserver.cluster.admin_api.topology import FinishUpgrade
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import OperationRecord
@@ -39,7 +40,7 @@ from connserver.errors import ClusterError
 from connserver.storage.account import own_account
 from connserver.storage.lock import LOCK_FILE, holder, is_locked
 from connserver.supervisor.node_settings import read_settings
-from connserver.supervisor.task_file import running_task
+from connserver.supervisor.task_file import forget_ended_task, read_task, running_task
 
 if TYPE_CHECKING:
     import psutil
@@ -48,6 +49,8 @@ if TYPE_CHECKING:
 
 PROGRAM_VARIABLES: Final = frozenset({"PYTHONHOME", "PYTHONPATH", "VIRTUAL_ENV", "CONNSERVER_CALLED_AS"})
 """Environment variables that belong to one installation of ConnServer."""
+STARTING: Final = "starting"
+"""The step's text until the task's process runs. Only from then on does the upgrade outlive its command."""
 
 
 class UpgradeResult(AdminRecord):
@@ -95,7 +98,7 @@ def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ig
 
     `warn` later receives the messages from reinstalling a systemd service.
     """
-    status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
+    status = call_across_restart(admin, GetStatus())
     running = read_settings(admin.locations.cluster_dir)
     config = on_this_host(admin.config, next(iter(running.values())))
     if status.level > KNOWN:
@@ -134,11 +137,13 @@ def upgrade_host(
     if plan.restart is None:
         for node in plan.nodes:
             rolling.wait_until_ready(node)
+        if (last := read_task(folder := admin.locations.cluster_dir)) and last.record.kind == "upgrade":
+            forget_ended_task(folder)  # if it has failed, that is now repaired
     else:
         if not plan.config.storage.dsn:
             # Any download happens now, while the previous version still serves.
             postgres_programs(own_account(), admin.locations.storage_dir, progress.show)
-        first = OperationRecord("upgrade", listed(plan.nodes), 1, 3, "handing its groups to other nodes")
+        first = OperationRecord("upgrade", listed(plan.nodes), 1, UPGRADE_STEPS, STARTING)
         run_detached(admin, first, upgrade_task, progress=progress)
         status = try_status(admin) or status
     level = admin.call(FinishUpgrade()).level if finish else status.level
@@ -147,6 +152,7 @@ def upgrade_host(
 
 def upgrade_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
     """Restart this host with this version, in the process of a detached task."""
+    task.step(1, WAITING)
     restart_host(admin, plan_upgrade(admin, finish=False, warn=task.say), task)
 
 
@@ -156,15 +162,18 @@ def restart_host(admin: Admin, plan: UpgradePlan, task: HostTask) -> None:
         return
 
     def restart_and_report() -> None:
-        task.step(2, f"restarting with version {release()}")
+        task.step(3, f"restarting with version {release()}")
         restart_supervisor()
-        task.step(3, "catching up, and taking its groups back")
+        task.step(4, "catching up, and taking its groups back")
 
-    rolling = RollingRestart(admin, task.say)
+    rolling = RollingRestart(admin, task.say, task.checkpoint)
     restart: Callable[[], None] = restart_and_report
     # The command line must be read while the previous supervisor exists.
     previous_program = Path(plan.supervisor.cmdline()[0]).with_name("cs-cluster")
-    if serves_without(plan.status, plan.nodes):
+    before = plan.status
+    if serves_without(before, plan.nodes):
+        take_turn(admin, plan.nodes, task)
+        before = try_status(admin) or before
         # One supervisor runs all local nodes, so the calls are nested: every node hands off its primaries
         # before the single restart.
         for node in reversed(plan.nodes):
@@ -172,7 +181,9 @@ def restart_host(admin: Admin, plan: UpgradePlan, task: HostTask) -> None:
     try:
         restart()
         for node in plan.nodes:
-            rolling.wait_until_recovered(plan.status, node)
+            rolling.wait_until_recovered(before, node)
+    except TaskCancelled:
+        raise
     except ClusterError as error:
         local = plan.config.local
         command = [str(previous_program), "--cluster", str(plan.config.file)]

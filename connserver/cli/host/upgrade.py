@@ -79,7 +79,8 @@ def upgrade_command(context: click.Context, yes: bool, only_print: bool, finish:
 def describe_plan(plan: UpgradePlan) -> str:
     """Explain what upgrading this host does."""
     versions = " and ".join(each or "an earlier version" for each in plan.versions)
-    text = f"This host runs version {versions}, and gets {release()}. This restarts {listed(plan.nodes)}"
+    new = f"the installation in {sys.prefix}" if plan.versions == [release()] else release()
+    text = f"This host runs version {versions}, and gets {new}. This restarts {listed(plan.nodes)}"
     if serves_without(plan.status, plan.nodes):
         text += ", and other machines serve meanwhile. Players stay logged in."
     else:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,51 +9,9 @@ import pytest
 from connserver.admin import polling
 from connserver.admin.host import rolling
 from connserver.admin.host.rolling import RollingRestart
-from connserver.cluster.admin_api.status import Alert, WorkerUsage
+from connserver.cluster.admin_api.status import Alert
 from connserver.errors import ClusterError
-from tests.support.admin import FakeAdmin
-from tests.support.status import cluster_status, group_status, process_status, replica_status, route
-
-NODES = ("n1", "n2", "n3")
-
-
-class Host(FakeAdmin):
-    """Three nodes with a worker each, and one group that n1 leads. A node restarts when its settings change.
-
-    `on_restart` can change what `status` shows of it then. `steps`: what happened, in order.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.workers = {name: {"state": "ready", "reason": "", "restarts": 0, "pid": 1} for name in NODES}
-        self.alerts: list[Alert] = []
-        self.group_alerts: dict[str, list[Alert]] = {}  # what each node reports while it leads
-        self.leader = "n1"
-        self.steps: list[str] = []
-        self.on_restart: Callable[[str], None] = lambda node: None
-
-    def restart(self, node: str) -> None:
-        """Restart a node."""
-        self.steps.append(f"{node} restarts")
-        self.workers[node]["restarts"] += 1  # type: ignore[operator]
-        self.on_restart(node)
-
-    def answer(self, command: str, arguments: dict[str, Any]) -> object:
-        if command == "routes":
-            return {"routes": [route(0, node=self.leader)], "version": 1}
-        if command == "failover":
-            self.leader = arguments.get("to") or next(name for name in NODES if name != self.leader)
-            self.steps.append(f"{self.leader} leads")
-            return {"group": 0, "from": "n1", "view": 1}
-        if command == "worker.usage":
-            return WorkerUsage(0, 0, 0, 0, 0, {}, {})
-        assert command == "status"
-        members = [replica_status(name, ready=self.workers[name]["state"] == "ready") for name in NODES]
-        return cluster_status(
-            processes=[process_status(f"w-{name}-0", node=name, **row) for name, row in self.workers.items()],
-            groups=[group_status(0, members=members)],
-            alerts=[*self.alerts, *self.group_alerts.get(self.leader, [])],
-        )
+from tests.unit.connserver.admin.fake_host import NODES, Host
 
 
 @pytest.fixture
@@ -112,6 +69,21 @@ def test_an_alert_about_different_settings_does_not_count(host: Host) -> None:
     host.on_restart = lambda node: host.alerts.append(alert)
     restart(host, "n1")
     assert host.steps == ["n2 leads", "n1 restarts", "n1 leads"]
+
+
+def test_a_group_that_has_returned_by_itself_is_not_moved_again(host: Host) -> None:
+    host.on_restart = lambda node: setattr(host, "leader", node)
+    restart(host, "n1")
+    assert host.steps == ["n2 leads", "n1 restarts"]
+
+
+def test_the_alert_of_an_operation_that_waits_for_this_node_does_not_count(host: Host) -> None:
+    alert = Alert(
+        "", "warning", "the upgrade of n1 has not finished", "operation:upgrade", "operation-blocked"
+    )
+    host.on_restart = lambda node: host.alerts.append(alert)
+    restart(host, "n1")
+    assert host.leader == "n1"
 
 
 def test_no_node_restarts_while_another_replica_is_stale(host: Host) -> None:

@@ -11,12 +11,14 @@ from pathlib import Path
 import pytest
 
 from connserver.admin.client import Admin
+from connserver.admin.host import tasks
+from connserver.admin.host.down import stop_host
 from connserver.admin.host.tasks import HostTask, follow_task, run_detached
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.messages import OperationRecord
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.errors import ClusterError
-from connserver.supervisor.task_file import forget_ended_task, read_task, running_task
+from connserver.supervisor.task_file import forget_ended_task, is_task_running, read_task, running_task
 from tests.support.source_tree import ROOT
 
 FIRST = OperationRecord("upgrade", "n1", 1, 3, "starting")
@@ -104,6 +106,23 @@ def test_a_failure_that_nobody_watched_is_reported_until_the_next_start(
         admin.call(GetStatus())
     forget_ended_task(folder)
     assert read_task(folder) is None
+
+
+def test_down_ends_an_upgrade_which_would_start_the_host_again(
+    admin: Admin, pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def continue_task(folder: Path) -> bool:
+        os.write(pipe[0], b"continue\n")
+        return is_task_running(folder)
+
+    folder = admin.locations.cluster_dir
+    monkeypatch.setattr(tasks, "is_task_running", continue_task)
+    assert stop_host(admin).stopped and not is_task_running(folder)
+    with pytest.raises(ClusterError, match="`cs-cluster down` has ended the operation"):
+        follow_task(folder, output := Output())
+    assert output.lines[-1] == "step 1"
+    with HostTask(folder, FIRST) as task:
+        task.step(2, "the next task is not cancelled")
 
 
 def test_a_killed_task_blocks_no_other(admin: Admin, pipe: tuple[int, int]) -> None:

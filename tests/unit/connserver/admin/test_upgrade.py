@@ -6,67 +6,19 @@ import os
 import sys
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
 from connserver.admin.host import upgrade
 from connserver.admin.host.tasks import HostTask
 from connserver.cli.host.upgrade import describe_plan, next_step
-from connserver.cluster.admin_api.status import Status
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import OperationRecord
 from connserver.cluster.release import release
 from connserver.config import ClusterConfig, LocalConfig, StorageConfig
 from connserver.errors import ClusterError
 from tests.support.admin import FakeAdmin
-from tests.support.status import cluster_status, gateway_status, group_status, node_status
-
-NODES = ("n1", "n2", "n3")
-
-
-class Supervisor:
-    """A process as `psutil` shows it."""
-
-    pid = 7
-
-    def __init__(self, *words: str, **variables: str) -> None:
-        self._words, self._variables = words, variables
-
-    def cmdline(self) -> list[str]:
-        return ["/opt/old/bin/python", *self._words]
-
-    def environ(self) -> dict[str, str]:
-        return self._variables
-
-    def username(self) -> str:
-        return "games"
-
-    def uids(self) -> Any:
-        return SimpleNamespace(effective=os.geteuid())
-
-
-def status(*versions: str, replicas: tuple[str, ...] = NODES, gateway: str = "") -> Status:
-    """Return a status with nodes of these versions, one group, and a gateway of n1."""
-    return cluster_status(
-        nodes=[node_status(name, version=each) for name, each in zip(NODES, versions, strict=False)],
-        groups=[group_status(0, replicas)],
-        gateways=[gateway_status("gw-there", version=gateway or release())],
-    )
-
-
-def plan(supervisor: Any, config: ClusterConfig | None = None) -> upgrade.UpgradePlan:
-    """Return the plan for a single-node cluster."""
-    return upgrade.UpgradePlan(
-        config=config or ClusterConfig(),
-        status=status(replicas=("n1",)),
-        supervisor=supervisor,
-        nodes=["n1"],
-        versions=["1"],
-        is_outdated=True,
-        restart=lambda: None,
-    )
+from tests.unit.connserver.admin.fake_host import Supervisor, plan, status
 
 
 def test_the_others_serve_if_they_have_a_majority_of_each_group() -> None:
@@ -92,6 +44,12 @@ def test_a_version_that_was_installed_over_the_running_one_is_noticed() -> None:
     over.cmdline = lambda: [sys.executable]  # type: ignore[method-assign]
     assert "Install the next version into" not in describe_plan(plan(beside))
     assert "Install the next version into" in describe_plan(plan(over))
+
+
+def test_another_installation_of_the_same_version_is_named() -> None:
+    assert f"gets the installation in {sys.prefix}." in describe_plan(
+        replace(plan(Supervisor()), versions=[release()])
+    )
 
 
 def test_only_what_was_started_in_the_background_is_restarted(
