@@ -33,7 +33,7 @@ from connserver.errors import (
 )
 from connserver.protocol.ids import Groups, named_id
 from connserver.storage.lock import LOCK_FILE, holder, is_locked
-from connserver.supervisor.task_file import describe_failure, is_task_running, running_task
+from connserver.supervisor.task_file import describe_failure, is_task_running, read_task, running_task
 from connserver.transport import sockets
 
 if TYPE_CHECKING:
@@ -280,10 +280,13 @@ def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
     try:
         supervisor = holder(folder / LOCK_FILE)
     except ClusterError:
-        failure = describe_failure(folder)
+        failure, task = describe_failure(folder), read_task(folder)
+        remedy = f"start it with `cs-cluster up {shlex.quote(str(config.file))}`"
+        if failure and task is not None and task.record.kind == "restore":  # `up` would start an empty world
+            remedy = "repeat the command that restores its backup"
         return (
             f"the cluster {name!r} does not run on this host (no process listens in {locations.run_dir()}); "
-            f"start it with `cs-cluster up {shlex.quote(str(config.file))}`{failure and '. '}{failure}"
+            f"{remedy}{failure and '. '}{failure}"
         )
     return (
         f"the cluster {name!r} is starting or stopping: its supervisor (pid {supervisor.pid}) runs, but none "

@@ -125,6 +125,16 @@ def test_down_ends_an_upgrade_which_would_start_the_host_again(
         task.step(2, "the next task is not cancelled")
 
 
+def test_an_interrupted_restore_is_to_be_repeated_rather_than_started_empty(admin: Admin) -> None:
+    first = OperationRecord("restore", "world.backup", 1, 2, "loading")
+    with pytest.raises(KeyboardInterrupt), HostTask(admin.locations.cluster_dir, first):
+        raise KeyboardInterrupt
+    with pytest.raises(
+        ClusterError, match=r"\); repeat the command that restores its backup\. The operation"
+    ):
+        admin.call(GetStatus())
+
+
 def test_a_killed_task_blocks_no_other(admin: Admin, pipe: tuple[int, int]) -> None:
     folder = admin.locations.cluster_dir
     os.kill(pipe[1], signal.SIGKILL)
