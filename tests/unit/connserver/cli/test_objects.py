@@ -28,7 +28,7 @@ class Cluster(FakeAdmin):
         if command == "object.list":
             page = int(arguments.get("after") or "0", 16) + 1
             rows = [self.answer("object.get", {})] if page == 3 else []
-            return {"rows": rows, "next": format_oid(page)}
+            return {"objects": rows, "next": format_oid(page)}
         self.is_deleted = True
         return {}
 
