@@ -63,6 +63,8 @@ class Rollout:
         self._complete_at: float | None = None
         """When this node became fully operational again after its restart."""
         self._tried_at: dict[int, float] = {}
+        self._servable: set[int] = set()
+        """The groups that this node's workers could take over. Players would wait for one that is loading."""
         self._begun_at = self._restarted_at = float("-inf")
 
     def on_heartbeat(self, peer: str, heartbeat: Heartbeat) -> None:
@@ -117,8 +119,9 @@ class Rollout:
         if self.phase is RestartPhase.RESTARTING:
             groups = self._leads(routes)
         elif self.phase is RestartPhase.RETURNING and self._complete_at is not None:
+            wanted = self.led & self._servable
             groups = [
-                row.group for row in self._shared(routes) if row.group in self.led and row.node != self._node
+                row.group for row in self._shared(routes) if row.group in wanted and row.node != self._node
             ]
         else:
             return []
@@ -146,6 +149,8 @@ class Rollout:
         return [name for name in cluster.states if name != self._node]
 
     def _return(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> None:
+        own = cluster.current(self._node)
+        self._servable = {row.group for row in own.positions if row.ready} if own is not None else set()
         if unready_reason(cluster, self._node):
             self._complete_at = None
             return

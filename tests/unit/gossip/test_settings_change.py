@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
-from gossip.settings.rollout import RestartPhase
+from gossip.settings.rollout import RestartPhase, Rollout
 from tests.unit.gossip.settings_mesh import NEW, OLD, OTHER, SettingsMesh, file, settled
 
 pytestmark = pytest.mark.slow
@@ -191,6 +192,19 @@ def test_a_node_with_an_empty_folder_gets_the_settings_of_the_others() -> None:
     mesh.down("n2")
     mesh.pass_time(20.0)
     assert mesh.running["n2"] == NEW and mesh.numbers() == {2}
+
+
+def test_a_restarted_node_does_not_ask_for_a_group_that_its_worker_is_loading() -> None:
+    """Until it hears from the others, it cannot tell that from a group that no node can serve."""
+    position, rollout = Mock(group=0, ready=False), Rollout("n1", [0])
+    cluster = Mock(states={"n1": "alive"}, processes=[Mock(node="n1", role="worker")])
+    cluster.current.return_value.positions = [position]
+    cluster.placement.groups_of.return_value = frozenset([0])
+    routes = [Mock(group=0, node="n2", replicas=NAMES)]
+    for is_ready, requested in ((False, []), (True, [0])):
+        position.ready = is_ready
+        rollout._return(cluster, routes, 0.0)
+        assert rollout.to_move(routes, 0.0) == requested
 
 
 def test_one_node_restarts_alone() -> None:
