@@ -23,6 +23,7 @@ from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
 from partition.objects.kinds import Kinds
+from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
 from partition.promotion import ActivePrimary
 from partition.serving.backup import Backup
@@ -58,7 +59,9 @@ class PluginCommands:
         reply: Callable[[AdminReply], None],
         refused: Callable[[str], None],
         changed: Callable[[], None],
+        memory: MemoryLimit | None = None,
     ) -> None:
+        self._memory = memory
         self._loop = loop
         self._versions = versions
         self._backup = backup
@@ -129,7 +132,7 @@ class PluginCommands:
                 self._reply(AdminReply(message.number, request.encode_result(plan.describe()), ""))
                 return
             new = await asyncio.to_thread(self._versions.prepare, plan)
-            await self._read_indexes(new.table.kinds)
+            await self._read_indexes(new.table.kinds, self._memory)
             active = self._active()
             if active is None:
                 raise Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}")
@@ -147,11 +150,19 @@ class PluginCommands:
             if backup is not None:
                 backup.store.drop_unused_indexes()
 
-    async def _read_indexes(self, kinds: Kinds) -> None:
-        """Build new indexes in small steps, so that the first lookup does not block the worker."""
+    async def _read_indexes(self, kinds: Kinds, memory: MemoryLimit | None = None) -> None:
+        """Build new indexes in small steps, so that the first lookup does not block the worker.
+
+        With `memory`, raises PluginLoadError if they do not fit, before an allocation can fail.
+        """
         while (backup := self._backup()) is not None and backup.store.read_indexes(
             kinds, INDEX_BATCH_OBJECTS
         ):
+            if memory is not None and memory.is_nearly_exhausted():
+                raise PluginLoadError(
+                    f"the plugin's new indexes do not fit into the worker's {memory.limit >> 20} MiB; raise "
+                    "`worker_memory_mb` in `[limits]` and run `cs-cluster apply` first; nothing was changed"
+                )
             await asyncio.sleep(0)
 
     async def _plan(self, change: PluginChange, *, only_check: bool) -> PlannedChange:

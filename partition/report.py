@@ -44,7 +44,7 @@ def report(
         primary.group.scheduler.periodic_tasks.slow() + primary.group.worlds.ticks.slow() if primary else []
     )
     limit_mb = memory.limit >> 20 if memory else 0
-    full_mb = limit_mb if memory and memory.is_reached else 0
+    full_mb = limit_mb if memory and memory.is_full(backup.store.size if backup else 0) else 0
 
     return WorkerReport(
         group=group,

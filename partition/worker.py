@@ -177,6 +177,7 @@ class Worker:
             reply=self._reply,
             refused=lambda why: self._stop(f"the group's plugins cannot be loaded: {why}", RESTART_STATUS),
             changed=lambda: self._gossip.report_now(),
+            memory=self._memory,
         )
         self._attachment = Attachment(self._group, os.getpid(), self._listener.endpoint)
         self._gossip = WorkerGossipLink(

@@ -73,6 +73,15 @@ class KindIndex:
         self._untrimmed: dict[str, list[Any] | None] = {}
         """Field → its values that may list objects outside `_partitions`; None means all."""
 
+    def fits(self, kind: Kind) -> bool:
+        """Whether another version of the kind would list all objects under the same values."""
+        own = self.kind
+        return kind.cls is own.cls or (
+            (kind.schema, kind.index, kind.unique) == (own.schema, own.index, own.unique)
+            and all(kind.fields[name].default == own.fields[name].default for name in self.fields)
+            and self._images.counts(kind.name).keys() <= {kind.schema}  # its migrations may differ
+        )
+
     # --- changes ---
 
     def update(self, former: Image | None, image: Image, live: Object | None) -> None:

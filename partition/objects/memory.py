@@ -62,6 +62,21 @@ class MemoryLimit:
         """Whether only the reserve is left, or a call was refused and memory is still near the limit."""
         return self._has_refused or self._used > self.limit - self._reserve
 
+    def is_full(self, stored: int) -> bool:
+        """Whether the limit is reached, and neither deletions nor a split have made room for objects.
+
+        `stored` is the total size of all images.
+        """
+        return not self._has_freed(stored) and self.is_reached
+
+    def _has_freed(self, stored: int) -> bool:
+        self._largest = max(self._largest, stored)
+        return self._largest - stored > self._reserve // 8 and self.limit - self._used > self._reserve // 2
+
+    def is_nearly_exhausted(self) -> bool:
+        """Measure, and return whether half of the reserve is gone, so that optional work must stop."""
+        return self.limit - self.measure() < self._reserve // 2
+
     @property
     def is_near(self) -> bool:
         """Whether less than twice the reserve is left."""
@@ -80,13 +95,10 @@ class MemoryLimit:
 
         `stored` is the total size of all images.
         """
-        self._largest = max(self._largest, stored)
         if abs(stored - self._measured_at) > self._reserve // MEASURE_SHARE:
             self._measured_at = stored
             self.measure()
-        rest = self.limit - self._used
-        has_freed = self._largest - stored > self._reserve // 8
-        return rest > self._reserve or (has_freed and rest > self._reserve // 2)
+        return self._has_freed(stored) or self.limit - self._used > self._reserve
 
     def require_room(self, stored: int, what: str) -> None:
         """Raise MemoryLimitReached unless `has_room`. `what` names the data that the server would store."""

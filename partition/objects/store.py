@@ -66,7 +66,9 @@ class Store:
         self._idle: set[int] = set()
         """The live objects that have not been used since `mark_idle`."""
         self._id_ranges: dict[int, IdRange] = {}
-        self._indexes: dict[type[Object], KindIndex] = {}
+        self._indexes: list[KindIndex] = []
+        """The indexes of the bound kinds, and those that are being built for the next ones."""
+        self._bound_indexes: dict[type[Object], KindIndex] = {}
         self._kinds = Kinds()
         self._unread_transients: dict[int, TransientValues] = {}
         """Transient fields from snapshots or from former plugins, for objects that were not read since."""
@@ -199,7 +201,7 @@ class Store:
             self._id_ranges = {
                 number: ids for number, ids in self._id_ranges.items() if first <= number <= last
             }
-            for index in self._indexes.values():
+            for index in self._indexes:
                 index.keep(first, last)
         return removed
 
@@ -249,7 +251,7 @@ class Store:
             self._unread_transients.pop(oid, None)
         elif live is not None:
             self._live[oid] = live
-        for index in self._indexes.values():
+        for index in self._indexes:
             if image.kind in index.stored_as or (former is not None and former.kind in index.stored_as):
                 index.update(former, image, live)
 
@@ -258,7 +260,7 @@ class Store:
     def bind(self, kinds: Kinds) -> list[str]:
         """Switch to these kinds. Objects are reloaded from their images, and keep their transient fields.
 
-        Returns a message for each transient field that had to be reset. Indexes of unchanged classes are
+        Returns a message for each transient field that had to be reset. Indexes that still fit are
         kept. Values that need a conversion are left for `outdated_transients` and `take_converted`.
         """
         if kinds is self._kinds:
@@ -479,31 +481,32 @@ class Store:
 
     def index(self, kind: Kind) -> KindIndex:
         """The index of a bound kind."""
-        return self._indexes[kind.cls]
+        return self._bound_indexes[kind.cls]
 
     def read_indexes(self, kinds: Kinds, count: int) -> bool:
         """Index up to `count` more objects of these kinds, ahead of `bind`. Returns whether any remain."""
-        for kind in kinds.indexed():
-            index = self._indexes[kind.cls] = self._index_of(kind, kinds)
-            if index.read(count):
-                return True
-        return False
+        return any(self._index_of(kind, kinds).read(count) for kind in kinds.indexed())
 
     def drop_unused_indexes(self) -> None:
         """Drop the indexes of kinds that are not bound."""
-        self._indexes = {kind.cls: self._index_of(kind, self._kinds) for kind in self._kinds.indexed()}
+        self._bound_indexes = {}
+        for kind in self._kinds.indexed():
+            index = self._bound_indexes[kind.cls] = self._index_of(kind, self._kinds)
+            index.kind = kind
+        self._indexes = list(self._bound_indexes.values())
 
     def _index_of(self, kind: Kind, kinds: Kinds) -> KindIndex:
+        """Return the index for a kind. A reload keeps it if possible, because building one takes long."""
         stored_as = _stored_as(kind, kinds)
-        index = self._indexes.get(kind.cls)
-        if index is None or index.stored_as != stored_as:
-            return KindIndex(kind, stored_as, self._images)
-        index.kind = kind
-        return index
+        fitting = [index for index in self._indexes if index.stored_as == stored_as and index.fits(kind)]
+        if not fitting:
+            fitting.append(KindIndex(kind, stored_as, self._images))
+            self._indexes += fitting
+        return fitting[0]
 
     def trim_indexes(self, count: int) -> bool:
         """Free up to `count` index entries that `keep` has made obsolete. Returns whether any remain."""
-        return any(index.trim(count) for index in self._indexes.values())
+        return any(index.trim(count) for index in self._indexes)
 
     # --- ids ---
 
@@ -564,7 +567,7 @@ class Store:
     def check_invariants(self) -> None:
         """Assert that the indexes and live objects agree with the images."""
         self._images.check_invariants()
-        for index in self._indexes.values():
+        for index in self._indexes:
             index.check_invariants()
         for partition, id_range in self._id_ranges.items():
             assert FIRST_LOCAL <= id_range.next <= id_range.end, partition

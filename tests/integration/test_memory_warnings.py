@@ -75,7 +75,7 @@ def test_an_empty_or_unreachable_database_is_no_warning(
         assert memory_warnings(replace(config, storage=StorageConfig(dsn=dsn))) == []
 
 
-@pytest.mark.parametrize(("packed_mb", "effect"), [(90, ""), (100, "little room"), (130, "are rejected")])
+@pytest.mark.parametrize(("packed_mb", "effect"), [(90, ""), (100, "no room"), (130, "are rejected")])
 def test_the_warnings_begin_where_the_alerts_would(packed_mb: int, effect: str) -> None:
     warnings = list(limit_warnings({0: GroupSize(1, packed_mb * MIB)}, 256 * MIB))
     assert [effect in warning for warning in warnings] == [True] * bool(effect)

@@ -47,9 +47,9 @@ def limit_warnings(sizes: Mapping[int, GroupSize], limit: int) -> Iterator[str]:
         if needed > limit:
             effect = "its workers cannot start"
         elif needed > limit - reserve:
-            effect = "calls that store more data are rejected"
+            effect = "its workers may not start, and calls that store more data are rejected"
         elif needed > limit - 2 * reserve:
-            effect = "it has little room to grow"
+            effect = "it has little or no room to grow"
         else:
             continue
         yield (

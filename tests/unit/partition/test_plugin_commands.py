@@ -16,6 +16,8 @@ from connserver.cluster.messages import AdminReply, AdminRequest, Entry, Image
 from connserver.config import load_cluster
 from connserver.errors import ClusterError
 from connserver.plugin.package import pack
+from partition import plugin_commands
+from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
 from partition.plugin_commands import PluginCommands
 from partition.promotion import promote
@@ -60,6 +62,7 @@ class Primary:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self.memory: MemoryLimit | None = None
         plugin_folder(folder / "hockey", "hockey", FIRST_VERSION)
         (folder / "cluster.toml").write_text(
             '[cluster]\nname = "test"\n[[nodes]]\nname = "n1"\n[[plugins]]\npath = "hockey"\n'
@@ -109,6 +112,7 @@ class Primary:
             reply=reply.set_result,
             refused=Mock(),
             changed=Mock(),
+            memory=self.memory,
         )
         commands.execute(request)
         return await reply
@@ -197,3 +201,17 @@ def test_the_dry_run_reports_a_field_whose_values_do_not_fit(tmp_path: Path) -> 
         FIRST_VERSION.replace("dict[str, int]", "dict[str, str]"), CheckPluginChange.command.name
     )
     assert [(reset["kind"], reset["field"]) for reset in reply.result["resets"]] == [("rink", "pucks")]
+
+
+def test_an_index_that_exceeds_the_memory_limit_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(plugin_commands, "INDEX_BATCH_OBJECTS", 0)
+    primary = Primary(tmp_path)
+    primary.memory = MemoryLimit(256 << 20, lambda: 250 << 20, "group 0")
+    indexed = FIRST_VERSION.replace('room("rink")', 'room("rink", index=["goals"])')
+    reply = primary.reload(
+        indexed.replace("        pucks: dict", "        goals: int = 0\n        pucks: dict")
+    )
+    assert "indexes do not fit into the worker's 256 MiB" in reply.error
+    assert not primary.reload(f"{FIRST_VERSION}    # other code").error

@@ -150,3 +150,11 @@ def test_live_objects_are_read_again_after_they_were_dropped() -> None:
     assert stage.store.live(ANN) is not None
     stage.ok("stage.take")
     assert stage.stored()["bag"] == ["sword", "sword"]
+
+
+def test_a_worker_is_not_full_once_objects_are_gone_although_it_keeps_their_memory() -> None:
+    machine = Machine()
+    machine.use(230)
+    assert machine.memory.is_full(60 * MIB)
+    assert not machine.memory.is_full(30 * MIB) and machine.memory.is_near
+    assert machine.memory.is_full(60 * MIB)

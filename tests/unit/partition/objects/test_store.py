@@ -155,6 +155,29 @@ def test_indexes_are_kept_when_other_plugins_change(store: Store) -> None:
     store.check_invariants()
 
 
+@pytest.mark.parametrize("change", ["code", "default", "fields", "objects to migrate"])
+def test_a_reload_keeps_an_index_only_if_it_still_fits(store: Store, change: str) -> None:
+    store.load([image(1, colour="red"), image(2)])
+    if change == "objects to migrate":
+        store.put(Image(oid(3), "pet", 2, msgpack.packb({})))
+    index, newer = store.index(PET), Plugin("stage", version="2")
+    default = "white" if change == "default" else "grey"
+
+    @newer.kind("pet", index=["colour"], unique=[] if change == "fields" else ["name"])
+    class Pet2(Object):
+        colour: str = default
+        name: str | None = None
+
+    kinds = assemble([newer]).kinds
+    store.read_indexes(kinds, 1)
+    store.put(image(4))
+    store.bind(kinds)
+    reloaded = store.index(kinds.by_name["pet"])
+    assert (reloaded is index) == (change == "code")
+    assert reloaded.holders("colour", default, 3) == {oid(2), oid(4)}
+    store.check_invariants()
+
+
 def test_changes_on_a_backup_leave_little_to_the_first_lookup(store: Store) -> None:
     for number in range(5_000):
         store.put(image(number, colour="red"))
