@@ -27,6 +27,8 @@ MARGIN_SHARE: Final = 128
 """A group fits if it leaves the limit divided by this. Admission control leaves a running worker more."""
 MIN_HOST_FREE_BYTES: Final = 48 << 20
 """A growing worker gives up when the host has less than this left."""
+HOST_CHECK_BYTES: Final = 4 << 20
+"""The host's free memory is read after this much growth, because that takes a millisecond."""
 LARGE_BYTES: Final = 64 << 20
 """After this much growth, the group's size is read from the archive. Small groups cost no query."""
 
@@ -49,7 +51,7 @@ class LoadGuard:
         self._access = access
         self._group = group
         self._limit = limit
-        self._initial = self._peak = system.used_memory()
+        self._initial = self._peak = self._host_checked_at = system.used_memory()
         self._size = GroupSize(0, 0)
         self._estimating: asyncio.Future[GroupSize | None] | None = None
         if limit:
@@ -81,6 +83,9 @@ class LoadGuard:
         if self._estimating is None:
             self._estimating = self._loop.run_in_executor(None, self._read_size)
             self._estimating.add_done_callback(self._estimated)
+        if used - self._host_checked_at < HOST_CHECK_BYTES:
+            return
+        self._host_checked_at = used
         free, total, scope = usable_memory()
         if free < MIN_HOST_FREE_BYTES:
             self._give_up(HOST_MEMORY_STATUS, over_host(self._group, self._size.memory, total, scope))

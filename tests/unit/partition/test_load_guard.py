@@ -112,7 +112,7 @@ def test_a_growing_worker_yields_before_the_oom_killer_acts(process: Process) ->
     with pytest.raises(
         Exit, match=f"^{HOST_MEMORY_STATUS}: .* about 1,230 MiB, .* 2,048 MiB that this machine"
     ):
-        process.grow_to(901)
+        process.grow_to(904)
     assert process.kernel_limits == []
 
 
