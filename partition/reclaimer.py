@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from partition.serving.backup import Backup
 
-IDLE_S = 30.0
+IDLE_S = 20.0
 """A live object that is not used for this long is dropped, at the latest after twice this time."""
 
 STEP_OBJECTS = 1_000
