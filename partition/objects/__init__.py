@@ -1,6 +1,6 @@
 """The objects of a partition group: in memory, as stored images, and in transactions.
 
-* `store` holds all objects, and `indexes` finds them by the value of a field.
+* `store` holds all objects, packed in `image_tables`, and `indexes` finds them by the value of a field.
 * `kinds` and `fields` convert between a plugin's classes and images. `invisible` preserves data that is no
   longer declared, and `conversion` carries transient fields over to another version of a plugin.
 * `transaction` changes objects for one callback. `drafts` detects what has changed by comparing lists and

@@ -182,9 +182,8 @@ class Store:
 
     def fixed(self, partition: int) -> list[Image]:
         """Return the system objects of a partition that have fixed ids rather than allocated ones."""
-        oids = self._images.ids_in(
-            [kind for kind in self._images.kinds() if kind.startswith(SYSTEM)], partition
-        )
+        kinds = [kind for kind in self._images.kinds() if kind.startswith(SYSTEM)]
+        oids = self._images.ids_in(kinds, partition)
         return [self._images[oid] for oid in sorted(oids) if 0 < local_of(oid) < FIRST_LOCAL]
 
     def keep(self, first: int, last: int) -> ImageSnapshot:
@@ -260,17 +259,17 @@ class Store:
     def bind(self, kinds: Kinds) -> list[str]:
         """Switch to these kinds. Objects are reloaded from their images, and keep their transient fields.
 
-        Returns a message for each transient field that had to be reset. Indexes that still fit are
-        kept. Values that need a conversion are left for `outdated_transients` and `take_converted`.
+        Returns a message for each transient field that had to be reset. Indexes that still fit are kept.
+        Values that need a conversion are left for `outdated_transients` and `take_converted`.
         """
         if kinds is self._kinds:
             return []
         carried_over = dict(self._transients_to_keep(kinds))
-        # Objects whose transient fields have their defaults lose nothing, so players need not wait for them.
+        # Players wait for this, so objects that have no transient values to check or save are loaded later.
         with_values = [
             oid
             for oid in sorted(carried_over.keys() & self._live.keys())
-            if not (self._has_transients(self._live[oid]) and self.has_default_transients(oid))
+            if not (self._has_transients(self._live[oid]) and self._can_drop(oid))
         ]
         self._kinds = kinds
         self._suspect_images = dict.fromkeys(self._suspect_images)
@@ -339,26 +338,25 @@ class Store:
             return False
         for _ in range(min(count, len(self._idle))):
             oid = self._idle.pop()
-            if oid in self._live and self.size_of(oid) <= IDLE_OBJECT_BYTES:
-                self._drop(oid)
+            if oid in self._live and self.size_of(oid) <= IDLE_OBJECT_BYTES and self._can_drop(oid):
+                del self._live[oid]
         if not self._idle:
             self._live = dict(self._live)  # a dictionary never shrinks by itself
         return bool(self._idle)
 
     def drop_live(self) -> None:
         """Drop all live objects that can be loaded again. Must not be called during a callback."""
-        for oid in list(self._live):
-            self._drop(oid)
+        for oid in list(filter(self._can_drop, self._live)):
+            del self._live[oid]
 
-    def _drop(self, oid: int) -> None:
-        """Drop a live object, unless it has transient values or the group refers to the instance."""
+    def _can_drop(self, oid: int) -> bool:
+        """Whether a live object has nothing but its image, and the group does not refer to the instance."""
         live = self._live[oid]
         kind = self._kinds.by_class.get(type(live))
-        if kind is not None and kind.transients:
-            is_unsaved = oid in self.unsaved_transients.get(oid >> 48, ()) or oid in self.unsaved_entries
-            if is_unsaved or kind.fast or isinstance(live, Entity) or not self.has_default_transients(oid):
-                return
-        del self._live[oid]
+        if kind is None or not kind.transients:
+            return True
+        is_unsaved = oid in self.unsaved_transients.get(oid >> 48, ()) or oid in self.unsaved_entries
+        return not (is_unsaved or kind.fast or isinstance(live, Entity)) and self.has_default_transients(oid)
 
     def _has_transients(self, live: Object) -> bool:
         kind = self._kinds.by_class.get(type(live))

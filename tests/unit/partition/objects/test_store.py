@@ -326,6 +326,14 @@ def test_an_idle_object_stays_live_for_its_transient_values(store: Store) -> Non
     assert store.transients_of(oid(2)) == (calmed, {"mood": 0}), "its snapshot still has the former mood"
 
 
+def test_a_return_to_the_default_can_still_be_saved_after_a_reload(store: Store) -> None:
+    store.put(image(1))
+    store.live(oid(1))
+    store.transients_changed(oid(1), {"mood": None})
+    store.bind(Kinds.of(TABLE.kinds.by_class.values()))
+    assert dict(store.transients()) == {oid(1): {"mood": 0}}
+
+
 def test_an_interrupted_reservation_of_ids_is_undone(store: Store) -> None:
     mark = store.mark_ids(3)
     store.take_ids(3)
