@@ -509,6 +509,7 @@ class Worker:
         self._gossip.send(reply)
 
     def _report(self) -> WorkerReport:
+        self._state.reclaimer.check_growth()
         if self._memory is not None:
             self._memory.measure()
             if self._memory.must_free() and self._state.backup is not None:

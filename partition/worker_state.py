@@ -78,7 +78,7 @@ class WorkerState:
         self._required = (0, 0)
         self._view = 0
         self._task: asyncio.Task[None] | None = None
-        self._reclaimer = Reclaimer(loop, lambda: self.backup)
+        self.reclaimer = Reclaimer(loop, lambda: self.backup)
         self._loader = StateLoader(
             loop,
             context,
@@ -239,7 +239,7 @@ class WorkerState:
         """Stop the archiver. A primary flushes it first, unless `quickly`: the other replicas have the data
         too.
         """
-        self._reclaimer.stop()
+        self.reclaimer.stop()
         if self._task is not None:
             self._task.cancel()
         if self.archiver is None:

@@ -328,6 +328,11 @@ class Store:
         del self._unread_transients[oid]
         return conversion
 
+    @property
+    def live_count(self) -> int:
+        """The number of live objects."""
+        return len(self._live)
+
     def mark_idle(self) -> None:
         """Count all live objects as idle until they are next used."""
         self._idle = set(self._live)

@@ -3,9 +3,11 @@
 import sys
 
 import msgpack
+import pytest
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import object_id
+from partition import reclaimer
 from partition.objects.store import FIRST_LOCAL, Store
 from partition.reclaimer import IDLE_S, STEP_OBJECTS, Reclaimer
 from partition.serving.backup import Backup
@@ -33,6 +35,16 @@ def test_objects_are_dropped_after_a_whole_pass_without_use() -> None:
     assert store.live(oid(7)) is objects[7]
     loop.run(IDLE_S)
     assert [at for at in range(COUNT) if store.live(oid(at)) is objects[at]] == [7]
+
+
+def test_a_scan_does_not_leave_all_objects_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reclaimer, "BURST_OBJECTS", 100)
+    loop, backup = started()
+    passes, busy = Reclaimer(loop, lambda: backup), backup.store.live(oid(0))
+    for at in range(COUNT):
+        backup.store.live(oid(at))
+        assert backup.store.live(oid(0)) is busy and backup.store.live_count <= 202
+        passes.check_growth()
 
 
 def test_objects_of_another_group_are_freed_once_the_archive_has_them() -> None:
