@@ -316,9 +316,9 @@ CLIENT_RESUME_BYTES = 3_072
 """Rooms in one `session.resume`, as JSON: before login a gateway may accept only 4 KiB. For further rooms all
 events since the join are sent again, and the client drops those it has."""
 CLIENT_BACKOFF_S = Backoff(0.05, 5.0)
-"""Backoff before a client library tries the next gateway. Jitter is applied, so that the clients of a failed
-gateway do not all reconnect at once. It grows once per round of all addresses, so that addresses at which
-nothing listens do not multiply the pause while the only live gateway restarts.
+"""Backoff of a client library after all its gateways have failed. Jitter is applied, so that the clients of a
+failed gateway do not all reconnect at once. Between two addresses it pauses only for the shortest delay, so
+that those at which nothing listens do not multiply the wait while the only live gateway restarts.
 """
 CLIENT_SILENCE_S = 4.5
 """How long a gateway may be silent while a client library waits for it. This allows for TCP retransmissions.

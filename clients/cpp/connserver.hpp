@@ -2071,9 +2071,10 @@ class Client final : public Shared {
     }
     address_++;
     const int addresses = static_cast<int>(gateways.size());
-    const int longest = std::min(detail::LONGEST_PAUSE_MS, detail::FIRST_PAUSE_MS << (failures_ / addresses));
+    const int rounds = (failures_ + 1) % addresses ? 0 : failures_ / addresses;
+    const int longest = std::min(detail::LONGEST_PAUSE_MS, detail::FIRST_PAUSE_MS << rounds);
     next_at_ = now_ + std::max<Ms>(wait_ms, detail::random() % longest);
-    failures_ = std::min(failures_ + 1, 20 * addresses);
+    if (++failures_ >= 21 * addresses) failures_ -= addresses;
     set_state(State::waiting);
   }
 

@@ -338,8 +338,9 @@ class Machine:
                     if now - self._ready_since >= CLIENT_BACKOFF_S.longest:
                         self._failures = 0
                     self._out.append(StateChanged(State.WAITING))
-                delay_s = CLIENT_BACKOFF_S.delay(1 + self._failures // self._address_count)
                 self._failures += 1
+                rounds, tried = divmod(self._failures, self._address_count)
+                delay_s = CLIENT_BACKOFF_S.delay(1 if tried else rounds)
                 self._address = (self._address + 1) % self._address_count
                 self._wake_at = now + max(wait_s, delay_s * self._random())
 

@@ -295,7 +295,8 @@ export class Client extends Shares {
     }
     this.#setState("waiting");
     this.#urls.push(this.#urls.shift());
-    const longest = min(5000, 50 * 2 ** (this.#failures++ / this.#urls.length | 0));
+    const rounds = ++this.#failures / this.#urls.length;
+    const longest = rounds % 1 ? 50 : min(5000, 25 * 2 ** rounds);
     this.#setTimer(max(waitMs, longest * Math.random()), () => this.#connect());
   }
 

@@ -154,7 +154,7 @@ namespace ConnServer
             }
             Disconnect();
             address++;
-            int rounds = failures / gateways.Length;
+            int rounds = (failures + 1) % gateways.Length == 0 ? failures / gateways.Length : 0;
             double pause = Math.Min(LongestPauseMs, FirstPauseMs * Math.Pow(2, rounds)) * random.NextDouble();
             connectAt = now + Math.Max(waitMs, (long)pause);
             failures++;

@@ -152,7 +152,7 @@ test("the pause before a reconnect doubles once all addresses have failed", asyn
     await settle();
     elapsedMs += 50;
   }
-  assert.deepEqual(attempts, [0, 50, 100, 150, 250, 350, 450, 650]);
+  assert.deepEqual(attempts, [0, 50, 100, 150, 200, 250, 350, 400]);
   context.mock.timers.tick(60_000);
   await opened;
 });

@@ -206,7 +206,8 @@ func _lost(reason: String, close_code := 0, wait_ms := 0) -> void:
 		if now - _ready_since >= LONGEST_PAUSE_MS:
 			_failures = 0
 	_address += 1
-	var rounds := floorf(float(_failures) / _client.gateways.size())
+	var addresses: int = _client.gateways.size()
+	var rounds := floorf(float(_failures) / addresses) if (_failures + 1) % addresses == 0 else 0.0
 	_next_at = (
 		now + maxi(wait_ms, int(randf() * minf(LONGEST_PAUSE_MS, FIRST_PAUSE_MS * 2.0 ** rounds)))
 	)

@@ -126,7 +126,7 @@ def test_reconnect_backoff_grows_with_each_round_of_the_addresses_up_to_a_limit(
         begun = story.now
         story.wait()
         waits.append(round(story.now - begun, 3))
-    assert waits[::2] == waits[1::2] == [0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5.0, 5.0]
+    assert waits[::2] == [0.05] * 9 and waits[1::2] == [0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5.0, 5.0]
     assert story.opened == [0, 1] * 9 + [0]
     assert story.machine.last_failure == "broken"
 
@@ -139,7 +139,7 @@ def test_backoff_also_grows_if_gateways_drop_clients_after_login(story: Story) -
         story.wait()
         waits.append(round(story.now - begun, 3))
         story.enter()
-    assert waits[::2] == waits[1::2] == [0.05, 0.1, 0.2, 0.4]
+    assert waits[::2] == [0.05] * 4 and waits[1::2] == [0.05, 0.1, 0.2, 0.4]
     story.now += 5
     story.hear({"msg": "ping", "status": 0})
     story.lose()
