@@ -296,7 +296,7 @@ export class Client extends Shares {
     this.#setState("waiting");
     this.#urls.push(this.#urls.shift());
     const rounds = ++this.#failures / this.#urls.length;
-    const longest = rounds % 1 ? 50 : min(5000, 25 * 2 ** rounds);
+    const longest = min(5000, 50 * 2 ** (rounds % 1 ? 0 : rounds - 1));
     this.#setTimer(max(waitMs, longest * Math.random()), () => this.#connect());
   }
 
