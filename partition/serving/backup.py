@@ -48,7 +48,7 @@ class Backup:
         """The objects that a split has moved to another group. They are kept until the archive has them."""
         self._split_off_at = 0
         self._obsolete = ImageSnapshot()
-        """Those that the archive has by now, until `free_memory` has freed them."""
+        """Split-off objects that are archived, and wait for `free_memory`."""
         self._first_partition = first_partition
         self._archive = archive
 
