@@ -2,14 +2,13 @@
 # Runs cs-cluster from this clone: ./cs new gems    ./cs up cluster.toml    ./cs status
 # `./cs test [--slow] [pytest arguments]` runs ConnServer's own tests; in a game's directory, that game's tests.
 # The first call installs everything into .venv, and so does the first call after requirements.lock has changed.
-# ConnServer's own tests need more packages, which their first run adds. So do worlds: the first call for a game that
-# imports connserver.world adds them, and so does `./cs --install-world`.
+# Extras are added on first use: `dev` for ConnServer's own tests, `world` for a game that imports connserver.world, and
+# `debug` for `dev --debug` and `profile`. `./cs --install-world` and `./cs --install-debug` add them in advance.
 # PYTHON=/path/to/python selects the Python; the default is python3, or python3.X if that is too old.
 set -eu
 home=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 venv=$home/.venv
 made=$venv/.made-$({ echo "$home"; cat "$home/requirements.lock" "$home/pyproject.toml"; } | cksum | tr ' ' -)
-complete=$made
 is_in_game() {
   [ ! . -ef "$home" ] || return 1
   for file in pytest.ini ../pytest.ini cluster.toml plugin.toml plugin/plugin.toml; do [ ! -e "$file" ] || return 0; done
@@ -17,7 +16,6 @@ is_in_game() {
 }
 own_tests=false
 [ "${1-}" != test ] || is_in_game || own_tests=true
-! $own_tests || complete=$made-$(cksum <"$home/requirements-dev.lock" | tr ' ' -)
 imports_world() {
   [ ! "$1" -ef "$home" ] &&
     grep -qsE '^(from|import) connserver\.world' "$1"/*.py "$1"/plugin/*.py "$1"/plugins/*/*.py
@@ -31,12 +29,27 @@ needs_world() {
   done
   return 1
 }
-world=false
-if ! $own_tests && needs_world "$@"; then
-  world=true complete=$made-$(cksum <"$home/requirements-world.lock" | tr ' ' -)
+needs_debug() {
+  while :; do  # skip to the command, because `profile` may also be the name of a plugin or an object
+    case ${1-} in --cluster | --state-dir | --node) shift ;; --install-debug) return 0 ;; -*) ;; *) break ;; esac
+    [ $# = 0 ] || shift
+  done
+  case "$* " in "profile "* | dev*" --debug"*) return 0 ;; esac
+  return 1
+}
+extras=''
+if $own_tests; then
+  extras=dev
+else
+  ! needs_world "$@" || extras=world
+  ! needs_debug "$@" || extras="$extras debug"
 fi
+stamp() { echo "$made-$(cksum <"$home/requirements-$1.lock" | tr ' ' -)"; }
 is_usable() { [ -e "$made" ] && [ -x "$venv/bin/python" ]; }
-is_made() { is_usable && [ -e "$complete" ]; }
+is_made() {
+  for extra in $extras; do [ -e "$(stamp "$extra")" ] || return 1; done
+  is_usable
+}
 say() { echo "cs: $*" >&2; }
 if ! is_made && [ -x "$venv/bin/cs-cluster" ]; then
   # `down` must work before an installation, which can fail.
@@ -94,20 +107,16 @@ except BlockingIOError:
     pip --no-build-isolation -e "$home"
     : >"$made"
   fi
-  if ! is_made; then
-    if $world; then
-      say "installing what worlds need"
-      pip --require-hashes -r "$home/requirements-world.lock"
-      : >"$venv/.world"
-    else
-      say "installing what the tests need"
-      pip --require-hashes -r "$home/requirements-dev.lock"
-    fi
-    : >"$complete"
-  fi
+  for extra in $extras; do
+    [ ! -e "$(stamp "$extra")" ] || continue
+    say "installing the extra connserver[$extra], once"
+    pip --require-hashes -r "$home/requirements-$extra.lock"
+    [ "$extra" != world ] || : >"$venv/.world"
+    : >"$(stamp "$extra")"
+  done
   exec 9<&-
 fi
-[ "${1-}" != --install-world ] || { say "the libraries for worlds are installed"; exit 0; }
+case ${1-} in --install-world | --install-debug) say "connserver[${1#--install-}] is installed"; exit 0 ;; esac
 # Without bytecode, every process would compile all modules again: a second for each start and each command.
 unset PYTHONDONTWRITEBYTECODE
 ! $own_tests || { shift; cd "$home"; exec "$venv/bin/python" -m pytest "$@"; }

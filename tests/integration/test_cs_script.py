@@ -23,6 +23,7 @@ TREE = (
     "cs",
     "pyproject.toml",
     "requirements.lock",
+    "requirements-debug.lock",
     "requirements-dev.lock",
     "requirements-world.lock",
     "README.md",
@@ -226,6 +227,18 @@ def test_the_world_extra_is_installed_on_first_use(tree: Tree, folder: str, argu
         lock.write("# changed\n")
     assert tree.run("test")[0] == tree.run("status")[0] == 0
     assert (tree.calls("requirements-world.lock"), tree.calls("-m venv")) == (2, 2)
+
+
+@pytest.mark.parametrize(
+    "command", ["dev gems --debug", "profile", "--cluster cluster.toml profile", "--install-debug"]
+)
+def test_the_debug_extra_is_installed_on_first_use(tree: Tree, command: str) -> None:
+    for other in ("dev", "plugin attach profile", "--install-world"):
+        assert tree.run(*other.split())[0] == 0 and not tree.calls("requirements-debug.lock")
+    with tree.pretend_to_run():
+        for _ in range(2):
+            assert tree.run(*command.split())[0] == 0
+            assert tree.calls("requirements-debug.lock") == tree.calls("requirements-world.lock") == 1
 
 
 def test_test_dependencies_are_installed_on_first_use(tree: Tree) -> None:

@@ -12,8 +12,8 @@ import pytest
 
 from connserver.errors import PluginLoadError
 from connserver.plugin.package import pack
+from connserver.util.extras import install_command
 from connserver.world.maps import TileMap
-from connserver.world.maps.extra import install_command
 from partition.callbacks.loader import load_manifest
 from partition.versions.staging import StagingFolder
 from tests.clients import slide_vectors
@@ -54,7 +54,7 @@ def test_a_missing_extra_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_command_fits_the_installation(tmp_path: Path, file: str, pattern: str) -> None:
     (tmp_path / ".venv").mkdir()
     (tmp_path / ".venv" / file).write_text("home = /usr/bin\nuv = 0.9.0\n")
-    assert re.fullmatch(pattern, install_command(tmp_path / ".venv"))
+    assert re.fullmatch(pattern, install_command("world", tmp_path / ".venv"))
 
 
 def test_a_map_is_deployed_with_its_plugin(tmp_path: Path) -> None:
