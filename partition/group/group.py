@@ -6,13 +6,13 @@ clocks; times are passed in as Unix seconds.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from random import Random
 
 from connserver.cluster.admin_api.objects import BeginUndo
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.cluster.messages import OutputKind, RequestKind
+from connserver.cluster.messages import Image, OutputKind, RequestKind
 from connserver.errors import ClientError
 from connserver.limits import Limits
 from connserver.plugin.results import Result
@@ -368,3 +368,12 @@ class Group:
         """Assert that all subsystems are consistent. Used by tests."""
         for part in (self.store, self.worlds, *self._registries):
             part.check_invariants()
+
+    def check_objects(self, former: Mapping[int, Image | None]) -> None:
+        """Like `check_invariants`, but skip all other objects. For `former`, see `Store.check_objects`."""
+        self.store.check_objects(former)
+        self.worlds.check_objects(former)
+        self.transients.check_objects(former)
+        for part in self._registries:
+            if part is not self.transients:
+                part.check_invariants()

@@ -11,6 +11,7 @@ transactions. The only exception is an object that exceeds a size limit, which i
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from itertools import groupby
 from typing import Any, ClassVar, Final
 
@@ -239,10 +240,14 @@ class Transients:
 
     def check_invariants(self) -> None:
         """Every listed snapshot is stored, in exactly one form."""
-        assert not self._unpaged.keys() & self._paged.keys()
-        for oid, snapshot in self._unpaged.items():
-            stored = self._objects.read(snapshot, TRANSIENT)
-            assert stored is not None and stored["of"] == oid
-        for paged in self._paged.values():
-            sizes = [self._store.size_of(part) for part in paged.ids.values()]
-            assert all(sizes) and sum(sizes) == paged.size
+        self.check_objects([*self._unpaged, *self._paged])
+
+    def check_objects(self, oids: Iterable[int]) -> None:
+        """Like `check_invariants`, for the snapshots of some objects."""
+        for oid in oids:
+            if oid in self._unpaged:
+                stored = self._objects.read(self._unpaged[oid], TRANSIENT)
+                assert stored is not None and stored["of"] == oid and oid not in self._paged
+            elif (paged := self._paged.get(oid)) is not None:
+                sizes = [self._store.size_of(part) for part in paged.ids.values()]
+                assert all(sizes) and sum(sizes) == paged.size

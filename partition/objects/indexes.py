@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection
+from functools import lru_cache
 from itertools import groupby
 from typing import Any
 
@@ -62,7 +63,7 @@ class KindIndex:
         self.stored_as = stored_as
         self.fields = tuple(dict.fromkeys((*kind.index, *kind.unique)))
         self._images = images
-        self._decode = _decoder(kind, self.fields)
+        self._decode = _decoder(self.fields, *(kind.fields[name].default for name in self.fields))
         self._unlisted = images.id_batches(stored_as, BUILD_BATCH_OBJECTS)
         """The objects that a new index has yet to add."""
         self._marked: dict[int, None] = {}
@@ -232,12 +233,20 @@ class KindIndex:
                     ids = self.holders(name, value, partition)
                     assert ids == fresh.holders(name, value, partition) != set()
 
+    def check_object(self, oid: int, former: Image | None) -> None:
+        """Assert that an object is listed under its values, and no longer under those of a former image."""
+        current = set(zip(self.fields, self._read(self._images.get(oid)) or (), strict=False))
+        for name, value in current.union(zip(self.fields, self._read(former) or (), strict=False)):
+            is_listed = oid in self.holders(name, value, partition_of(oid))
+            assert is_listed == ((name, value) in current), (self.kind.name, name, value)
 
-def _decoder(kind: Kind, fields: tuple[str, ...]) -> Callable[[bytes], msgspec.Struct]:
+
+@lru_cache(maxsize=1_024, typed=True)
+def _decoder(fields: tuple[str, ...], *defaults: Any) -> Callable[[bytes], msgspec.Struct]:
     """Return a function that decodes only these fields of an image, which is much faster than all."""
 
     def declared(name: str) -> Any:
-        default = kind.fields[name].default
+        default = defaults[fields.index(name)]
         return msgspec.field(name=name, default_factory=lambda: default)
 
     members = [(f"field{number}", Any, declared(name)) for number, name in enumerate(fields)]

@@ -577,6 +577,18 @@ class Store:
         for oid, live in self._live.items():
             self._check_live(live, self._images[oid])
 
+    def check_objects(self, former: Mapping[int, Image | None]) -> None:
+        """Like `check_invariants`, for some objects. `former` has an earlier image of each, or None."""
+        for oid, earlier in former.items():
+            image = self._images.get(oid)
+            if oid in self._live:
+                assert image is not None, oid
+                self._check_live(self._live[oid], image)
+            if (known := image or earlier) is not None:
+                for index in self._indexes:
+                    if known.kind in index.stored_as:
+                        index.check_object(oid, earlier)
+
     def _check_live(self, live: Object, image: Image) -> None:
         kind = self._kinds.of_image(image) or _unknown_kind(image)
         assert image.data is not None and live._oid == image.oid

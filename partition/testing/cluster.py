@@ -35,6 +35,7 @@ from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.testing.client import Client
 from partition.testing.http import HttpClients
+from partition.testing.invariants import TrackingStore
 from partition.testing.steps import Causes, RecordingDispatcher, Step, secrets_from
 
 MAX_TURNS = 10_000
@@ -116,7 +117,7 @@ class Cluster:
         self._begun = self._ranges = even_groups(partitions)
         self.groups: list[Group] = []
         for number in range(partitions):
-            self.groups.append(self._start(number, Store()))
+            self.groups.append(self._start(number, TrackingStore()))
 
     def set_level(self, level: int) -> None:
         """Set the feature level of all groups, to test what happens during a rolling upgrade."""
@@ -124,7 +125,7 @@ class Cluster:
         for group in self.groups:
             group.set_level(level)
 
-    def _start(self, number: int, store: Store) -> Group:
+    def _start(self, number: int, store: TrackingStore) -> Group:
         self._starts += 1
         self._causes[number] = Causes.none()
         dispatcher = RecordingDispatcher(
@@ -312,7 +313,9 @@ class Cluster:
         else:
             raise RuntimeError("plugins call each other endlessly")
         for number in active:
-            self.groups[number].check_invariants()
+            group = self.groups[number]
+            assert isinstance(group.store, TrackingStore)
+            group.store.check_event(group)
 
     def _commit(self, number: int, turn: Turn) -> None:
         causes = self._causes[number].take()
@@ -393,7 +396,7 @@ class Cluster:
         self.settle()
 
     def _replace(self, number: int, images: Any) -> None:
-        store = Store()
+        store = TrackingStore()
         store.load(Image(image.oid, image.kind, image.schema, image.data) for image in images)
         self.groups[number] = self._start(number, store)
 

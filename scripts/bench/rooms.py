@@ -13,9 +13,9 @@ from collections.abc import Callable
 from typing import Any, TypedDict
 
 from connserver import Context, Member, Object, Plugin, RoomObject, method, shared
-from partition.group.group import Group
 from partition.testing import TestWorld
 from partition.testing.cluster import Cluster
+from partition.testing.invariants import TrackingStore
 
 plugin = Plugin("game", version="1")
 
@@ -225,7 +225,7 @@ ROWS: dict[str, tuple[Callable[[int], float], int, int]] = {
 
 def main() -> None:
     """Print the table."""
-    Group.check_invariants = lambda self: None  # type: ignore[method-assign]
+    TrackingStore.check_event = lambda self, group: None  # type: ignore[method-assign]
     for name in sys.argv[1:] or ROWS:
         measure, small, large = ROWS[name]
         few, many = measure(small), measure(large)

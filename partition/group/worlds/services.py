@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 from connserver.limits import Limits
 from connserver.util.quantities import counted
+from connserver.world import Entity
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
@@ -76,3 +78,13 @@ class WorldServices:
         assert self.zones.awake.keys() <= self.zones.loaded.keys()
         for zone in self.zones.loaded.values():
             zone.check_invariants()
+
+    def check_objects(self, oids: Iterable[int]) -> None:
+        """Like `check_invariants`, for the avatars and the entities among some objects."""
+        assert self.zones.awake.keys() <= self.zones.loaded.keys()
+        keys: dict[str, list[str]] = {name: [] for name in self.zones.awake}
+        for live, _ in filter(None, map(self._dispatcher.store.transients_of, oids)):
+            if isinstance(live, Entity) and live.zone in self.zones.loaded:
+                keys.setdefault(live.zone, []).append(live.entity_id)
+        for name, in_zone in keys.items():
+            self.zones.loaded[name].check_entries(in_zone)

@@ -306,12 +306,21 @@ class Zone:
         """Assert that the grids and the counts of watchers agree with the entries."""
         placed = {key: entry.cell for key, entry in self.entries.items() if entry.cell != NOWHERE}
         assert placed == {key: cell for cell, entries in self.cells.items() for key in entries}
+        assert all(key in placed for key, entry in self.entries.items() if entry.body)
+        self.check_entries(())
+
+    def check_entries(self, keys: Iterable[str]) -> None:
+        """Like `check_invariants`, for the avatars and the entries with these IDs."""
+        for key in keys:
+            entry = self.entries.get(key)
+            assert entry is None or entry.cell == NOWHERE or key in self.cells.get(entry.cell, ()), key
+        avatars: set[str] = set()
         watchers: defaultdict[int, int] = defaultdict(int)
         for cell, entries in self._grid_of_class[self.world.avatar.cls].items():
             for offset in AROUND:
                 watchers[cell + offset] += len(entries)
+            avatars.update(key for key, entry in entries.items() if entry.body)
         assert watchers == self.watchers
-        avatars = {key for key, entry in self.entries.items() if entry.body and entry.kind.is_avatar}
         assert avatars == self.players.keys()
         assert all(self.players.get(player.entry.id) is player for player in self.by_binding.values())
 
