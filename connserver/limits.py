@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from connserver import client_constants
 from connserver.util.backoff import Backoff
 
 
@@ -290,22 +291,22 @@ BACKGROUND_THREADS = 4
 """Threads for background jobs. They mostly wait for other systems, so a few are enough."""
 CLIENT_MESSAGE_BYTES = 16 << 20
 """Largest message that our clients accept: far more than any reply."""
-CLIENT_IN_FLIGHT = 64
+CLIENT_IN_FLIGHT = client_constants.CALLS_IN_FLIGHT
 """Calls in flight of a client library: well below MAX_CACHED_REPLIES, so that each can be repeated after a
 reconnect."""
-CLIENT_REPORT_PENDING_EVERY = 32
+CLIENT_REPORT_PENDING_EVERY = client_constants.SAY_OPEN_EVERY_IDS
 """A client library reports its pending calls with every call whose id is a multiple of this. Between reports,
 their replies are still among the last MAX_CACHED_REPLIES.
 """
-CLIENT_EVENTS = 1_024
+CLIENT_EVENTS = client_constants.UNREAD_EVENTS
 """Events kept for a program that does not read them. If there are more, the oldest are reported as lost."""
-CLIENT_ROOMS = 1_024
+CLIENT_ROOMS = client_constants.ROOMS
 """Rooms whose events a client library counts; events of further rooms are passed on uncounted."""
 CLIENT_ROOM_HINT_S = 5.0
 """A client library logs a warning if the application has waited this long for a room that it is not in."""
 CLIENT_ROOM_WAIT_S = 600.0
 """The event stream of a room that was never joined ends after this long; its name is probably misspelt."""
-CLIENT_CONNECTIONS = 32
+CLIENT_CONNECTIONS = client_constants.CONNECTIONS_PER_CALL
 """Connections on which one call is attempted, so that a call that breaks every connection eventually fails.
 """
 CLIENT_BUFFERED_EVENTS = 1_024
@@ -315,15 +316,15 @@ as lost.
 CLIENT_RESUME_BYTES = 3_072
 """Rooms in one `session.resume`, as JSON: before login a gateway may accept only 4 KiB. For further rooms all
 events since the join are sent again, and the client drops those it has."""
-CLIENT_BACKOFF_S = Backoff(0.05, 5.0)
+CLIENT_BACKOFF_S = Backoff(client_constants.FIRST_PAUSE_MS / 1000, client_constants.LONGEST_PAUSE_MS / 1000)
 """Backoff of a client library after all its gateways have failed. Jitter is applied, so that the clients of a
 failed gateway do not all reconnect at once. Between two addresses it pauses only for the shortest delay, so
 that those at which nothing listens do not multiply the wait while the only live gateway restarts.
 """
-CLIENT_SILENCE_S = 4.5
+CLIENT_SILENCE_S = client_constants.SILENCE_MS / 1000
 """How long a gateway may be silent while a client library waits for it. This allows for TCP retransmissions.
 """
-CLIENT_LIVE_SILENCE_S = 3.0
+CLIENT_LIVE_SILENCE_S = client_constants.LIVE_SILENCE_MS / 1000
 """How long a gateway may be silent while the client is in a live room, even with no request in flight."""
 CLIENT_KEEPALIVE_MS = 1_000
 """Silence after which a gateway sends a keepalive to a client library that is waiting for a reply."""

@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[1]
 SOURCES = ROOT / "clients/javascript/src"
 BUNDLE = ROOT / "connserver/client/connserver.js"
 PUBLIC = ("CallError", "Refused", "SessionOver", "Room", "World", "Client")
-IMPORT = re.compile(r'^import .* from "\./(.+)";\n', re.MULTILINE)
+IMPORT = re.compile(r'^import [^;]* from "\./(.+)";\n', re.MULTILINE)
 HEADER = """\
 // A client of a ConnServer cluster for browsers and Node.js: protocol 1 over WebSocket, no dependencies. The
 // types are in connserver.d.ts, the guide is docs/clients.md. A session outlives its connections, a call runs

@@ -8,8 +8,8 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 MODULES = (
-    "__init__.py", "client", "errors.py", "limits.py", "model.py", "protocol", "protocol.json",
-    "py.typed", "util",
+    "__init__.py", "client", "client_constants.py", "errors.py", "limits.py", "model.py", "protocol",
+    "protocol.json", "py.typed", "util",
 )  # fmt: skip
 """The part of the `connserver` package that the client imports."""
 

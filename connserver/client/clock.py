@@ -5,16 +5,16 @@ from __future__ import annotations
 import time
 from collections import deque
 from math import inf
-from typing import Final
 
 from connserver.client.timeline import move_towards
-
-CLOCK_SAMPLES: Final = 8
-CLOCK_RTT_SAMPLES: Final = 3
-CLOCK_SLEW: Final = 0.05
-CLOCK_STEP_S: Final = 0.25
-CLOCK_FIRST_POLL_S: Final = 0.2
-CLOCK_POLL_S: Final = 10.0
+from connserver.client_constants import (
+    CLOCK_FIRST_POLL_S,
+    CLOCK_POLL_S,
+    CLOCK_RTT_SAMPLES,
+    CLOCK_SAMPLES,
+    CLOCK_SLEW,
+    CLOCK_STEP_S,
+)
 
 
 class Clock:

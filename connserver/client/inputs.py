@@ -9,11 +9,9 @@ import logging
 from typing import Final
 
 from connserver.client.reading import integer, text
+from connserver.client_constants import FALLBACK_IN_FLIGHT
 from connserver.protocol.model import Message, Value
 
-FALLBACK_IN_FLIGHT: Final = 32
-"""Inputs to one room that can be in flight as calls. Further ones are dropped."""
-MAX_INPUT_BYTES: Final = 4_096
 TRANSIENT_ERRORS: Final = frozenset({"unavailable", "overloaded", "timeout"})
 """An input that fails with one of these is simply lost, as in any failover."""
 

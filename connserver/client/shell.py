@@ -30,7 +30,6 @@ from connserver.client.effects import (
     StateChanged,
 )
 from connserver.client.events import ClientEvent
-from connserver.client.inputs import MAX_INPUT_BYTES
 from connserver.client.keeping import Kept
 from connserver.client.machine import Machine
 from connserver.client.room import Room
@@ -41,6 +40,7 @@ from connserver.client.transports import Transport, WebSocketTransport, open_tra
 from connserver.client.worlds.link import Link
 from connserver.client.worlds.registry import Worlds
 from connserver.client.worlds.world import World
+from connserver.client_constants import MAX_INPUT_BYTES
 from connserver.errors import ClientError, SessionOver, Unreachable
 from connserver.limits import (
     CLIENT_EVENTS,

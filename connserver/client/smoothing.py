@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from connserver.client.mixer import Mixer
-from connserver.client.timeline import PAUSE_S, TIMELY_STEPS, Cadence, Timing
+from connserver.client.timeline import Cadence, Timing
+from connserver.client_constants import FAR, FORGET, GLIDE_S, LATE_FACTOR, PAUSE_S, TIMELY_STEPS
 from connserver.protocol.model import Value
-
-FORGET: Final = 0.01
-FAR: Final = 6.0
-GLIDE_S: Final = 0.3
-LATE_FACTOR: Final = 2.0
 
 
 def _learned(usual: float, distance: float) -> float:

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 from collections import deque
 from math import exp, inf
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-BEHIND_STEPS: Final = 1.5
-WEIGHT: Final = 0.1
-FIRST_STEP_S: Final = 0.1
-PAUSE_S: Final = 1.0
-TIMELY_STEPS: Final = 2.5
-JITTER_FACTOR: Final = 2.0
-MAX_JITTER_S: Final = 0.1
-SLEW: Final = 0.1
-EASE_S: Final = 0.5
-RESYNC_S: Final = 0.18
-CADENCE_GAPS: Final = 5
-SLOW_STEPS: Final = 1.25
+from connserver.client_constants import (
+    BEHIND_STEPS,
+    CADENCE_GAPS,
+    EASE_S,
+    FIRST_STEP_S,
+    JITTER_FACTOR,
+    MAX_JITTER_S,
+    PAUSE_S,
+    RESYNC_S,
+    SLEW,
+    SLOW_STEPS,
+    TIMELY_STEPS,
+    WEIGHT,
+)
 
 
 class Timing(NamedTuple):

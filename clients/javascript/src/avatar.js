@@ -1,10 +1,10 @@
 // The inputs of an avatar and their prediction: docs/netcode.md, "Avatar inputs" and "Predicting the avatar".
-import { PENDING_S } from "./inputs.js";
+import { DIAGONAL_RATIO, PENDING_S, STEER_REPEAT_S, STEER_S } from "./constants.js";
 import { Route } from "./route.js";
 import { slide } from "./slide.js";
 import { abs, copy, localTime, max } from "./values.js";
 
-const STEER = "avatar.steer", STEER_S = 2, STEER_REPEAT_S = 1, DIAGONAL_RATIO = 0.4142;
+const STEER = "avatar.steer";
 
 const toHundredths = coordinate => Math.floor(coordinate * 100 + 0.000001);
 

@@ -1,6 +1,10 @@
 // Connections, the session and calls.
 import { Clock } from "./clock.js";
 import { CompactDecoder } from "./compact.js";
+import {
+  CALLS_IN_FLIGHT, CLOSE_KICKED, CLOSE_REPLACED, CONNECTIONS_PER_CALL, FIRST_PAUSE_MS, LIVE_SILENCE_MS,
+  LONGEST_PAUSE_MS, MAX_INPUT_BYTES, ROOMS, SAY_OPEN_EVERY_IDS, SILENCE_MS, UNREAD_EVENTS,
+} from "./constants.js";
 import { CallError, SessionOver, errorOf, forCall } from "./errors.js";
 import { Room } from "./room.js";
 import { Shares } from "./shares.js";
@@ -9,9 +13,9 @@ import { localTime, max, min } from "./values.js";
 import { World } from "./world.js";
 
 const RETRYABLE = ["unavailable", "overloaded", "rate_limited", "timeout"];
-const SILENCE_MS = 4500, LIVE_SILENCE_MS = 3000, SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/clients.md
-const SAY_OPEN_IDS = 32, MAX_CONNECTIONS = 32, MAX_ROOMS = 1024, MAX_HISTORY = 256;
-const MAX_RESUME_BYTES = 3072, ID_BYTES = 22, MAX_INPUT_BYTES = 4096;
+const SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/clients.md
+const MAX_HISTORY = 256;
+const MAX_RESUME_BYTES = 3072, ID_BYTES = 22;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick
 const now = () => Date.now();
 const bytes = text => new TextEncoder().encode(text).length;
@@ -75,7 +79,10 @@ export class Client extends Shares {
     super();
     this.#urls = [gateways].flat().map(url => /^wss?:/.test(url) ? url
       : `${globalThis.location?.protocol === "https:" ? "wss" : "ws"}://${url}/`);
-    this.#options = { patienceMs: 0, inFlight: 64, events: 1024, compact: true, WebSocket: globalThis.WebSocket, ...options };
+    this.#options = {
+      patienceMs: 0, inFlight: CALLS_IN_FLIGHT, events: UNREAD_EVENTS, compact: true, WebSocket: globalThis.WebSocket,
+      ...options,
+    };
     this.#stream = new Stream(this.#options.events, { kind: "EventsLost" });
   }
 
@@ -289,14 +296,14 @@ export class Client extends Shares {
     this.#disconnect();
     if (this.state === "leaving") return this.#end("closed");
     if (this.#isReady) {
-      const final = { 4002: this.#failures < 2 && "replaced", 4003: "kicked" }[code];
+      const final = { [CLOSE_REPLACED]: this.#failures < 2 && "replaced", [CLOSE_KICKED]: "kicked" }[code];
       if (final) return this.#end(final);
-      if (now() - this.#readySince >= 5000) this.#failures = 0;
+      if (now() - this.#readySince >= LONGEST_PAUSE_MS) this.#failures = 0;
     }
     this.#setState("waiting");
     this.#urls.push(this.#urls.shift());
     const rounds = ++this.#failures / this.#urls.length;
-    const longest = min(5000, 50 * 2 ** (rounds % 1 ? 0 : rounds - 1));
+    const longest = min(LONGEST_PAUSE_MS, FIRST_PAUSE_MS * 2 ** (rounds % 1 ? 0 : rounds - 1));
     this.#setTimer(max(waitMs, longest * Math.random()), () => this.#connect());
   }
 
@@ -478,7 +485,7 @@ export class Client extends Shares {
     this.#setState("ready");
     if (again) this.#stream.put({ kind: "LoggedInAgain" });
     for (const call of this.#inFlight) {
-      if (call.sends && ++call.connections > MAX_CONNECTIONS) {
+      if (call.sends && ++call.connections > CONNECTIONS_PER_CALL) {
         this.#forget(call);
         this.#fail(call, new CallError({ error: "timeout", reason: "no reply", mayHaveRun: true }));
       } else this.#sendCall(call);
@@ -511,7 +518,7 @@ export class Client extends Shares {
     call.sends = call.connections = 0;
     this.#calls.set(call.id, call);
     // the server caches recent replies, and older ones only for ids reported as pending
-    if (this.#isReady && call.id % SAY_OPEN_IDS === 0) this.#send({ msg: "hello", open: [...this.#calls.keys()] });
+    if (this.#isReady && call.id % SAY_OPEN_EVERY_IDS === 0) this.#send({ msg: "hello", open: [...this.#calls.keys()] });
     this.#sendCall(call);
   }
 
@@ -621,7 +628,7 @@ export class Client extends Shares {
       return this.#worldFrame(kind, message);
     let room = this.rooms.get(name), pendingJoins = [];
     if (!room?.isMember) {
-      if (this.#isLeaving(name) || !room && this.rooms.size >= MAX_ROOMS) return;
+      if (this.#isLeaving(name) || !room && this.rooms.size >= ROOMS) return;
       room = this.#room(name);
       pendingJoins = this.#inFlight.filter(call => joins(call) && covers(call, name));
       if (msg !== "room.shared" && pendingJoins.some(({ room }) => room === name)) {

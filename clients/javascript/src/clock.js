@@ -1,8 +1,8 @@
 // The estimate of the server's clock: docs/netcode.md, "Clock". Times are in seconds.
+import {
+  CLOCK_FIRST_POLL_S, CLOCK_POLL_S, CLOCK_RTT_SAMPLES, CLOCK_SAMPLES, CLOCK_SLEW, CLOCK_STEP_S,
+} from "./constants.js";
 import { abs, clamp, min } from "./values.js";
-
-const CLOCK_SAMPLES = 8, CLOCK_RTT_SAMPLES = 3, CLOCK_SLEW = 0.05, CLOCK_STEP_S = 0.25;
-const CLOCK_FIRST_POLL_S = 0.2, CLOCK_POLL_S = 10;
 
 export class Clock {
   #samples = []; #offset; #target; #advancedAt; #polledAt = -Infinity; #pollInterval = CLOCK_FIRST_POLL_S;

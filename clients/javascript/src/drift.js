@@ -1,7 +1,6 @@
 // Warns when the client's step function and the server's disagree: docs/netcode.md, "Drift warning".
+import { DRIFT_RECOVERY, DRIFT_S, DRIFT_TOLERANCE } from "./constants.js";
 import { abs, empty, max } from "./values.js";
-
-const DRIFT_TOLERANCE = 0.00001, DRIFT_S = 2, DRIFT_RECOVERY = 0.5;
 
 export class DriftDetector {
   #field; #method; #scores = empty(); #wraps = empty(); #hasWarned = false;

@@ -1,8 +1,6 @@
 // The numbered inputs of one room: docs/netcode.md, "Inputs". Times are in seconds.
+import { FALLBACK_IN_FLIGHT, PENDING_S, STALL_S } from "./constants.js";
 import { copy, isMap, localTime, max, min } from "./values.js";
-
-export const PENDING_S = 2;
-const STALL_S = 0.25, FALLBACK_IN_FLIGHT = 32;
 
 export function checkInputArguments(method, args) {
   if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);

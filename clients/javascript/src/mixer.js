@@ -1,8 +1,6 @@
 // Arithmetic on the entries of a field: docs/netcode.md, "Mixing values".
+import { FORGET } from "./constants.js";
 import { abs, empty, isMap, max } from "./values.js";
-
-const FORGET = 0.01;
-export const FAR = 6;
 
 /** The distance of a step at full speed, after a step of `distance`. */
 export const usualDistance = (usual, distance) => distance ? max(distance, usual + FORGET * (distance - usual)) : usual;

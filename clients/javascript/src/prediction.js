@@ -1,10 +1,8 @@
 // Client-side prediction with reconciliation: docs/netcode.md, "Prediction". Times are in seconds.
+import { BLEND_S, CATCH_UP_S, FAR } from "./constants.js";
 import { DriftDetector } from "./drift.js";
-import { FAR, Mixer, usualDistance } from "./mixer.js";
+import { Mixer, usualDistance } from "./mixer.js";
 import { copy, localTime, max } from "./values.js";
-
-export const BLEND_S = 0.1;
-const CATCH_UP_S = 0.25;
 
 export class Prediction {
   #room; #inputs; #field; #options; #mixer; #drift;

@@ -1,8 +1,6 @@
 // An entity's position as a function of time: docs/netcode.md, "Routes" and "Drawing an entity".
-import { BLEND_S } from "./prediction.js";
+import { BLEND_S, MAX_BLEND_TILES, TELEPORT_TILES } from "./constants.js";
 import { max, min } from "./values.js";
-
-const TELEPORT_TILES = 2, MAX_BLEND_TILES = 8;
 
 /** A polyline that is walked at constant speed. The arithmetic is the server's, in the same order. */
 export class Route {

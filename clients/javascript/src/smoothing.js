@@ -1,9 +1,8 @@
 // Entity interpolation: docs/netcode.md, "Interpolation". Times are in seconds.
-import { FAR, Mixer, usualDistance } from "./mixer.js";
-import { Cadence, PAUSE_S, TIMELY_STEPS } from "./timeline.js";
+import { FAR, GLIDE_S, LATE_FACTOR, PAUSE_S, TIMELY_STEPS } from "./constants.js";
+import { Mixer, usualDistance } from "./mixer.js";
+import { Cadence } from "./timeline.js";
 import { empty, max, min } from "./values.js";
-
-const GLIDE_S = 0.3, LATE_FACTOR = 2;
 
 /** What the tracks of a field share to recognize teleports. */
 class Pace {

@@ -1,8 +1,8 @@
 // The map of a world, and the chunks of it that are loaded: docs/netcode.md, "Chunks".
+import {
+  CHUNKS_IN_FLIGHT, CHUNK_REACH_TILES, CHUNK_RETRY_S, CHUNK_TILES, MAX_CHUNKS, MAX_CHUNK_REACH_TILES,
+} from "./constants.js";
 import { localTime, max, min } from "./values.js";
-
-const CHUNK_TILES = 32, CHUNK_REACH_TILES = 32, MAX_CHUNK_REACH_TILES = 128;
-const MAX_CHUNKS = 256, CHUNKS_IN_FLIGHT = 4, CHUNK_RETRY_S = 1;
 
 const chunkKey = (map, cx, cy) => `${map.digest} ${cx} ${cy}`;
 

@@ -1,10 +1,9 @@
 // The render time of a room and its fields: docs/netcode.md, "Timeline" and "Slow fields". Times are in seconds.
+import {
+  BEHIND_STEPS, CADENCE_GAPS, EASE_S, FIRST_STEP_S, JITTER_FACTOR, MAX_JITTER_S, PAUSE_S, RESYNC_S, SLEW, SLOW_STEPS,
+  TIMELY_STEPS, WEIGHT,
+} from "./constants.js";
 import { abs, clamp, max, min } from "./values.js";
-
-export const PAUSE_S = 1, TIMELY_STEPS = 2.5;
-const BEHIND_STEPS = 1.5, WEIGHT = 0.1, FIRST_STEP_S = 0.1;
-const JITTER_FACTOR = 2, MAX_JITTER_S = 0.1, SLEW = 0.1, EASE_S = 0.5, RESYNC_S = 0.18;
-const CADENCE_GAPS = 5, SLOW_STEPS = 1.25;
 
 /** Approaches `target` at a rate that is proportional to the distance, up to SLEW. */
 export function ease(value, target, elapsed) {

@@ -1,5 +1,6 @@
 // The client's copy of a world: docs/protocol.md and docs/netcode.md, "Worlds".
 import { AvatarInputs } from "./avatar.js";
+import { DELAY_TICKS, MAX_STEER_DELAY_S, UPKEEP_S } from "./constants.js";
 import { checkInputArguments } from "./inputs.js";
 import { Route, Trajectory } from "./route.js";
 import { notify } from "./shares.js";
@@ -7,7 +8,6 @@ import { ChunkLoader, WorldMap } from "./tiles.js";
 import { ease } from "./timeline.js";
 import { localTime, max, min, same } from "./values.js";
 
-const DELAY_TICKS = 2, MAX_STEER_DELAY_S = 0.3, UPKEEP_S = 0.25;
 const WORLD_EVENTS = ["map", "chunk", "enter", "change", "leave", "event", "left"];
 
 /** An entity in view. Its position is computed whenever it is read. */

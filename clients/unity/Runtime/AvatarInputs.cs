@@ -1,5 +1,6 @@
 using System;
 using System.Collections.Generic;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -11,9 +12,6 @@ namespace ConnServer
     {
         public const string Walk = "avatar.walk";
         const string Steer = "avatar.steer";
-        const double SteerS = 2;
-        const double SteerRepeatS = 1;
-        const double DiagonalRatio = 0.4142;
 
         /// <summary>Where inputs go; null until the connection's first whole frame.</summary>
         public string Zone;
@@ -110,7 +108,7 @@ namespace ConnServer
             double now = Shares.Clock();
             int count = pending.Count;
             var lastMove = pending.FindLast(input => input.Method == Steer || input.Method == Walk);
-            while (pending.Count > 0 && now - pending[0].SentAt > Inputs.PendingS)
+            while (pending.Count > 0 && now - pending[0].SentAt > PendingS)
                 pending.RemoveAt(0);
             // While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
             if (lastMove?.Method == Steer)

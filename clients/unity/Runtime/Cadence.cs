@@ -1,4 +1,5 @@
 using System;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -8,9 +9,6 @@ namespace ConnServer
     /// </summary>
     internal sealed class Cadence
     {
-        const int CadenceGaps = 5;
-        const double SlowSteps = 1.25;
-
         readonly double[] gaps = new double[CadenceGaps], sorted = new double[CadenceGaps];
         int oldest;
         double interval, changedAt;
@@ -30,7 +28,7 @@ namespace ConnServer
                 return;
             double gap = time - changedAt;
             changedAt = time;
-            if (gap <= 0 || gap >= Timeline.PauseS)
+            if (gap <= 0 || gap >= PauseS)
                 return;
             gaps[oldest] = gap;
             oldest = (oldest + 1) % CadenceGaps;
@@ -45,7 +43,7 @@ namespace ConnServer
             timing.Before -= Delay(timing.Now);
             bool isSlow = interval > SlowSteps * timing.Step;
             target = isSlow ? interval - timing.Step : 0;
-            if (delay - target > Timeline.ResyncS)
+            if (delay - target > ResyncS)
             {
                 delay = target;
                 timing.Jumped = true;
@@ -54,7 +52,7 @@ namespace ConnServer
             if (isSlow)
             {
                 double gap = timing.Time - changedAt;
-                bool follows = gap > 0 && gap < Timeline.TimelySteps * interval;
+                bool follows = gap > 0 && gap < TimelySteps * interval;
                 timing.IsTimely = follows && !timing.IsReset;
                 timing.Start = follows ? changedAt : timing.Time - interval;
             }

@@ -1,6 +1,7 @@
 using System;
 using System.Collections.Generic;
 using System.Threading.Tasks;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -59,8 +60,6 @@ namespace ConnServer
     internal sealed class Calls
     {
         public const long Never = long.MaxValue / 2;
-        const int CallsInFlight = 64;
-        public const int SayOpenEveryIds = 32;
         /// <summary>Only this many calls are scanned and started.</summary>
         const int First = 2 * CallsInFlight;
 

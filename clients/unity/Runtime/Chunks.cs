@@ -1,13 +1,12 @@
 using System;
 using System.Collections.Generic;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
     /// <summary>A square of a map's tiles. Its methods take the coordinates of a tile in the whole map.</summary>
     internal sealed class Chunk
     {
-        public const int ChunkTiles = 32;
-
         /// <summary>The last local time at which it was near the avatar.</summary>
         public double NeededAt = Shares.Clock();
 
@@ -45,12 +44,7 @@ namespace ConnServer
     /// </summary>
     internal sealed class Chunks
     {
-        const int Size = Chunk.ChunkTiles;
-        const double ChunkReachTiles = 32;
-        const double MaxChunkReachTiles = 128;
-        const int MaxChunks = 256;
-        const int ChunksInFlight = 4;
-        const double ChunkRetryS = 1;
+        const int Size = ChunkTiles;
 
         readonly Client client;
         readonly string method;

@@ -1,5 +1,6 @@
 using System;
 using System.Threading.Tasks;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -7,10 +8,6 @@ namespace ConnServer
     public sealed partial class Client
     {
         const string Name = "connserver-unity/1 any-keys";
-        const double FirstPauseMs = 50;
-        const double LongestPauseMs = 5000;
-        const long SilenceMs = 4500;
-        const long LiveSilenceMs = 3000;
         const long PatientMs = 10000;
         /// <summary>Silent checks before failing over; the earlier ones send a ping.</summary>
         const int Checks = 3;
@@ -139,12 +136,12 @@ namespace ConnServer
             failure = Gateway + ": " + reason;
             if (State == ClientState.Ready)
             {
-                if (closeCode == 4003)
+                if (closeCode == CloseKicked)
                 {
                     End(new SessionOver("kicked", "an operator or a plugin has ended the session"));
                     return;
                 }
-                if (closeCode == 4002 && failures < 2)
+                if (closeCode == CloseReplaced && failures < 2)
                 {
                     End(new SessionOver("replaced", "another connection has resumed the session"));
                     return;

@@ -1,6 +1,7 @@
 using System;
 using System.Text;
 using System.Threading.Tasks;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -190,7 +191,7 @@ namespace ConnServer
             foreach (var call in session.Calls.Begin(now))
             {
                 // the server caches recent replies, and older ones only for ids reported as pending
-                if (call.Sends == 0 && call.Id % Calls.SayOpenEveryIds == 0)
+                if (call.Sends == 0 && call.Id % SayOpenEveryIds == 0)
                 {
                     var open = session.Calls.InFlight().ConvertAll(pending => (object)(double)pending.Id);
                     connection.Send(new Map { ["msg"] = "hello", ["open"] = open });

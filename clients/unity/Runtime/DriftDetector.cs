@@ -1,5 +1,6 @@
 using System;
 using System.Collections.Generic;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -9,10 +10,6 @@ namespace ConnServer
     /// </summary>
     internal sealed class DriftDetector
     {
-        const double DriftTolerance = 0.00001;
-        const double DriftS = 2;
-        const double DriftRecovery = 0.5;
-
         readonly string field;
         readonly string method;
         /// <summary>The path of a number → for how many seconds it has differed.</summary>

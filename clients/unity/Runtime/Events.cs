@@ -1,5 +1,6 @@
 using System;
 using System.Collections.Generic;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -7,8 +8,6 @@ namespace ConnServer
     /// <remarks>Events are buffered until a handler is added, so none is lost right after a join.</remarks>
     internal sealed class Events
     {
-        const int UnreadEvents = 1024;
-
         /// <summary>The highest number queued or reported as missing.</summary>
         public long Last;
 

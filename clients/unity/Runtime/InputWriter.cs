@@ -1,12 +1,12 @@
 using System;
 using System.Text;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
     /// <summary>Encodes inputs; see "Inputs" in <c>docs/protocol.md</c>.</summary>
     internal sealed class InputWriter
     {
-        const int InputBytes = 4096;
         /// <summary>What a call needs beyond the size of the same input.</summary>
         const int CallOverheadBytes = 40;
 
@@ -32,7 +32,7 @@ namespace ConnServer
         /// <summary>Returns the frame, or throws if the gateway would not accept its size.</summary>
         public string Checked(string frame, string method)
         {
-            long limit = Math.Min(InputBytes, client.MaxBytes - CallOverheadBytes);
+            long limit = Math.Min(MaxInputBytes, client.MaxBytes - CallOverheadBytes);
             if (Encoding.UTF8.GetByteCount(frame) > limit)
                 throw new ArgumentException($"input {method} exceeds the limit of {limit} bytes; use Call instead");
             return frame;

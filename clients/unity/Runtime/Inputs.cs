@@ -1,6 +1,7 @@
 using System;
 using System.Collections.Generic;
 using System.Runtime.ExceptionServices;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -20,10 +21,6 @@ namespace ConnServer
     /// </summary>
     internal sealed class Inputs
     {
-        public const double PendingS = 2;
-        const double StallS = 0.25;
-        const int FallbackInFlight = 32;
-
         public readonly List<PendingInput> Pending = new List<PendingInput>();
         public readonly List<Prediction> Predictions = new List<Prediction>();
 

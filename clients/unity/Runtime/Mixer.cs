@@ -1,14 +1,12 @@
 using System;
 using System.Collections.Generic;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
     /// <summary>Arithmetic on the entries of a field; see "Mixing values" in <c>docs/netcode.md</c>.</summary>
     internal sealed class Mixer
     {
-        public const double Far = 6;
-        const double Forget = 0.01;
-
         readonly string field;
         /// <summary>The name of an angle → the size of a full turn.</summary>
         readonly Dictionary<string, double> angles = new Dictionary<string, double>();

@@ -1,5 +1,6 @@
 using System;
 using System.Collections.Generic;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -9,9 +10,6 @@ namespace ConnServer
     /// <remarks>See "Prediction" in <c>docs/netcode.md</c>. Times are in seconds.</remarks>
     public sealed class Prediction
     {
-        internal const double BlendS = 0.1;
-        const double CatchUpS = 0.25;
-
         readonly Room room;
         readonly string field;
         readonly PredictionOptions options;
@@ -105,7 +103,7 @@ namespace ConnServer
             bool isTimely = timing.IsTimely && previous.Exists && confirmed.Exists;
             bool snaps = options.Snap.HasValue
                 ? mixer.Distance(scratch, state) > options.Snap.Value
-                : isTimely && mixer.Distance(previous, confirmed) > Mixer.Far * usual * Math.Max(1, acked.Count);
+                : isTimely && mixer.Distance(previous, confirmed) > Far * usual * Math.Max(1, acked.Count);
             if (snaps)
                 drawn.SetMissing();
             BlendFromDrawn(now);

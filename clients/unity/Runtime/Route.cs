@@ -1,5 +1,6 @@
 using System;
 using System.Collections.Generic;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -26,8 +27,6 @@ namespace ConnServer
     /// <remarks>The arithmetic is the server's, in the same order.</remarks>
     internal sealed class Route
     {
-        const double TeleportTiles = 2;
-
         /// <summary>The route as it is sent: start, speed, x0, y0, x1, y1, …</summary>
         public readonly List<object> Numbers;
         public readonly double Start, End;

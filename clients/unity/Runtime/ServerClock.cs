@@ -1,6 +1,7 @@
 using System;
 using System.Collections.Generic;
 using System.Linq;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -9,13 +10,6 @@ namespace ConnServer
     /// </summary>
     internal sealed class ServerClock
     {
-        const int ClockSamples = 8;
-        const int ClockRttSamples = 3;
-        const double ClockSlew = 0.05;
-        const double ClockStepS = 0.25;
-        const double ClockFirstPollS = 0.2;
-        const double ClockPollS = 10;
-
         public double Rtt { get; private set; }
 
         /// <summary>The round-trip times and clock offsets of the latest samples, oldest first.</summary>

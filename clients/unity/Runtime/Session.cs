@@ -1,6 +1,7 @@
 using System;
 using System.Collections.Generic;
 using System.Text;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -14,8 +15,6 @@ namespace ConnServer
         static readonly string[] Retryable = { "unavailable", "overloaded", "rate_limited", "timeout" };
         const long RetryMs = 100;
         const long PatientMs = 10000;
-        const int ConnectionsPerCall = 32;
-        const int Rooms = 1024;
         const int History = 256;
         const int ResumeBytes = 3072;
 

@@ -1,4 +1,5 @@
 using System;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -25,17 +26,6 @@ namespace ConnServer
     /// <summary>The render time of a room; see "Timeline" in <c>docs/netcode.md</c>. Times are in seconds.</summary>
     internal sealed class Timeline
     {
-        const double BehindSteps = 1.5;
-        const double Weight = 0.1;
-        const double FirstStepS = 0.1;
-        public const double PauseS = 1;
-        public const double TimelySteps = 2.5;
-        const double JitterFactor = 2;
-        const double MaxJitterS = 0.1;
-        const double Slew = 0.1;
-        const double EaseS = 0.5;
-        public const double ResyncS = 0.18;
-
         /// <summary>The usual time between updates.</summary>
         public double Step { get; private set; } = FirstStepS;
         /// <summary>The newest <c>t</c>.</summary>

@@ -1,5 +1,6 @@
 using System;
 using System.Collections.Generic;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -9,9 +10,6 @@ namespace ConnServer
     /// </summary>
     internal sealed class Track
     {
-        const double GlideS = 0.3;
-        const double LateFactor = 2;
-
         /// <summary>What the tracks of a field share to recognize teleports.</summary>
         public sealed class Pace
         {
@@ -98,7 +96,7 @@ namespace ConnServer
             {
                 jumps = IsTeleport(distance, expected, timing, pace) && (timing.IsExact || expected > 0);
             }
-            else if (expected > 0 && distance > Mixer.Far * expected)
+            else if (expected > 0 && distance > Far * expected)
             {
                 Glide(timing.RenderTime, timing.Now, GlideS);
                 Push(time, value);
@@ -109,7 +107,7 @@ namespace ConnServer
             if (jumps)
                 glideEnd = 0;
             else if (late > 0)
-                Glide(timing.RenderTime, timing.Now, Math.Min(Timeline.PauseS, LateFactor * late));
+                Glide(timing.RenderTime, timing.Now, Math.Min(PauseS, LateFactor * late));
             if (last.Time < timing.Start)
                 Push(timing.Start, last.Value);
             Push(time, value).Jumps = jumps;
@@ -133,9 +131,9 @@ namespace ConnServer
         {
             if (distance == 0)
                 return false;
-            bool follows = timing.End - farAt < Timeline.TimelySteps * (timing.End - timing.Start);
-            bool isSimilar = distance <= Mixer.Far * farDistance && farDistance <= Mixer.Far * distance;
-            if (distance > Mixer.Far * expected && !(follows && isSimilar))
+            bool follows = timing.End - farAt < TimelySteps * (timing.End - timing.Start);
+            bool isSimilar = distance <= Far * farDistance && farDistance <= Far * distance;
+            if (distance > Far * expected && !(follows && isSimilar))
             {
                 farDistance = distance;
                 farAt = timing.End;

@@ -1,5 +1,6 @@
 using System;
 using System.Collections.Generic;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -9,8 +10,6 @@ namespace ConnServer
     /// </summary>
     internal sealed class Trajectory
     {
-        const double MaxBlendTiles = 8;
-
         readonly List<Segment> segments = new List<Segment>();
 
         struct Segment
@@ -33,7 +32,7 @@ namespace ConnServer
         public Point Position(double time)
         {
             var segment = segments[IndexAt(time)];
-            double weight = Math.Exp(Math.Min(0, segment.From - time) / Prediction.BlendS);
+            double weight = Math.Exp(Math.Min(0, segment.From - time) / BlendS);
             return segment.Route.Position(time) + segment.Error * weight;
         }
 

@@ -1,6 +1,7 @@
 using System;
 using System.Collections.Generic;
 using System.Threading.Tasks;
+using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
@@ -12,10 +13,6 @@ namespace ConnServer
     /// </remarks>
     public sealed partial class WorldView
     {
-        const double DelayTicks = 2;
-        const double MaxSteerDelayS = 0.3;
-        const double UpkeepS = 0.25;
-
         /// <summary>
         /// The avatar is on another map or instance, or the map's tiles have changed. Chunks that were loaded earlier
         /// are not reported again; see <see cref="WorldMap.IsLoaded"/>.

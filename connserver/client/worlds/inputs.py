@@ -7,13 +7,11 @@ from typing import Final, NamedTuple
 
 from connserver.client.shares import local_time
 from connserver.client.worlds.link import Link
+from connserver.client_constants import DIAGONAL_RATIO, PENDING_S, STEER_REPEAT_S
 from connserver.protocol.model import Message
 
 STEER: Final = "avatar.steer"
 WALK: Final = "avatar.walk"
-PENDING_S: Final = 2.0
-STEER_REPEAT_S: Final = 1.0
-DIAGONAL_RATIO: Final = 0.4142
 
 
 class _Input(NamedTuple):

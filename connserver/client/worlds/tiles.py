@@ -8,18 +8,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import product
 from math import dist
-from typing import Any, Final
+from typing import Any
 
 from connserver.client.shares import local_time
 from connserver.client.worlds.link import Link
+from connserver.client_constants import (
+    CHUNK_REACH_TILES,
+    CHUNK_RETRY_S,
+    CHUNK_TILES,
+    CHUNKS_IN_FLIGHT,
+    MAX_CHUNK_REACH_TILES,
+    MAX_CHUNKS,
+)
 from connserver.protocol.model import Message
-
-CHUNK_TILES: Final = 32
-CHUNK_REACH_TILES: Final = 32
-MAX_CHUNK_REACH_TILES: Final = 128
-MAX_CHUNKS: Final = 256
-CHUNKS_IN_FLIGHT: Final = 4
-CHUNK_RETRY_S: Final = 1.0
 
 ChunkKey = tuple[str, int, int]
 """The digest of a map, and the column and row of a chunk."""

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from math import dist, exp, inf
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
+from connserver.client_constants import BLEND_S, MAX_BLEND_TILES, TELEPORT_TILES
 from connserver.protocol.routes import Route
-
-BLEND_S: Final = 0.1
-TELEPORT_TILES: Final = 2
-MAX_BLEND_TILES: Final = 8
 
 
 def is_teleport(previous: Route, route: Route) -> bool:

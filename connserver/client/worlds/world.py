@@ -14,15 +14,13 @@ from connserver.client.timeline import ease
 from connserver.client.worlds.entity import Entity
 from connserver.client.worlds.inputs import WALK, AvatarInputs
 from connserver.client.worlds.link import Link
-from connserver.client.worlds.tiles import CHUNK_TILES, ChunkLoader, WorldMap
+from connserver.client.worlds.tiles import ChunkLoader, WorldMap
 from connserver.client.worlds.trajectory import is_teleport
+from connserver.client_constants import CHUNK_TILES, DELAY_TICKS, MAX_STEER_DELAY_S, UPKEEP_S
 from connserver.errors import SessionExpired, SessionKicked, SessionOver, SessionReplaced
 from connserver.protocol.model import Message, Value
 from connserver.protocol.world_state import WorldChanges, WorldState
 
-DELAY_TICKS: Final = 2
-MAX_STEER_DELAY_S: Final = 0.3
-UPKEEP_S: Final = 0.25
 EVENT_TYPES: Final = ("map", "chunk", "enter", "change", "leave", "event", "left")
 _END_REASONS: Final = {SessionExpired: "expired", SessionKicked: "kicked", SessionReplaced: "replaced"}
 

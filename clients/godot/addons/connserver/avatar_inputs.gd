@@ -2,14 +2,11 @@ extends RefCounted
 ## The inputs of an avatar and their prediction; see docs/netcode.md, "Avatar inputs" and
 ## "Predicting the avatar". Times are in seconds.
 
-const Inputs := preload("inputs.gd")
+const Constants := preload("constants.gd")
 const Route := preload("route.gd")
 const Slide := preload("slide.gd")
 const STEER := "avatar.steer"
 const WALK := "avatar.walk"
-const STEER_S := 2.0
-const STEER_REPEAT_S := 1.0
-const DIAGONAL_RATIO := 0.4142
 
 ## Where inputs go; empty until the connection's first whole frame.
 var zone := ""
@@ -90,12 +87,12 @@ func flush(time: float) -> void:
 	for input in _pending:
 		if input.method in [STEER, WALK]:
 			last_move = input
-	while _pending and now - _pending[0].sent_at > Inputs.PENDING_S:
+	while _pending and now - _pending[0].sent_at > Constants.PENDING_S:
 		_pending.pop_front()
 	# While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
 	if last_move and last_move.method == STEER:
 		_needs_steer = _needs_steer or not last_move in _pending
-	elif now - _steered_at >= STEER_REPEAT_S:
+	elif now - _steered_at >= Constants.STEER_REPEAT_S:
 		steer_again()
 	if not _is_open():
 		return
@@ -117,7 +114,7 @@ func predict(route: Route, speed: float, map: ConnServerWorldMap) -> Route:
 		var y := _hundredths(route.coordinate(start, 1)) / 100
 		var direction := Vector2i(input.args.get("dx", 0), input.args.get("dy", 0)).sign()
 		var numbers := PackedFloat64Array([roundf(start * 1000), roundf(speed * 100)])
-		for coordinate in Slide.slide(is_free, x, y, direction, speed * STEER_S):
+		for coordinate in Slide.slide(is_free, x, y, direction, speed * Constants.STEER_S):
 			numbers.append(_hundredths(coordinate))
 		route = Route.new(numbers)
 	return route
@@ -139,7 +136,7 @@ func _write(input: Pending) -> void:
 
 
 static func _axis(along: float, across: float) -> int:
-	return int(signf(along)) if absf(along) > DIAGONAL_RATIO * absf(across) else 0
+	return int(signf(along)) if absf(along) > Constants.DIAGONAL_RATIO * absf(across) else 0
 
 
 static func _hundredths(coordinate: float) -> float:

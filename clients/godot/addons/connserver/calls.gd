@@ -4,9 +4,8 @@ extends RefCounted
 ## Joins and leaves of a room are serialized: each waits for the reply to the previous one, and
 ## other calls to that room wait behind them. Times are in milliseconds.
 
-const CALLS_IN_FLIGHT := 64
-const SAY_OPEN_EVERY_IDS := 32
-const FIRST := 2 * CALLS_IN_FLIGHT  # only this many calls are scanned and started
+const Constants := preload("constants.gd")
+const FIRST := 2 * Constants.CALLS_IN_FLIGHT  # only this many calls are scanned and started
 const NEVER := 1 << 62
 
 var all: Array[Call] = []  # in the order in which they were made
@@ -45,7 +44,7 @@ func take_all() -> Array[Call]:
 func begin(now: int) -> Array[Call]:
 	var due: Array[Call] = []
 	var moves: Array[Call] = []
-	var free := CALLS_IN_FLIGHT - in_flight().size()
+	var free := Constants.CALLS_IN_FLIGHT - in_flight().size()
 	for call: Call in all.slice(0, FIRST):
 		if call.due <= now and call.id:
 			due.append(call)

@@ -4,12 +4,8 @@ extends RefCounted
 
 signal loaded(digest: String, area: Rect2i)
 
-const CHUNK_TILES := 32
-const CHUNK_REACH_TILES := 32
-const MAX_CHUNK_REACH_TILES := 128
-const MAX_CHUNKS := 256
-const CHUNKS_IN_FLIGHT := 4
-const CHUNK_RETRY_S := 1.0
+const Constants := preload("constants.gd")
+const SIDE := Constants.CHUNK_TILES
 
 var _client: ConnServerClient
 var _method: String
@@ -42,7 +38,8 @@ func restart() -> void:
 
 
 func load_around(map: ConnServerWorldMap, center: Vector2, sight: float) -> void:
-	var reach := Vector2.ONE * clampf(2 * sight, CHUNK_REACH_TILES, MAX_CHUNK_REACH_TILES)
+	var radius := clampf(2 * sight, Constants.CHUNK_REACH_TILES, Constants.MAX_CHUNK_REACH_TILES)
+	var reach := Vector2.ONE * radius
 	var first := _key(map._version, Vector2i(center - reach).maxi(0))
 	var last := _key(map._version, Vector2i(center + reach).min(map.size - Vector2i.ONE))
 	var missing: Array[Vector3i] = []
@@ -57,7 +54,7 @@ func load_around(map: ConnServerWorldMap, center: Vector2, sight: float) -> void
 	if ConnServerShared.clock.call() < _retry_at:
 		return
 	missing.sort_custom(_is_nearer.bind(center))
-	for key: Vector3i in missing.slice(0, CHUNKS_IN_FLIGHT - _loading.size()):
+	for key: Vector3i in missing.slice(0, Constants.CHUNKS_IN_FLIGHT - _loading.size()):
 		_loading.append(key)
 		var request := {msg = _method, map = map.name, x = key.x, y = key.y}
 		_client._link.request(request, _answered.bind(key))
@@ -67,10 +64,10 @@ func _answered(reply: Dictionary, key: Vector3i) -> void:
 	_loading.erase(key)
 	# During a reload, the group that answers can have another version of the map than the zone.
 	if reply.get("digest") != _digests[key.z]:
-		_retry_at = ConnServerShared.clock.call() + CHUNK_RETRY_S
+		_retry_at = ConnServerShared.clock.call() + Constants.CHUNK_RETRY_S
 		return
 	_cached[key] = Chunk.new(reply)
-	if _cached.size() > MAX_CHUNKS:
+	if _cached.size() > Constants.MAX_CHUNKS:
 		_cached.erase(_cached.keys()[0])
 	loaded.emit(reply.digest, _area(key))
 
@@ -81,11 +78,11 @@ func _is_nearer(one: Vector3i, other: Vector3i, center: Vector2) -> bool:
 
 static func _key(version: int, cell: Vector2i) -> Vector3i:
 	@warning_ignore("integer_division")
-	return Vector3i(cell.x / CHUNK_TILES, cell.y / CHUNK_TILES, version)
+	return Vector3i(cell.x / SIDE, cell.y / SIDE, version)
 
 
 static func _area(key: Vector3i) -> Rect2i:
-	return Rect2i(key.x * CHUNK_TILES, key.y * CHUNK_TILES, CHUNK_TILES, CHUNK_TILES)
+	return Rect2i(key.x * SIDE, key.y * SIDE, SIDE, SIDE)
 
 
 class Chunk:
@@ -104,7 +101,7 @@ class Chunk:
 				_tiles.append_array(run)
 
 	func is_solid(cell: Vector2i) -> bool:
-		return (_solid[cell.y % CHUNK_TILES] >> (cell.x % CHUNK_TILES)) & 1 == 1
+		return (_solid[cell.y % SIDE] >> (cell.x % SIDE)) & 1 == 1
 
 	func tile(layer: int, cell: Vector2i) -> int:
-		return _tiles[(layer * CHUNK_TILES + cell.y % CHUNK_TILES) * CHUNK_TILES + cell.x % CHUNK_TILES]
+		return _tiles[(layer * SIDE + cell.y % SIDE) * SIDE + cell.x % SIDE]

@@ -1,12 +1,7 @@
 extends RefCounted
 ## The estimate of the server's clock; see docs/netcode.md, "Clock". Times are in seconds.
 
-const CLOCK_SAMPLES := 8
-const CLOCK_RTT_SAMPLES := 3
-const CLOCK_SLEW := 0.05
-const CLOCK_STEP_S := 0.25
-const CLOCK_FIRST_POLL_S := 0.2
-const CLOCK_POLL_S := 10.0
+const Constants := preload("constants.gd")
 
 var rtt := 0.0
 
@@ -15,7 +10,7 @@ var _offset := INF
 var _target := INF
 var _slewed_at := 0.0
 var _polled_at := -INF
-var _poll_interval := CLOCK_FIRST_POLL_S
+var _poll_interval := Constants.CLOCK_FIRST_POLL_S
 
 
 ## Adds a sample: a request sent at [param sent_at] was answered with [param server_time].
@@ -24,15 +19,15 @@ func sample(sent_at: float, server_time: float, now: float) -> void:
 	var offset := server_time + round_trip / 2 - now
 	read(now)
 	# The round trip cannot explain such a difference: a clock was set, or the device slept.
-	if absf(offset - _target) > CLOCK_STEP_S + round_trip / 2:
+	if absf(offset - _target) > Constants.CLOCK_STEP_S + round_trip / 2:
 		_samples.clear()
 	_samples.append([round_trip, offset])
-	if _samples.size() > CLOCK_SAMPLES:
+	if _samples.size() > Constants.CLOCK_SAMPLES:
 		_samples.pop_front()
-	var recent := _fastest_first(CLOCK_RTT_SAMPLES)
+	var recent := _fastest_first(Constants.CLOCK_RTT_SAMPLES)
 	rtt = recent[(recent.size() - 1) >> 1][0]
-	_target = _fastest_first(CLOCK_SAMPLES)[0][1]
-	if absf(_target - _offset) > CLOCK_STEP_S:
+	_target = _fastest_first(Constants.CLOCK_SAMPLES)[0][1]
+	if absf(_target - _offset) > Constants.CLOCK_STEP_S:
 		_offset = _target
 	_slewed_at = now
 
@@ -41,18 +36,18 @@ func sample(sent_at: float, server_time: float, now: float) -> void:
 func read(now: float) -> float:
 	if not _samples:
 		return Time.get_unix_time_from_system()
-	_offset = move_toward(_offset, _target, CLOCK_SLEW * (now - _slewed_at))
+	_offset = move_toward(_offset, _target, Constants.CLOCK_SLEW * (now - _slewed_at))
 	_slewed_at = now
 	return now + _offset
 
 
 ## Whether to request another sample now. If so, the caller must request it.
 func poll(now: float) -> bool:
-	if _samples.size() < CLOCK_SAMPLES:
-		_poll_interval = CLOCK_FIRST_POLL_S
+	if _samples.size() < Constants.CLOCK_SAMPLES:
+		_poll_interval = Constants.CLOCK_FIRST_POLL_S
 	if now - _polled_at < _poll_interval:
 		return false
-	_poll_interval = minf(2 * _poll_interval, CLOCK_POLL_S)
+	_poll_interval = minf(2 * _poll_interval, Constants.CLOCK_POLL_S)
 	_polled_at = now
 	return true
 

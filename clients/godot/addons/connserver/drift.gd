@@ -2,10 +2,8 @@ extends RefCounted
 ## Warns when the client's step function and the server's disagree; see docs/netcode.md, "Drift
 ## warning".
 
+const Constants := preload("constants.gd")
 const Mixer := preload("mixer.gd")
-const DRIFT_TOLERANCE := 0.00001
-const DRIFT_S := 2.0
-const DRIFT_RECOVERY := 0.5
 const WARNING := (
 	"prediction of %s drifts: after the same %s inputs, the step function gives %s and the server "
 	+ "%s. Make both do the same arithmetic. Usual causes: fmod or %% of a negative number (Python's "
@@ -41,13 +39,14 @@ func compare(old: Variant, expected: Variant, actual: Variant, seconds: float, p
 
 func _compare_numbers(old: float, expected: float, actual: float, seconds: float, path: String) -> void:
 	var error := actual - expected
-	var tolerance := DRIFT_TOLERANCE * maxf(1, maxf(absf(old), absf(actual)))
+	var tolerance := Constants.DRIFT_TOLERANCE * maxf(1, maxf(absf(old), absf(actual)))
 	var differs := not absf(error) <= tolerance  # also if the step has produced NaN
-	var score := maxf(0, _scores.get(path, 0.0) + (seconds if differs else -DRIFT_RECOVERY * seconds))
+	var change := seconds if differs else -Constants.DRIFT_RECOVERY * seconds
+	var score := maxf(0, _scores.get(path, 0.0) + change)
 	_scores[path] = score
 	# A remainder differs only when a number falls below zero, but always by the same amount.
 	var wraps := differs and old >= 0 and expected < 0 and actual > 0
-	if score > DRIFT_S or (wraps and absf(error - _wraps.get(path, INF)) <= tolerance):
+	if score > Constants.DRIFT_S or (wraps and absf(error - _wraps.get(path, INF)) <= tolerance):
 		has_warned = true
 		push_warning(WARNING % [path, _method, expected, actual])
 	if wraps:

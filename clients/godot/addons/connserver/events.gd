@@ -3,7 +3,7 @@ extends RefCounted
 ##
 ## Events are buffered until the signal is connected, so none is lost right after a join.
 
-const UNREAD_EVENTS := 1024
+const Constants := preload("constants.gd")
 
 var last: int  # the highest number queued or reported as missing
 
@@ -42,7 +42,7 @@ func put(arguments: Array, first := 0, until := 0) -> void:
 
 func _keep(event: Array) -> void:
 	_buffered.append(event)
-	if _buffered.size() > UNREAD_EVENTS:
+	if _buffered.size() > Constants.UNREAD_EVENTS:
 		var lost: Array = _buffered.pop_front()
 		var also: Array = _buffered.pop_front()
 		var first: int = lost[0] if lost[0] else also[0]

@@ -7,11 +7,8 @@ signal predicted(input: Pending)
 ## The server's state or the pending inputs have changed. [param timing] is null without a message.
 signal changed(now: float, timing: Timeline.Timing, acked: Array[Pending])
 
+const Constants := preload("constants.gd")
 const Timeline := preload("timeline.gd")
-const PENDING_S := 2.0
-const STALL_S := 0.25
-const FALLBACK_IN_FLIGHT := 32
-const MAX_INPUT_BYTES := 4096
 const TRANSIENT_ERRORS := ["unavailable", "overloaded", "timeout"]  # the input is simply lost
 
 ## The number of the last input that the server has acknowledged.
@@ -45,7 +42,7 @@ static func room_of(call_id: String) -> String:
 ## Numbers an input, and returns what to send: an Array, a call, or null if the input is dropped.
 func begin(method: String, args: Dictionary, now: float) -> Variant:
 	var is_streamed := method in _streamed
-	if not _is_open or (not is_streamed and _calls.size() >= FALLBACK_IN_FLIGHT):
+	if not _is_open or (not is_streamed and _calls.size() >= Constants.FALLBACK_IN_FLIGHT):
 		return null
 	number += 1
 	if method in predicted_methods:
@@ -66,7 +63,7 @@ func begin(method: String, args: Dictionary, now: float) -> Variant:
 func is_stalled(now: float) -> bool:
 	if not _is_open or not pending:
 		return not _is_open
-	return now - maxf(pending[0].sent_at, _acked_at) > STALL_S + _timeline.step
+	return now - maxf(pending[0].sent_at, _acked_at) > Constants.STALL_S + _timeline.step
 
 
 ## Forgets the inputs that must have been lost.
@@ -135,7 +132,7 @@ func _predict(method: String, args: Dictionary, now: float) -> void:
 
 func _drop_lost(now: float) -> bool:
 	var count := pending.size()
-	while pending and now - pending[0].sent_at > PENDING_S:
+	while pending and now - pending[0].sent_at > Constants.PENDING_S:
 		pending.pop_front()
 	return pending.size() < count
 

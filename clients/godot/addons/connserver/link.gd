@@ -4,13 +4,12 @@ extends RefCounted
 
 const Clock := preload("clock.gd")
 const Connection := preload("connection.gd")
+const Constants := preload("constants.gd")
 const Login := preload("login.gd")
 const Session := preload("session.gd")
 const Silence := preload("silence.gd")
 const State := ConnServerClient.State
 const NAME := "connserver-godot/1 any-keys"
-const FIRST_PAUSE_MS := 50.0
-const LONGEST_PAUSE_MS := 5000.0
 const LOGOUT_MS := 2000
 const LONGEST_FRAME_MS := 250
 
@@ -127,7 +126,7 @@ func send_due() -> void:
 		return
 	for call in _session.calls.begin(now):
 		# the server caches recent replies, and older ones only for ids reported as pending
-		if not call.sends and call.id % Session.Calls.SAY_OPEN_EVERY_IDS == 0:
+		if not call.sends and call.id % Constants.SAY_OPEN_EVERY_IDS == 0:
 			_connection.send({msg = "hello", open = _session.calls.open_ids()})
 		call.sends += 1
 		call.due = Session.Calls.NEVER
@@ -199,18 +198,17 @@ func _lost(reason: String, close_code := 0, wait_ms := 0) -> void:
 	if state == State.LEAVING:
 		return _end("session_closed", "the client was closed")
 	if state == State.READY:
-		if close_code == 4003:
+		if close_code == Constants.CLOSE_KICKED:
 			return _end("session_kicked", "an operator or a plugin has ended the session")
-		if close_code == 4002 and _failures < 2:
+		if close_code == Constants.CLOSE_REPLACED and _failures < 2:
 			return _end("session_replaced", "another connection has resumed the session")
-		if now - _ready_since >= LONGEST_PAUSE_MS:
+		if now - _ready_since >= Constants.LONGEST_PAUSE_MS:
 			_failures = 0
 	_address += 1
 	var addresses: int = _client.gateways.size()
 	var rounds := floorf(float(_failures) / addresses) if (_failures + 1) % addresses == 0 else 0.0
-	_next_at = (
-		now + maxi(wait_ms, int(randf() * minf(LONGEST_PAUSE_MS, FIRST_PAUSE_MS * 2.0 ** rounds)))
-	)
+	var pause_ms := minf(Constants.LONGEST_PAUSE_MS, Constants.FIRST_PAUSE_MS * 2.0 ** rounds)
+	_next_at = now + maxi(wait_ms, int(randf() * pause_ms))
 	_failures += 1
 	_set_state(State.WAITING)
 

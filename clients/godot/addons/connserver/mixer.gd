@@ -1,8 +1,7 @@
 extends RefCounted
 ## Arithmetic on the entries of a field; see docs/netcode.md, "Mixing values".
 
-const FORGET := 0.01
-const FAR := 6.0
+const Constants := preload("constants.gd")
 
 var _field: String
 var _fields: Variant  # the properties to interpolate; null to infer them
@@ -16,7 +15,7 @@ func _init(field: String) -> void:
 
 ## The distance of a step at full speed, after a step of [param length].
 static func usual_distance(usual: float, length: float) -> float:
-	return maxf(length, usual + FORGET * (length - usual)) if length else usual
+	return maxf(length, usual + Constants.FORGET * (length - usual)) if length else usual
 
 
 static func is_number(value: Variant) -> bool:

@@ -22,12 +22,13 @@ extends RefCounted
 
 # docs/netcode.md, "Prediction", specifies the algorithm. Times are in seconds.
 
+const Constants := preload("constants.gd")
 const Drift := preload("drift.gd")
 const Inputs := preload("inputs.gd")
 const Mixer := preload("mixer.gd")
 const Timing := preload("timeline.gd").Timing
-const BLEND_S := 0.1
-const CATCH_UP_S := 0.25
+const BLEND_S := Constants.BLEND_S
+const CATCH_UP_S := Constants.CATCH_UP_S
 const OPTIONS := ["read", "hz", "key", "fields", "angles", "snap"]
 
 ## The server's entry after all pending inputs, without blending; null while the server has none.
@@ -146,7 +147,7 @@ func _reconcile(now: float, timing: Timing, acked: Array[Inputs.Pending]) -> voi
 	var is_timely := timing != null and timing.is_timely and old_base != null and _base != null
 	var snaps: bool
 	if _snap == null:
-		var limit := Mixer.FAR * _usual * maxi(1, acked.size())
+		var limit := Constants.FAR * _usual * maxi(1, acked.size())
 		snaps = is_timely and _mixer.distance(old_base, _base) > limit
 	else:
 		snaps = _mixer.distance(old_state, state) > _snap

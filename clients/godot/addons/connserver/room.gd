@@ -26,6 +26,7 @@ signal events_missed(first: int, last: int, cause: String)
 ## the error that ended the session.
 signal left(why: String)
 
+const Constants := preload("constants.gd")
 const Events := preload("events.gd")
 const Inputs := preload("inputs.gd")
 const MOST_HELD := 1024
@@ -168,7 +169,7 @@ func _not_a_member(of_error: String) -> ConnServerReply:
 ## Whether an input can be sent to [param destination], this room or one of its zones. Warns if not.
 func _accepts_input(method: String, args: Dictionary, destination: String) -> bool:
 	var fields := args.merged({"room": destination})
-	var invalid := ConnServerClient._check(method, fields, Inputs.MAX_INPUT_BYTES)
+	var invalid := ConnServerClient._check(method, fields, Constants.MAX_INPUT_BYTES)
 	if invalid:
 		_inputs.rejected(method, invalid.error, invalid.reason)
 	return not invalid

@@ -2,7 +2,7 @@ extends RefCounted
 ## A polyline that is walked at constant speed; see docs/netcode.md, "Routes". The arithmetic is the
 ## server's, in the same order and with 64-bit floats, which a Vector2 does not have.
 
-const TELEPORT_TILES := 2.0
+const Constants := preload("constants.gd")
 
 ## The route as it is sent: [start, speed, x0, y0, x1, y1, …].
 var numbers: PackedFloat64Array
@@ -60,7 +60,7 @@ func direction(time: float, otherwise: float) -> float:
 func is_teleport_from(previous: RefCounted) -> bool:
 	return (
 		start >= previous.start
-		and position(start).distance_to(previous.position(start)) > TELEPORT_TILES
+		and position(start).distance_to(previous.position(start)) > Constants.TELEPORT_TILES
 	)
 
 

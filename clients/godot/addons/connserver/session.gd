@@ -5,14 +5,13 @@ extends RefCounted
 ## * A leave ends the membership that earlier joins returned. A later join starts a new one.
 
 const Calls := preload("calls.gd")
+const Constants := preload("constants.gd")
 const Events := preload("events.gd")
 const Inputs := preload("inputs.gd")
 const RETRYABLE := ["unavailable", "overloaded", "rate_limited", "timeout"]
 const NOT_NOW := ["overloaded", "rate_limited"]  # this attempt was not executed
 const RETRY_MS := 100
 const PATIENT_MS := 10000
-const CONNECTIONS_PER_CALL := 32
-const ROOMS := 1024
 const HISTORY := 256
 const RESUME_BYTES := 3072
 
@@ -73,7 +72,7 @@ func resumed() -> void:
 			continue
 		call.due = 0
 		call.connections += 1
-		if call.connections == CONNECTIONS_PER_CALL:
+		if call.connections == Constants.CONNECTIONS_PER_CALL:
 			calls.all.erase(call)
 			finish(
 				call,
@@ -236,7 +235,7 @@ func room_event(message: Dictionary) -> void:
 			return _world_frame(name.get_slice(":", 0), message)
 		if _is_leaving(name):
 			return  # a late event of the membership that is being left
-		if not target and rooms.size() >= ROOMS:
+		if not target and rooms.size() >= Constants.ROOMS:
 			return
 		target = room(name)
 		joins = calls.all.filter(

@@ -1,8 +1,7 @@
 extends RefCounted
 ## Detects a dead connection from the gateway's silence. Times are in milliseconds.
 
-const SILENCE_MS := 4500
-const LIVE_SILENCE_MS := 3000
+const Constants := preload("constants.gd")
 const PATIENT_MS := 10000
 const CHECKS := 3  # silent checks before failing over; the earlier ones send a ping
 
@@ -13,7 +12,7 @@ var abandoned := 0
 ## When the last message other than a heartbeat arrived.
 var last_traffic_at := 0
 
-var _limit := SILENCE_MS
+var _limit := Constants.SILENCE_MS
 var _check_at := 0
 var _checks := 0  # silent checks since the last message
 
@@ -22,13 +21,13 @@ var _checks := 0  # silent checks since the last message
 ## timeout is shorter. [param is_idle]: no reply is pending, so the check is delayed by the time
 ## that the client has been idle, up to the keepalive interval.
 func heard(now: int, is_live: bool, is_idle: bool) -> void:
-	_limit = LIVE_SILENCE_MS if is_live else SILENCE_MS
+	_limit = Constants.LIVE_SILENCE_MS if is_live else Constants.SILENCE_MS
 	if abandoned >= gateways:  # if every gateway timed out, the network may be slow
 		_limit = PATIENT_MS
 	_checks = 0
 	_check_at = now + _limit / CHECKS
 	if is_idle and not is_live:
-		_check_at += mini(SILENCE_MS + now - last_traffic_at, keepalive_ms)
+		_check_at += mini(Constants.SILENCE_MS + now - last_traffic_at, keepalive_ms)
 
 
 ## Brings the next check forward, because a reply is pending or the connection may be dead.

@@ -2,11 +2,10 @@ extends RefCounted
 ## Interpolates the entries of one field; see docs/netcode.md, "Interpolation". Times are in seconds.
 
 const Cadence := preload("cadence.gd")
+const Constants := preload("constants.gd")
 const Mixer := preload("mixer.gd")
 const Timeline := preload("timeline.gd")
 const Timing := Timeline.Timing
-const GLIDE_S := 0.3
-const LATE_FACTOR := 2.0
 
 var mixer: Mixer
 var pace := Pace.new()
@@ -127,7 +126,7 @@ class Track:
 
 	## Discards the points, and glides to this value from what was drawn at [param drawn_at].
 	func restart(drawn_at: float, value: Variant, timing: Timing) -> void:
-		_glide(drawn_at, timing.now, GLIDE_S)
+		_glide(drawn_at, timing.now, Constants.GLIDE_S)
 		_points = [Point.new(timing.render_time, value)]
 
 	func add(value: Variant, timing: Timing, pace: Pace) -> void:
@@ -146,14 +145,15 @@ class Track:
 			jumps = distance > pace.snap
 		elif timing.is_timely or (timing.is_exact and not timing.is_reset):
 			jumps = _is_teleport(distance, usual, timing, pace) and (timing.is_exact or usual > 0)
-		elif usual > 0 and distance > Mixer.FAR * usual:
+		elif usual > 0 and distance > Constants.FAR * usual:
 			restart(timing.render_time, value, timing)
 			return
 		var late := timing.render_time - timing.start
 		if jumps:
 			_glide_end = 0
 		elif late > 0:
-			_glide(timing.render_time, timing.now, minf(Timeline.PAUSE_S, LATE_FACTOR * late))
+			var glide_s := minf(Constants.PAUSE_S, Constants.LATE_FACTOR * late)
+			_glide(timing.render_time, timing.now, glide_s)
 		if last.time < timing.start:  # the entry was at rest
 			_points.append(Point.new(timing.start, last.value))
 		_points.append(Point.new(time, value, Point.Kind.JUMP if jumps else Point.Kind.STEP))
@@ -168,9 +168,11 @@ class Track:
 	func _is_teleport(distance: float, usual: float, timing: Timing, pace: Pace) -> bool:
 		if distance == 0:
 			return false
-		var follows := timing.end - _far_at < Timeline.TIMELY_STEPS * (timing.end - timing.start)
-		var is_similar := distance <= Mixer.FAR * _far_distance and _far_distance <= Mixer.FAR * distance
-		if distance > Mixer.FAR * usual and not (follows and is_similar):
+		var follows := timing.end - _far_at < Constants.TIMELY_STEPS * (timing.end - timing.start)
+		var is_similar := (
+			distance <= Constants.FAR * _far_distance and _far_distance <= Constants.FAR * distance
+		)
+		if distance > Constants.FAR * usual and not (follows and is_similar):
 			_far_distance = distance
 			_far_at = timing.end
 			return true

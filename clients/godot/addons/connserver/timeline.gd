@@ -1,26 +1,17 @@
 extends RefCounted
 ## The render time of a room; see docs/netcode.md, "Timeline". Times are in seconds.
 
-const BEHIND_STEPS := 1.5
-const WEIGHT := 0.1
-const FIRST_STEP_S := 0.1
-const PAUSE_S := 1.0
-const TIMELY_STEPS := 2.5
-const JITTER_FACTOR := 2.0
-const MAX_JITTER_S := 0.1
-const SLEW := 0.1
-const EASE_S := 0.5
-const RESYNC_S := 0.18
+const Constants := preload("constants.gd")
 
 ## The usual time between updates.
-var step := FIRST_STEP_S
+var step := Constants.FIRST_STEP_S
 ## The newest timestamp of the room.
 var time := 0.0
 
 var _min_step := 0.0
 var _offset := INF  # the local time minus the room's, for an update that is not delayed
 var _jitter := 0.0
-var _behind := BEHIND_STEPS * FIRST_STEP_S
+var _behind := Constants.BEHIND_STEPS * Constants.FIRST_STEP_S
 var _target := _behind
 var _slewed_at := 0.0
 var _previous: Array[float] = [0.0, 0.0]  # the last timestamp of room.shared, and of room.state
@@ -29,12 +20,13 @@ var _previous: Array[float] = [0.0, 0.0]  # the last timestamp of room.shared, a
 ## Approaches [param target] at a rate that is proportional to the distance, up to SLEW.
 static func ease_toward(value: float, target: float, elapsed: float) -> float:
 	elapsed = maxf(0, elapsed)
-	return move_toward(value, value + (target - value) * (1 - exp(-elapsed / EASE_S)), SLEW * elapsed)
+	var goal := value + (target - value) * (1 - exp(-elapsed / Constants.EASE_S))
+	return move_toward(value, goal, Constants.SLEW * elapsed)
 
 
 func set_rates(send_hz: float, tick_hz: float) -> void:
 	_min_step = 1 / send_hz
-	step = maxf(_min_step, minf(1 / tick_hz, FIRST_STEP_S) if tick_hz else 0.0)
+	step = maxf(_min_step, minf(1 / tick_hz, Constants.FIRST_STEP_S) if tick_hz else 0.0)
 
 
 ## The room's time to draw at the local time [param now].
@@ -49,7 +41,7 @@ func receive(t: float, now: float, is_whole: bool, is_volatile: bool, replaces_f
 	var timing := Timing.new()
 	var previous := _previous[int(is_volatile)]
 	var gap := t - previous
-	var follows := gap > 0 and gap < TIMELY_STEPS * step
+	var follows := gap > 0 and gap < Constants.TIMELY_STEPS * step
 	timing.t = t
 	timing.now = now
 	timing.before = read(now)
@@ -57,13 +49,13 @@ func receive(t: float, now: float, is_whole: bool, is_volatile: bool, replaces_f
 	timing.is_timely = follows and not timing.is_reset
 	timing.is_exact = t != 0 and not is_whole and not is_volatile
 	if t:
-		var is_new_clock := absf(now - t - _offset) > PAUSE_S
+		var is_new_clock := absf(now - t - _offset) > Constants.PAUSE_S
 		if is_new_clock:
 			_offset = now - t
 		elif gap > 0:
 			_measure(now - t, INF if is_whole else gap)
-		_target = _offset + BEHIND_STEPS * step + JITTER_FACTOR * _jitter
-		timing.jumped = is_new_clock or _behind - _target > RESYNC_S
+		_target = _offset + Constants.BEHIND_STEPS * step + Constants.JITTER_FACTOR * _jitter
+		timing.jumped = is_new_clock or _behind - _target > Constants.RESYNC_S
 		if timing.jumped:
 			_behind = _target
 		time = t if is_new_clock else maxf(time, t)
@@ -76,15 +68,15 @@ func receive(t: float, now: float, is_whole: bool, is_volatile: bool, replaces_f
 		timing.end = t
 	else:
 		timing.start = render
-		timing.end = maxf(t, render + step / 2) if t else render + BEHIND_STEPS * step
+		timing.end = maxf(t, render + step / 2) if t else render + Constants.BEHIND_STEPS * step
 	return timing
 
 
 func _measure(sample: float, gap: float) -> void:
-	if gap < PAUSE_S:
-		step += WEIGHT * (clampf(gap, _min_step, TIMELY_STEPS * step) - step)
-	_offset = minf(sample, _offset + WEIGHT * (sample - _offset))
-	_jitter += WEIGHT * (minf(sample - _offset, MAX_JITTER_S) - _jitter)
+	if gap < Constants.PAUSE_S:
+		step += Constants.WEIGHT * (clampf(gap, _min_step, Constants.TIMELY_STEPS * step) - step)
+	_offset = minf(sample, _offset + Constants.WEIGHT * (sample - _offset))
+	_jitter += Constants.WEIGHT * (minf(sample - _offset, Constants.MAX_JITTER_S) - _jitter)
 
 
 ## When the changes of one message take place.

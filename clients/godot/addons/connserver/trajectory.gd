@@ -2,8 +2,8 @@ extends RefCounted
 ## The routes of one entity as they are drawn, each from its own time and with an error that fades;
 ## see docs/netcode.md, "Drawing an entity".
 
+const Constants := preload("constants.gd")
 const Route := preload("route.gd")
-const MAX_BLEND_TILES := 8.0
 
 ## The newest route.
 var route: Route:
@@ -19,7 +19,7 @@ func _init(first: Route) -> void:
 
 func position(time: float) -> Vector2:
 	var segment := _segments[_index_at(time)]
-	var weight := exp(minf(0, segment.from - time) / ConnServerPrediction.BLEND_S)
+	var weight := exp(minf(0, segment.from - time) / Constants.BLEND_S)
 	return segment.route.position(time) + segment.error * weight
 
 
@@ -40,7 +40,7 @@ func add(next: Route, from: float, time: float, is_teleport: bool) -> void:
 	segment.from = from
 	segment.direction = direction(from)
 	var error := position(from) - next.position(from)
-	if not is_teleport and error.length() <= MAX_BLEND_TILES:
+	if not is_teleport and error.length() <= Constants.MAX_BLEND_TILES:
 		segment.error = error
 	_segments = _segments.slice(_index_at(time))
 	while _segments and _segments[-1].from >= from:

@@ -37,10 +37,11 @@ signal _settled  # the join has succeeded or failed
 
 const AvatarInputs := preload("avatar_inputs.gd")
 const Chunks := preload("chunks.gd")
+const Constants := preload("constants.gd")
 const Route := preload("route.gd")
 const Trajectory := preload("trajectory.gd")
 const WorldClock := preload("world_clock.gd")
-const UPKEEP_S := 0.25
+const UPKEEP_S := Constants.UPKEEP_S
 
 var name: String
 ## Why the join failed; empty on success. [code]reason[/code] is a human-readable explanation, and

@@ -2,9 +2,8 @@ extends RefCounted
 ## The server times at which a world is drawn; see docs/netcode.md, "Worlds". They advance once per
 ## frame, so that the camera and the sprites agree about where an entity is.
 
+const Constants := preload("constants.gd")
 const Timeline := preload("timeline.gd")
-const DELAY_TICKS := 2.0
-const MAX_STEER_DELAY_S := 0.3
 
 ## The world's tick rate.
 var hz := 0.0
@@ -20,7 +19,7 @@ var _eased_at := 0.0
 func advance(client: ConnServerClient) -> void:
 	var now: float = ConnServerShared.clock.call()
 	var one_way := client.rtt / 2
-	var goal := one_way + minf(one_way, MAX_STEER_DELAY_S) + DELAY_TICKS / hz
+	var goal := one_way + minf(one_way, Constants.MAX_STEER_DELAY_S) + Constants.DELAY_TICKS / hz
 	_delay = goal if is_nan(_delay) else Timeline.ease_toward(_delay, goal, now - _eased_at)
 	_eased_at = now
 	time = client.now()
