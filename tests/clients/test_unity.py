@@ -26,6 +26,7 @@ from websockets.typing import Subprotocol
 
 from tests.clients import world_scenarios
 from tests.clients.gems import addresses, cluster_with_gems, meet, program_in_readme, said_in_lobby
+from tests.clients.mono import compiled, needs_mono
 from tests.clients.netcode_vectors import check_vectors
 from tests.integration.client_drivers import javascript
 from tests.integration.client_languages import START_S, check_inputs, play
@@ -33,7 +34,7 @@ from tests.support.cluster import Cluster
 from tests.support.input_scenarios import MALFORMED_UPDATES
 from tests.support.room_scenarios import Played
 
-COMPILER, MONO, NODE = shutil.which("mcs"), shutil.which("mono"), shutil.which("node")
+NODE = shutil.which("node")
 WRONG: list[str | bytes] = [
     "", "+", "=", "{", "[1]", "no JSON", '{"msg":"a"} {', '{"msg":"\\u12"}', '{"msg":"a","n":1e999}',
     "[" * 100_000, '{"msg":' * 100_000, '{"msg":5}', "{}",
@@ -55,7 +56,6 @@ WRONG: list[str | bytes] = [
 ]  # fmt: skip
 """Malformed messages, which a real gateway never sends."""
 
-needs_mono = pytest.mark.skipif(COMPILER is None or MONO is None, reason="no mcs and mono in PATH")
 pytestmark = pytest.mark.integration
 
 MONO_LIBRARIES = [
@@ -68,18 +68,6 @@ HERE = Path(__file__).parent / "unity"
 PACKAGE = Path(__file__).parents[2] / "clients" / "unity"
 LIBRARY = PACKAGE / "Runtime"
 SAMPLE = PACKAGE / "Samples~" / "Gems" / "Gems.cs"
-
-
-def compiled(target: Path, *sources: Path, define: str = "") -> list[str]:
-    """Compile these C# files and folders, and return the command that runs them. A library is only built."""
-    assert COMPILER is not None and MONO is not None
-    files = [
-        str(file) for source in sources for file in (source.glob("*.cs") if source.is_dir() else [source])
-    ]
-    options = ["-langversion:7.2", "-warnaserror", f"-out:{target}"]
-    options += [f"-define:{define}"] * bool(define) + ["-target:library"] * (target.suffix == ".dll")
-    subprocess.run([COMPILER, *options, *files], check=True)
-    return [MONO, str(target)]
 
 
 def compiled_ahead(command: list[str]) -> list[str]:

@@ -102,15 +102,18 @@ async def in_node(folder: Path) -> None:
             await node.wait()
 
 
-def test_calls_fail_over_from_an_unresponsive_gateway(tmp_path: Path) -> None:
+def test_calls_fail_over_from_an_unresponsive_gateway() -> None:
     async def stories() -> None:
         async with asyncio.timeout(TEST_TIMEOUT_S), asyncio.TaskGroup() as group:
             for scheme in ("tcp://", "ws://"):
                 group.create_task(passes_silent_gateways(InPython(scheme)))
-            if NODE is not None:
-                group.create_task(in_node(tmp_path))
 
     asyncio.run(stories())
+
+
+@pytest.mark.skipif(NODE is None, reason="no node in PATH")
+def test_calls_fail_over_from_an_unresponsive_gateway_in_javascript(tmp_path: Path) -> None:
+    asyncio.run(asyncio.wait_for(in_node(tmp_path), TEST_TIMEOUT_S))
 
 
 @pytest.mark.parametrize("scheme", ["tcp://", "ws://"])

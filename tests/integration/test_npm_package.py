@@ -14,6 +14,7 @@ import pytest
 from connserver.devtools.game_types.description import read_game
 from connserver.devtools.game_types.typescript import write_typescript
 from connserver.devtools.scaffold import Game, scaffold
+from tests.integration import npm
 from tests.integration.client_drivers import HERE
 from tests.integration.client_languages import play
 from tests.integration.client_story import GROUPS
@@ -74,10 +75,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A project with the packed package. Skips if npm cannot reach its registry."""
     folder = tmp_path_factory.mktemp("npm") / "page"
-    shutil.copytree(HERE / "npm_project", folder, ignore=shutil.ignore_patterns("node_modules"))
-    run(folder, "npm", "pack", str(PACKAGE))
+    shutil.copytree(npm.installed_project(), folder, symlinks=True)
+    npm.run(folder, "npm", "pack", str(PACKAGE))
     (packed,) = folder.glob("*.tgz")
-    run(folder, "npm", "install", "--no-save", f"./{packed.name}")
+    npm.run(folder, "npm", "install", "--no-save", "--no-audit", f"./{packed.name}")
     driver = (HERE / "client_driver.js").read_text().replace("./connserver.js", "connserver")
     (folder / "node_driver.js").write_text(f'import {{ WebSocket }} from "ws";\n{driver}')
     return folder
@@ -89,18 +90,10 @@ def site(cluster: Cluster, project: Path) -> Iterator[FolderSite]:
     (app,) = re.findall("```jsx\n(.*?)```", (PACKAGE / "README.md").read_text(), re.DOTALL)
     assert PORTS in app
     (project / "src" / "App.jsx").write_text(app.replace(PORTS, json.dumps(cluster.ports)))
-    run(project, "npx", "vite", "build")
+    npm.run(project, "npx", "vite", "build")
     server = FolderSite(project / "dist")
     yield server
     server.close()
-
-
-def run(folder: Path, *command: str) -> None:
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    output = done.stdout + done.stderr
-    if re.search("npm (ERR!|error) code (ENOTFOUND|EAI_AGAIN|ECONNREFUSED|ETIMEDOUT)", output):
-        pytest.skip("npm cannot reach its registry")
-    assert done.returncode == 0, output
 
 
 def test_the_package_works_in_node(cluster: Cluster, project: Path) -> None:
@@ -112,7 +105,7 @@ def test_type_declarations(project: Path) -> None:
     (project / "game.d.ts").write_text(write_typescript(read_game([HERE / "typed_game"]), "game"))
     (project / "score.tsx").write_text(TYPED)
     flags = ["--strict", "--noEmit", "--skipLibCheck", "--jsx", "react-jsx", "--target", "es2022"]
-    command = ["npx", "tsc", *flags, "--module", "esnext", "--moduleResolution", "bundler", "score.tsx"]
+    command = [npm.tsc(), *flags, "--module", "esnext", "--moduleResolution", "bundler", "score.tsx"]
     done = subprocess.run(command, cwd=project, capture_output=True, text=True, check=False)
     errors = re.findall(r"^(\S+)\((\d+),\d+\): error", done.stdout, re.MULTILINE)
     wrong = [number for number, line in enumerate(TYPED.splitlines(), start=1) if "// wrong" in line]

@@ -18,12 +18,12 @@ from connserver.devtools.game_types.python import write_python
 from connserver.devtools.game_types.shapes import ANY
 from connserver.devtools.game_types.typescript import write_typescript
 from connserver.devtools.scaffold import CLIENT_FILES, Game, scaffold
+from tests.integration import npm
 from tests.integration.client_drivers import HERE, LIBRARY
 
 pytestmark = pytest.mark.integration
 
 ROOT = Path(__file__).resolve().parents[2]
-TSC = shutil.which("tsc")
 MCS = shutil.which("mcs")
 
 PYTHON = """\
@@ -194,15 +194,15 @@ def test_mypy_flags_the_incorrect_lines(folder: Path) -> None:
     assert mypy(folder, "play.py", "game_types.py") == [("play.py", line) for line in wrong_lines(PYTHON)]
 
 
-@pytest.mark.skipif(TSC is None, reason="no tsc in PATH; `npm install -g typescript` installs it")
 def test_tsc_flags_the_incorrect_lines(folder: Path) -> None:
-    assert TSC is not None
     for name in CLIENT_FILES:  # a new game has no other files for this
         shutil.copy(LIBRARY.with_name(name), folder)
     (folder / "play.ts").write_text(TYPESCRIPT)
     (folder / "package.json").write_text('{"type":"module"}')
     flags = ["--strict", "--noEmit", "--target", "es2022", "--module", "nodenext"]
-    done = subprocess.run([TSC, *flags, "play.ts"], cwd=folder, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [npm.tsc(), *flags, "play.ts"], cwd=folder, capture_output=True, text=True, check=False
+    )
     errors = re.findall(r"^(\S+)\((\d+),\d+\): error", done.stdout, re.MULTILINE)
     assert errors == [("play.ts", str(number)) for number in wrong_lines(TYPESCRIPT)], done.stdout
 

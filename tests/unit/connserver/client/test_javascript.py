@@ -5,7 +5,6 @@ from __future__ import annotations
 import gzip
 import hashlib
 import json
-import re
 from importlib.resources import files
 from pathlib import Path
 
@@ -15,7 +14,6 @@ from scripts.bundle_javascript import bundle
 SOURCE = files("connserver.client").joinpath("connserver.js").read_bytes()
 SHIPPED = files("connserver.client").joinpath("connserver.min.js").read_bytes()
 PACKAGE = Path(__file__).parents[4] / "clients" / "javascript"
-TYPES = files("connserver.client").joinpath("connserver.d.ts").read_text()
 
 
 def test_the_single_file_is_built_from_the_modules() -> None:
@@ -30,11 +28,6 @@ def test_the_minified_file_is_built_from_the_source() -> None:
 def test_the_minified_file_is_small() -> None:
     assert len(gzip.compress(SHIPPED, mtime=0)) < 17 * 1024
     assert len(SHIPPED) < 40 * 1024
-
-
-def test_every_exported_class_has_types() -> None:
-    exported = set(re.findall(r"^export class (\w+)", SOURCE.decode(), re.MULTILINE))
-    assert exported == set(re.findall(r"^export class (\w+)", TYPES, re.MULTILINE))
 
 
 def test_the_npm_package_has_the_version_of_the_server() -> None:

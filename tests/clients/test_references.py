@@ -6,53 +6,33 @@ so that documenting `Client.call` does not hide a missing `Room.call`.
 
 from __future__ import annotations
 
+import json
 import re
-from collections import defaultdict
-from collections.abc import Iterable
+import subprocess
 from pathlib import Path
+from typing import Any
 
-ROOT = Path(__file__).parents[2]
+import pytest
+
+from tests.clients.mono import compiled, needs_mono
+from tests.integration import npm
+from tests.integration.client_drivers import LIBRARY
+
+pytestmark = pytest.mark.integration
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
 
 PublicNames = dict[str, set[str]]
 """The name of a type or function → the names of its members."""
 
 
-def typescript_names(paths: Iterable[Path]) -> PublicNames:
-    """Exported declarations, with their properties, methods, options and string literals."""
-    names: PublicNames = {}
-    for path in paths:
-        source = re.sub(r"/\*.*?\*/|//[^\n]*", "", path.read_text(encoding="utf-8"), flags=re.DOTALL)
-        for declaration in re.split(r"^(?=\w)", source, flags=re.MULTILINE):
-            header = re.match(
-                r"(?:export|declare) (?:class|interface|type|function|const|enum) (\w+)", declaration
-            )
-            if header is None:
-                continue
-            body = declaration[header.end() :]
-            members = re.findall(
-                r"(?:^ +|[{;] )(?:(?:static|readonly|get) )*(\w+)\??[:(<]", body, re.MULTILINE
-            )
-            literals = re.findall(r'(?<!\[)"(\w+)"', body)
-            names[header[1]] = {*members, *literals} - {"constructor"}
-    return names
-
-
-def csharp_names(paths: Iterable[Path]) -> PublicNames:
-    """Public top-level types, with their public members. Nesting is recognized by indentation."""
-    names: PublicNames = defaultdict(set)
-    for path in paths:
-        source = re.sub(r"//.*", "", path.read_text(encoding="utf-8"))
-        types = re.findall(
-            r"^    public (?:\w+ )*(class|struct|interface|enum) (\w+)(.*?)^    }",
-            source,
-            re.MULTILINE | re.DOTALL,
-        )
-        for kind, name, body in types:
-            member = (
-                r"^ {8}(\w+)" if kind == "enum" else r"^ {8}public [^(={;\n]*?(\w+)(?:<\w+>)? *(?:[(={;]|$)"
-            )
-            names[name].update(re.findall(member, body, re.MULTILINE))
-    return names
+@pytest.fixture(scope="module")
+def javascript() -> Any:
+    """The output of public_names.mjs."""
+    files = [LIBRARY, LIBRARY.with_suffix(".d.ts"), ROOT / "clients/javascript/react.d.ts"]
+    command = ["node", str(HERE / "javascript/public_names.mjs"), *map(str, files)]
+    return json.loads(subprocess.check_output(command, cwd=npm.installed_project()))
 
 
 def words_in_code(text: str) -> set[str]:
@@ -78,10 +58,12 @@ def read_page(name: str) -> str:
     return (ROOT / "docs" / name).read_text(encoding="utf-8")
 
 
-def test_the_javascript_reference_is_complete() -> None:
-    names = typescript_names(
-        [ROOT / "connserver/client/connserver.d.ts", ROOT / "clients/javascript/react.d.ts"]
-    )
+def test_every_exported_class_has_types(javascript: Any) -> None:
+    assert sorted(javascript["classes"]) == javascript["exported"]
+
+
+def test_the_javascript_reference_is_complete(javascript: Any) -> None:
+    names = {name: set(members) for name, members in javascript["names"].items()}
     assert (
         {"open", "oid"} <= names["Client"]
         and "fields" in names["SmoothOptions"]
@@ -94,8 +76,11 @@ def test_the_javascript_reference_is_complete() -> None:
     assert undocumented(names, read_page("javascript-api.md")) == []
 
 
-def test_the_csharp_reference_is_complete() -> None:
-    names = csharp_names((ROOT / "clients/unity/Runtime").rglob("*.cs"))
+@needs_mono
+def test_the_csharp_reference_is_complete(tmp_path: Path) -> None:
+    command = compiled(tmp_path / "names.exe", ROOT / "clients/unity/Runtime", HERE / "unity/names")
+    lines = subprocess.check_output(command, text=True).splitlines()
+    names = {name: set(members) for name, *members in map(str.split, lines)}
     assert (
         names["Shares"] >= {"Changed", "Shared", "Time", "On", "Smooth"} and "Ready" in names["ClientState"]
     )
