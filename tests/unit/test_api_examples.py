@@ -21,7 +21,7 @@ import pytest
 import connserver.client as clients
 from connserver import Plugin, Ref
 from connserver.client import Client, ClientError, Loss, shell
-from partition.testing import TestWorld
+from connserver.testing import TestWorld
 from tests.support import fake_gateway
 
 ROOT = Path(__file__).parents[2]
@@ -58,7 +58,7 @@ def test_every_public_name_is_in_the_reference() -> None:
         "connserver.plugin",
         "connserver.parts",
         "connserver.world",
-        "partition.testing",
+        "connserver.testing",
         "connserver.client",
     )
     public = {
@@ -83,7 +83,7 @@ def test_the_examples_of_a_name_work(
     examples = [example for docstring in docstrings for example in GENERATOR["EXAMPLE"].findall(docstring)]
     assert examples, f"the docstring of {name} needs an `Example:`"
     for example in map(dedent, examples):
-        if module == "partition.testing":
+        if module == "connserver.testing":
             monkeypatch.chdir(ROOT)
             world = TestWorld(["plugins/world", "plugins/chat"])
             exec(example, {"TestWorld": TestWorld, "world": world, "ann": world.login("ann")})

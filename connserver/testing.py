@@ -1,0 +1,8 @@
+"""`TestWorld`, an in-memory cluster for the tests of a game.
+
+It runs the worker's code, so it is implemented in `partition.testing`.
+"""
+
+from partition.testing import Client, HttpAnswer, Step, TestWorld, WorldView
+
+__all__ = ["Client", "HttpAnswer", "Step", "TestWorld", "WorldView"]
