@@ -358,10 +358,10 @@ class Group:
         """Send a reply that was produced outside the group, in order with the group's own outputs."""
         self.turn.output(gateway, [connection], kind, body, answer)
 
-    def apply(self, outcome: Outcome, now: float) -> None:
+    def apply(self, outcome: Outcome, now: float, caller: Caller = SYSTEM_CALLER) -> None:
         """Apply an outcome that no request has caused, such as an operator's write."""
         self.set_time(now)
-        self.outcomes.apply(outcome, SYSTEM_CALLER)
+        self.outcomes.apply(outcome, caller)
         self.router.deliver_local()
 
     def check_invariants(self) -> None:

@@ -128,6 +128,7 @@ class Client:
             raise
         declared = self._cluster.plugins.worlds[name].declared
         self._cluster.advance(1 / declared.hz)
+        self._cluster.wait(lambda: bool(view._state.avatar))
         return view
 
     def shared(self, room: str = "") -> Message:

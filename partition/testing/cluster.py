@@ -2,6 +2,8 @@
 
 The fakes are the log, a gateway, the streams between groups and the background threads. A worker can crash
 after any commit, and is replaced by one that loads only the committed objects from their stored form.
+
+Invariant: nothing is in flight between two statements of a test, except inside the actions of an `Overlap`.
 """
 
 from __future__ import annotations
@@ -10,7 +12,9 @@ import random
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain
+from math import inf
 from typing import Any
 
 import msgpack
@@ -25,7 +29,7 @@ from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.protocol.ids import Groups, even_groups, named_id, parse_oid
 from connserver.protocol.model import Message, Value, pack, unpack
 from partition.callbacks.dispatch import Dispatcher
-from partition.callbacks.effects import Background, Caller, Outcome
+from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outcome
 from partition.callbacks.fixed_options import FixedOptions, remember_options
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import examine, stored_data
@@ -36,12 +40,17 @@ from partition.objects.store import Store
 from partition.testing.client import Client
 from partition.testing.http import HttpClients
 from partition.testing.invariants import TrackingStore
+from partition.testing.network import Network, Stream
+from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, RecordingDispatcher, Step, secrets_from
 
 MAX_TURNS = 10_000
 """The limit on turns after one event. Exceeding it means that plugins call each other endlessly."""
 
 TICK_S = 0.05
+
+REPLY_TIMEOUT_S = 60.0
+"""How long an overlapping action waits for a reply, on the fake clock."""
 
 LOGIN = 0
 """The id of a client's login. The ids of its calls begin with 1."""
@@ -69,6 +78,7 @@ class Checkpoint:
     gateway: int
     connections: int
     steps: int
+    network_random: tuple[Any, ...]
     groups: Groups
     images: list[list[Image]]
     transients: list[list[tuple[int, dict[str, Any]]]]
@@ -90,6 +100,7 @@ class Cluster:
         *,
         open_rooms: bool = True,
         check_logins: bool = True,
+        delay_s: float = 0.0,
     ) -> None:
         self.plugins = plugins
         self.limits = Limits()
@@ -102,7 +113,9 @@ class Cluster:
         self.plugin_secrets: dict[str, str] = {}
         self.clients: dict[int, Client] = {}
         self.http = HttpClients(self)
-        self._seed = seed
+        self.network = Network(seed, delay_s)
+        self.overlap: Overlap | None = None
+        self.seed = seed
         self._fixed: FixedOptions = {}
         self._open_rooms, self._check_logins = open_rooms, check_logins
         self._level: int = KNOWN
@@ -133,7 +146,7 @@ class Cluster:
             self.plugin_secrets,
             store,
             self.plugins,
-            random=random.Random(f"{self._seed} {number} {self._starts}"),
+            random=random.Random(f"{self.seed} {number} {self._starts}"),
             on_incident=self.incidents.__setitem__,
             incident_prefix=f"t{self._starts}",
             on_log=lambda level, plugin, text, facts: self.logged.append((level, text, facts)),
@@ -183,6 +196,7 @@ class Cluster:
         client.unanswered[LOGIN] = {"msg": "login", "id": LOGIN}
         self._repeat(client)
         self.settle()
+        self.wait(lambda: LOGIN in client.replies)
         return client, client.replies.pop(LOGIN)
 
     def ask(self, client: Client, number: int) -> None:
@@ -192,6 +206,7 @@ class Cluster:
             return
         self._send(client, RequestKind.CALL, number + 1, message, str(message["msg"]))
         self.settle()
+        self.wait(lambda: number in client.replies or not client.connected)
         waiting = [
             (group, room) for group in self.groups for room in group.rooms.with_objects() if room.inputs
         ]
@@ -247,33 +262,55 @@ class Cluster:
         self._connections += 1
         return self._connections
 
-    def write(self, oid: int, change: Callable[[Dispatcher], Outcome]) -> Outcome:
+    def write(
+        self, oid: int, change: Callable[[Dispatcher], Outcome], caller: Caller = SYSTEM_CALLER
+    ) -> Outcome:
         """Execute an operator's change; ClientError if it is refused."""
         number = self.group_of(oid)
         outcome = change(self.groups[number].dispatcher)
         if outcome.error is not None:
             raise outcome.error
         self._causes[number].others.append("operator")
-        self.groups[number].apply(outcome, self.now)
+        self.groups[number].apply(outcome, self.now, caller)
         self.settle()
         return outcome
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, and execute what falls due."""
+        until = self.now + seconds
+        if self.overlap is not None:
+            self.overlap.wait(lambda: False, until)
+            return
+        while self.now < until - 1e-9:
+            self.step_clock(until)
+            self._deliver_until(self.now)
+        self._deliver_until(inf)
+
+    def wait(self, is_ready: Callable[[], bool]) -> bool:
+        """In an overlapping action, let the others run until a condition holds. Otherwise do nothing.
+
+        Returns whether it has waited without timing out.
+        """
+        if self.overlap is None:
+            return False
+        until = self.now + REPLY_TIMEOUT_S
+        self.overlap.wait(is_ready, until)
+        return self.now < until
+
+    def step_clock(self, until: float) -> None:
+        """Advance the clock to the next timed work or message, but not beyond `until`, and tick."""
         periods = [every.period_s for every in self.plugins.periodic_tasks.values()]
         periods += [0.5 / world.declared.hz for world in self.plugins.worlds.values()]
-        step, until = min([TICK_S, *periods]), self.now + seconds
-        while self.now < until - 1e-9:
-            due = min(group.scheduler.ticks.next_due() for group in self.groups)
-            self.now = min(max(self.now + step, due), until)
-            self.tick()
+        due = min([group.scheduler.ticks.next_due() for group in self.groups])
+        self.now = min(max(self.now + min([TICK_S, *periods]), due), until, self.network.next_due())
+        self.tick()
 
     def tick(self) -> None:
         """Execute what is due at the current time, in all groups."""
         for number, group in enumerate(list(self.groups)):
             self._causes[number].others.append("tick")
             group.tick(self.now)
-        self.settle()
+        self._run_turns()
 
     def use(self, plugins: PluginTable) -> list[InvisibleField]:
         """Use other plugins; PluginLoadError, and nothing has changed, if they cannot read a stored object.
@@ -294,7 +331,29 @@ class Cluster:
     # --- between the groups ---
 
     def settle(self) -> None:
-        """Commit turns and deliver outputs, outbox messages and background results until nothing is left."""
+        """Commit turns and deliver outputs, outbox messages and background results until nothing is left.
+
+        The clock stands still, so delays only decide the order. An `Overlap` delivers its messages itself.
+        """
+        self._run_turns()
+        if self.overlap is None:
+            self._deliver_until(inf)
+
+    def _deliver_until(self, time: float) -> None:
+        while self.network.deliver_next(time):
+            self._run_turns()
+
+    @property
+    def _is_delayed(self) -> bool:
+        return self.overlap is not None or self.network.delay_s > 0
+
+    def _transmit(self, stream: Stream, deliver: Callable[..., None], *arguments: Any) -> None:
+        if self._is_delayed:
+            self.network.send(stream, self.now, partial(deliver, *arguments))
+        else:
+            deliver(*arguments)
+
+    def _run_turns(self) -> None:
         active: set[int] = set()
         for _ in range(MAX_TURNS):
             changed = False
@@ -307,7 +366,7 @@ class Cluster:
                 self._commit(number, turn)
             background, self._background = self._background, []
             for number, work, caller in background:
-                self._run_background(number, work, caller)
+                self._transmit(Stream(number, number, object()), self._run_background, number, work, caller)
             if not changed and not background:
                 break
         else:
@@ -330,10 +389,13 @@ class Cluster:
                     self._crash_gateway()
                 return
         self._deliver(turn.outputs)
-        for target, outbox_message, body in turn.outbox_messages:
-            self._outbox_message(number, target, outbox_message, body)
+        self._send_outbox(number, turn.outbox_messages)
         for source, upto in turn.confirmations:
-            self.groups[source].outbox_acked(number, upto)
+            self._transmit(Stream(number, source, "acks"), self.groups[source].outbox_acked, number, upto)
+
+    def _send_outbox(self, source: int, messages: list[tuple[int, int, bytes]]) -> None:
+        for target, number, body in messages:
+            self._transmit(Stream(source, target), self._outbox_message, source, target, number, body)
 
     def _deliver(self, outputs: list[OutputBatch]) -> None:
         for batch in outputs:
@@ -352,7 +414,10 @@ class Cluster:
         sender, receiver = self.groups[source], self.groups[target]
         if receiver.splitter.refuses(len(sender.router.groups)):
             # it learns the groups, and sends all calls again that have not had their effect
-            sender.splitter.learn(target, receiver.outbox.cursor(source), receiver.splitter.known)
+            self.network.close(Stream(source, target))
+            recalled = sender.splitter.learn(target, receiver.outbox.cursor(source), receiver.splitter.known)
+            if not recalled and self._is_delayed:  # it needs another group's acknowledgement first
+                self._send_outbox(source, [sent for sent in sender.outbox.unconfirmed() if sent[0] == target])
             return
         self._causes[target].others.append(str(msgpack.unpackb(body, strict_map_key=False)["op"]))
         self.groups[target].outbox_message(source, outbox_message, body, self.now)
@@ -381,9 +446,11 @@ class Cluster:
             if client.token and client.connected and self.group_of(client.oid) == number:
                 self._rebind(client)
         self.http.worker_crashed(number)
+        self._resend()
+
+    def _resend(self) -> None:
         for source, group in enumerate(self.groups):
-            for target, outbox_message, body in list(group.outbox.unconfirmed()):
-                self._outbox_message(source, target, outbox_message, body)
+            self._send_outbox(source, group.outbox.unconfirmed())
 
     def restart(self, seconds: float) -> None:
         """Stop everything and restart it after `seconds`. Clients resume their sessions."""
@@ -393,9 +460,12 @@ class Cluster:
         for number, group in enumerate(self.groups):
             self._replace(number, list(group.store.images()))
         self._resume_all()
+        if self.overlap is not None:
+            self._resend()
         self.settle()
 
     def _replace(self, number: int, images: Any) -> None:
+        self.network.disconnect(number)
         store = TrackingStore()
         store.load(Image(image.oid, image.kind, image.schema, image.data) for image in images)
         self.groups[number] = self._start(number, store)
@@ -466,6 +536,7 @@ class Cluster:
     def split(self, number: int) -> None:
         """Split a group in two, as a running cluster would."""
         self.settle()
+        self._deliver_until(inf)
         first, last = self._ranges.partitions(number)
         self._ranges = Groups((*self._ranges.firsts, (first + last + 1) // 2))
         self.groups[number].splitter.split(self._ranges)
@@ -492,6 +563,7 @@ class Cluster:
             gateway=self._gateway,
             connections=self._connections,
             steps=len(self.steps),
+            network_random=self.network.random.getstate(),
             groups=self._ranges,
             images=[list(group.store.images()) for group in self.groups],
             transients=[list(group.store.transients()) for group in self.groups],
@@ -506,6 +578,7 @@ class Cluster:
         del self.steps[checkpoint.steps :]
         self.crash = self.crashed = None
         self._background.clear()
+        self.network.random.setstate(checkpoint.network_random)
         self._ranges = checkpoint.groups
         del self.groups[len(self._ranges) :]
         for number, images in enumerate(checkpoint.images):

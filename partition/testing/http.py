@@ -21,11 +21,12 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class PendingRequest:
-    """An unanswered request, and the `group` that it was sent to."""
+    """A request, and the `group` that it was sent to."""
 
     call: HttpCall
     group: int
     sequence: int = 1
+    answer: Message | None = None
 
 
 class HttpClients:
@@ -34,18 +35,18 @@ class HttpClients:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._pending: dict[int, PendingRequest] = {}
-        self._answers: dict[int, Message] = {}
 
     def ask(self, call: HttpCall) -> Message:
         """Send a request; returns the reply. TimeoutError if there is none before time passes."""
         pending = PendingRequest(call, 0)
         self._send(self._cluster.new_connection(), pending)
         self._cluster.settle()
+        self._cluster.wait(lambda: pending.answer is not None)
         connection = next((number for number, other in self._pending.items() if other is pending), 0)
         self._pending.pop(connection, None)
-        if not self._answers:
+        if pending.answer is None:
             raise TimeoutError(f"{call.method} {call.target}: no answer; if it needs time, call advance()")
-        return self._answers.popitem()[1]
+        return pending.answer
 
     def _send(self, connection: int, pending: PendingRequest) -> None:
         self._pending[connection] = pending
@@ -59,13 +60,15 @@ class HttpClients:
         if pending is None:
             return
         if "elsewhere" not in reply:
-            self._answers[connection] = reply
+            pending.answer = reply
             return
         call = pending.call
         if reply.get("other_name"):
             names: Any = call.login["other_names"]
             call = replace(call, login={**call.login, "user": names[0], "other_names": names[1:]})
-        self._send(connection, PendingRequest(call, int(str(reply["elsewhere"])), pending.sequence + 1))
+        pending.call, pending.group = call, int(str(reply["elsewhere"]))
+        pending.sequence += 1
+        self._send(connection, pending)
 
     def worker_crashed(self, group: int) -> None:
         """Repeat the requests that this group has not answered."""

@@ -1,7 +1,7 @@
 """`TestWorld`, the interface for tests of plugins.
 
-A test has the same result every time: the clock is virtual, random numbers depend on a seed, and a worker
-crashes only where the test says so.
+A test has the same result every time: the clock is virtual, random numbers and delays depend on a seed, and a
+worker crashes only where the test says so.
 """
 
 from __future__ import annotations
@@ -27,19 +27,24 @@ from connserver.protocol.ids import format_oid, named_id, object_id, parse_oid
 from connserver.protocol.model import Message, pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
-from connserver.world.places import split_place
+from connserver.world.places import Point, split_place
 from partition.callbacks.assembly import assemble
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.worlds.records import Locator, locator_id
 from partition.objects.references import oid_of
+from partition.testing import entities
 from partition.testing.client import Client, as_sent
 from partition.testing.cluster import Cluster, Crash
 from partition.testing.gateway_checks import check_request, read_http_arguments
+from partition.testing.overlap import Overlap
 from partition.testing.steps import Step
+from partition.testing.world_view import WorldView
 
 Source = str | Path | Plugin
 """A plugin to load: the path of its directory, or the `Plugin` itself."""
+
+MAX_DELAY_S = 5.0
+"""Far enough below `REPLY_TIMEOUT_S` for a long chain of calls."""
 
 
 class TestWorld:
@@ -50,7 +55,9 @@ class TestWorld:
 
     * `plugins`: plugin directories or `Plugin` instances.
     * `partitions`: the number of partition groups.
-    * `seed`: the random seed.
+    * `seed`: decides `ctx.random`, the delays, and the order of events in `TestWorld.together`.
+    * `delay_s`: the longest delay of a message between groups or of a background job, up to 5 seconds.
+      Messages from one group to another keep their order. See [Races](testing-games.md#races).
     * `now`: the initial time, in Unix seconds.
     * `open_rooms`: the `[rooms] open` setting of `cluster.toml`.
     * `check_logins=False`: lets any name log in, even if a plugin has a `@plugin.login` handler.
@@ -75,6 +82,7 @@ class TestWorld:
         partitions: int = 2,
         *,
         seed: int = 1,
+        delay_s: float = 0.0,
         now: float = 1e9,
         open_rooms: bool = True,
         check_logins: bool = True,
@@ -83,8 +91,16 @@ class TestWorld:
     ) -> None:
         if partitions < 1:
             raise ValueError(f"`partitions` must be at least 1, not {partitions}")
+        if not 0 <= delay_s <= MAX_DELAY_S:
+            raise ValueError(f"`delay_s` must be from 0 to {MAX_DELAY_S:g} seconds, not {delay_s}")
         self._cluster = Cluster(
-            _table(plugins), partitions, seed, now, open_rooms=open_rooms, check_logins=check_logins
+            _table(plugins),
+            partitions,
+            seed,
+            now,
+            open_rooms=open_rooms,
+            check_logins=check_logins,
+            delay_s=delay_s,
         )
         self._cluster.limits = Limits(**limits or {})
         self.secrets.update(secrets or {})
@@ -238,7 +254,37 @@ class TestWorld:
         )
         return answer_of(self._cluster.http.ask(http_call))
 
-    # --- time and crashes ---
+    # --- time, races and crashes ---
+
+    def together(self, *actions: Callable[[], object]) -> list[Any]:
+        """Run several functions so that their requests overlap, and return their results in the given order.
+
+        While one action waits for a reply or in `TestWorld.advance`, the others run, messages travel between
+        groups, and the clock advances as needed. The world's `seed` decides the order, so repeat the test
+        with many seeds. All messages have arrived when this returns. If an action raises an exception, the
+        others finish, and the exception is then raised with a note that names the seed.
+
+        Example:
+
+            bob = world.login("bob")
+            rooms = world.together(lambda: ann.join("lobby"), lambda: bob.join("lobby"))
+            assert rooms == ["lobby", "lobby"]
+        """
+        self._refuse_in_action("together")
+        if not all(map(callable, actions)):
+            raise TypeError("together takes functions; write `lambda: ann.call(…)` instead of `ann.call(…)`")
+        try:
+            return Overlap(self._cluster).run(actions)
+        except BaseException as error:
+            error.add_note(self._describe_seed())
+            raise
+
+    def _refuse_in_action(self, method: str) -> None:
+        if self._cluster.overlap is not None:
+            raise RuntimeError(f"`{method}` cannot be used in an action of `together`; call it from the test")
+
+    def _describe_seed(self) -> str:
+        return f"in a TestWorld with seed={self._cluster.seed}, delay_s={self._cluster.network.delay_s:g}"
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, running whatever falls due: timers, ticks, state sync and session expiry."""
@@ -285,6 +331,7 @@ class TestWorld:
         The `number` of each yielded `Step` counts the commits of `action` from 1. For `gateway`, see
         `TestWorld.crash_after`.
         """
+        self._refuse_in_action("steps_of")
         cluster = self._cluster
         start = cluster.checkpoint()
         cluster.restore(start)
@@ -307,10 +354,11 @@ class TestWorld:
 
     # --- objects and plugins ---
 
-    def fields(self, target: Target | Client) -> dict[str, Any]:
+    def fields(self, target: Target | Client | WorldView) -> dict[str, Any]:
         """Return all fields of an object, including transient ones. Raises `KeyError` if it is missing.
 
-        An entity also has `x`, `y`, `map` and `instance`.
+        An entity also has `x`, `y`, `map` and `instance`. A `Client` stands for its user object, and a
+        `WorldView` for its avatar.
         """
         oid = self._stored_id(target)
         live = self._cluster.store(oid).live(oid)
@@ -321,12 +369,8 @@ class TestWorld:
         (x, y), (map_name, instance) = read_route(live.route).position(self.now), split_place(live.place)
         return {**live.__dict__, "x": x, "y": y, "map": map_name, "instance": instance}
 
-    def _stored_id(self, target: Target | Client) -> int:
-        oid = _oid(target)
-        locator = self._cluster.groups[self._cluster.group_of(oid)].system_objects.get(
-            locator_id(oid), Locator
-        )
-        return oid if locator is None else locator.body
+    def _stored_id(self, target: Target | Client | WorldView) -> int:
+        return entities.stored_id(self._cluster, _oid(target))
 
     def all(self, kind: type[Object] | str) -> dict[str, dict[str, Any]]:
         """Return the fields of every object of a kind (given as a class or a name), by object ID."""
@@ -335,13 +379,15 @@ class TestWorld:
         objects = {oid: self.fields(oid) for oid in oids}
         return {str(fields.get("entity_id") or format_oid(oid)): fields for oid, fields in objects.items()}
 
-    def put(self, target: Target | Client, /, **fields: Any) -> None:
+    def put(self, target: Target | Client | WorldView, /, **fields: Any) -> None:
         """Set fields of an object, as an operator would. Raises `ClientError` if a value is invalid."""
         oid = self._stored_id(target)
         image = self._cluster.store(oid).image(oid)
         if image is None:
             raise KeyError(f"there is no object {oid:016x}")
         kind = self._cluster.plugins.kinds.of_image(image)
+        if kind and issubclass(kind.cls, Entity) and fields.keys() & {"x", "y", "map", "instance"}:
+            raise ClientError("bad_argument", "`put` cannot move an entity; use place(entity, at=(x, y))")
         name = kind.name if kind else image.kind
         self._cluster.write(oid, lambda run: run.admin_put(oid, name, as_sent(fields)))
 
@@ -351,12 +397,46 @@ class TestWorld:
         `near` selects the partition: either an object in it, or the partition's number.
         """
         name = self._kind(kind)
+        if any(entity.kind.name == name for entity in self._cluster.plugins.entities.values()):
+            raise ClientError("bad_argument", f"an entity must be spawned; use spawn({name!r}, at=(x, y))")
         place = object_id(near, 0) if type(near) is int and near < 1 << 16 else _oid(near)
         outcome = self._cluster.write(
             place, lambda run: run.admin_put(None, name, as_sent(fields), near=place)
         )
         assert isinstance(outcome.result, dict)
         return str(outcome.result["oid"])
+
+    def spawn(
+        self,
+        kind: type[Entity] | str,
+        /,
+        *,
+        at: Point | str | None = None,
+        map: str = "",
+        instance: str = "",
+        **fields: Any,
+    ) -> str:
+        """Create an entity, as [`World.spawn`](world-api.md#world) does in a handler, and return its ID.
+
+        `kind` is its class or name, and `at` a point `(x, y)` or the name of a map object. Its `on_spawn`
+        runs at once. Players see it after the next `TestWorld.advance`.
+        """
+        return entities.spawn(self._cluster, self._kind(kind), at, map, instance, as_sent(fields))
+
+    def place(
+        self,
+        target: Target | WorldView,
+        /,
+        at: Point | str | None = None,
+        *,
+        map: str = "",
+        instance: str = "",
+    ) -> None:
+        """Move an entity or a view's avatar, as [`Entity.teleport`](world-api.md#entity) does in a handler.
+
+        It is handed over to its new zone at once. Players see it there after the next `TestWorld.advance`.
+        """
+        entities.place(self._cluster, _oid(target), at, map, instance)
 
     def overwrite(self, target: Target | Client, kind: str, schema: int, fields: dict[str, Any]) -> None:
         """Replace an object's stored data, for example with an older schema to test a migration."""
@@ -388,7 +468,7 @@ class TestWorld:
         """
         for group in self._cluster.groups:
             group.check_invariants()
-        assert not self.incidents, "\n\n".join(self.incidents.values())
+        assert not self.incidents, "\n\n".join([*self.incidents.values(), self._describe_seed()])
 
     def _kind(self, kind: type[Object] | str) -> str:
         return kind if isinstance(kind, str) else self._cluster.plugins.kinds.of_class(kind).name
@@ -398,5 +478,7 @@ def _table(plugins: Iterable[Source]) -> PluginTable:
     return assemble(plugin if isinstance(plugin, Plugin) else load_plugin(Path(plugin)) for plugin in plugins)
 
 
-def _oid(target: Target | Client) -> int:
+def _oid(target: Target | Client | WorldView) -> int:
+    if isinstance(target, WorldView):
+        return parse_oid(target._state.avatar)
     return parse_oid(target.oid) if isinstance(target, Client) else oid_of(target)

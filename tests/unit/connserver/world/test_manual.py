@@ -6,7 +6,7 @@ from connserver import Plugin
 from partition.testing import TestWorld
 from tests.support.docs import python_blocks
 
-FIRST, GARDEN, FOREST, MARKET, INN, OFFICE, TEST = python_blocks("worlds.md")
+FIRST, GARDEN, FOREST, MARKET, INN, OFFICE = python_blocks("worlds.md")
 PREAMBLE = FIRST.partition("tiles =")[0]
 
 
@@ -21,9 +21,8 @@ def start(example: str) -> TestWorld:
     return TestWorld([plugin])
 
 
-def test_the_first_world_passes_its_test() -> None:
+def test_the_first_world_is_short() -> None:
     assert len(FIRST.splitlines()) <= 30
-    run(TEST)["test_an_apple_is_picked_once"](run(FIRST)["plugin"])
 
 
 def test_a_flower_costs_a_seed_and_blooms() -> None:

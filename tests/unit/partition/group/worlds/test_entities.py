@@ -340,7 +340,7 @@ def test_operators_can_edit_an_entity_but_not_move_or_create_one():
     with pytest.raises(ClientError, match="the server manages the field 'zone'"):
         world.put(ann.me["id"], zone="elsewhere")
     with pytest.raises(ClientError, match="must be spawned"):
-        world.create("loot", entity_id=ann.me["id"])
+        world._cluster.write(0, lambda run: run.admin_put(None, "loot", {"entity_id": ann.me["id"]}, near=0))
 
 
 def test_a_reload_cannot_change_the_zones_of_a_map():

@@ -1,0 +1,96 @@
+"""Spawns and places entities for a test, in handlers that do what `World.spawn` and `Entity.teleport` do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from connserver.errors import ClientError
+from connserver.protocol.ids import format_oid
+from connserver.protocol.objects import copied
+from connserver.protocol.records import replace
+from connserver.world import Entity
+from connserver.world.entity import create_entity
+from connserver.world.places import Point, checked_place
+from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.object_administration import field_values
+from partition.group.worlds.records import Locator, locator_id
+from partition.objects.storing import check_fields
+from partition.testing.cluster import Cluster
+
+
+def stored_id(cluster: Cluster, oid: int) -> int:
+    """Return the ID under which an object is stored. Waits for an entity that is in a handover."""
+
+    def locate() -> int | None:
+        locator = cluster.groups[cluster.group_of(oid)].system_objects.get(locator_id(oid), Locator)
+        if locator is None:
+            return oid
+        return locator.body if locator.body in cluster.store(locator.body) else None
+
+    while locate() is None and cluster.wait(lambda: locate() is not None):
+        pass  # it can leave again before the waiting action has its turn
+    return locate() or oid
+
+
+def spawn(
+    cluster: Cluster, name: str, at: Point | str | None, map_name: str, instance: str, fields: dict[str, Any]
+) -> str:
+    """See `TestWorld.spawn`. The entity's home is partition 0."""
+    kinds = {entity.kind.name: entity for entity in cluster.plugins.entities.values()}
+    if name not in kinds:
+        raise ValueError(f"{name!r} is not a kind of entity; the plugins have: {', '.join(kinds) or 'none'}")
+    kind, spawned = kinds[name], list[int]()
+    world = cluster.plugins.worlds[kind.cls.DECLARATION.world.name]
+    where = checked_place(world.declared, map_name or next(iter(world.declared.maps)), instance)
+
+    def create(ctx: object) -> None:
+        entity = create_entity(kind.cls, where, at, field_values(kind.kind, copied(fields)))
+        check_fields(kind.kind, entity, fields)
+        kind.kind.check_public_size(entity)
+        spawned.append(entity.oid)
+
+    with _raising(create) as handler:
+        cluster.write(
+            0, lambda run: run.run_for_world(world, "spawn", handler, 0, SYSTEM_CALLER, cluster.now)
+        )
+    return format_oid(spawned[0])
+
+
+def place(cluster: Cluster, oid: int, at: Point | str | None, map_name: str, instance: str) -> None:
+    """See `TestWorld.place`."""
+    body = stored_id(cluster, oid)
+    group = cluster.groups[cluster.group_of(body)]
+    entity = group.store.live(body)
+    if not isinstance(entity, Entity):
+        raise KeyError(f"there is no entity {format_oid(oid)}; for an avatar, pass its player's WorldView")
+    zone = group.worlds.zones.loaded.get(entity.zone)
+    player = zone.players.get(entity.entity_id) if zone is not None else None
+    caller = player.caller if player is not None and player.caller is not None else SYSTEM_CALLER
+    with _raising(lambda ctx, me: me.teleport(at, map=map_name, instance=instance)) as handler:
+        method = replace(
+            cluster.plugins.internal_of(Entity._remove),
+            name=f"{entity.DECLARATION.world.name}.place",
+            function=handler,
+            plugin=cluster.plugins.kinds.of_class(type(entity)).plugin,
+        )
+        cluster.write(body, lambda run: run.hook(method, body, caller, cluster.now), caller)
+
+
+@contextmanager
+def _raising(function: Callable[..., None]) -> Iterator[Callable[..., None]]:
+    """Wrap a handler so that its exception is raised in the test, instead of becoming an incident."""
+    errors: list[Exception] = []
+
+    def handler(*arguments: Any) -> None:
+        try:
+            function(*arguments)
+        except Exception as error:
+            errors.append(error)
+            raise ClientError("refused", "rolled back") from error
+
+    try:
+        yield handler
+    except ClientError as refusal:
+        raise (errors[0] if errors else refusal) from None
