@@ -1,4 +1,4 @@
-"""The client library for Godot, in the real engine: all scenarios, the sample, and the types of a game."""
+"""The client library for Godot: everything in the native engine, and what differs in the web build."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ import json
 import re
 import runpy
 import shutil
+import ssl
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from random import Random
 
@@ -21,19 +22,17 @@ from connserver.devtools.game_types.gdscript import write_gdscript
 from connserver.devtools.scaffold import Game, scaffold
 from tests.clients import netcode_vectors, world_scenarios
 from tests.clients.gems import addresses, cluster_with_gems, meet, program_in_readme, said_in_lobby
-from tests.clients.godot import engine
+from tests.clients.godot import closing, engine, native
 from tests.integration.client_drivers import HERE, InJavaScript, javascript
 from tests.integration.client_languages import START_S, play_with
-from tests.support.browser import CHROMIUM, Browser
+from tests.integration.client_story import SCENARIOS, GatewayProxy, Story
+from tests.support.browser import Browser
+from tests.support.certificates import REQUEST_CERTIFICATE
 from tests.support.cluster import Cluster
-from tests.support.input_scenarios import REJECTED, STATE, STORIES, scripted
+from tests.support.input_scenarios import REJECTED, STATE, STORIES, Script, scripted
+from tests.support.room_scenarios import come_back, playing
 
-pytestmark = [
-    pytest.mark.integration,
-    pytest.mark.browser,
-    pytest.mark.skipif(CHROMIUM is None, reason="no chromium, chromium-browser or google-chrome in PATH"),
-    pytest.mark.skipif(engine.NPM is None, reason="no npm in PATH, which downloads Godot's web build"),
-]
+pytestmark = pytest.mark.integration
 
 DRIVER = engine.project(engine.LIBRARY, engine.HERE)
 WRONG = "wrongly_typed.gd"
@@ -55,17 +54,37 @@ func _ready() -> void:
 
 
 @pytest.fixture(scope="module")
-def _engine() -> None:
-    try:
-        engine.engine()
-    except subprocess.SubprocessError as error:
-        pytest.skip(f"Godot's web build was not downloaded: {error}")
+def certificate(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A self-signed certificate for localhost. Its key has the suffix `.key`."""
+    path = tmp_path_factory.mktemp("tls") / "localhost.crt"
+    files = ["-out", str(path), "-keyout", str(path.with_suffix(".key"))]
+    subprocess.run(["openssl", *REQUEST_CERTIFICATE, *files], check=True, capture_output=True)
+    return path
 
 
 @pytest.fixture(scope="module")
-def cluster(_engine: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster_with_gems(tmp_path_factory.mktemp("games"), SETTINGS) as made:
+def cluster(certificate: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    tls = f'tls_certificate_file = "{certificate}"\ntls_key_file = "{certificate.with_suffix(".key")}"\n'
+    with cluster_with_gems(tmp_path_factory.mktemp("games"), SETTINGS + tls) as made:
         yield made
+
+
+def play(
+    story: Callable[[InJavaScript, list[str]], Awaitable[None]], files: dict[str, bytes], *, web: bool = False
+) -> None:
+    """Start the driver with these extra files. The story gets it, and the lines that the engine prints."""
+
+    async def run() -> None:
+        async with javascript() as driver:
+            with (engine.running if web else native.running)(DRIVER | files, driver.url) as printed:
+                try:
+                    await asyncio.wait_for(asyncio.shield(driver.connected), START_S)
+                    await story(driver, printed)
+                finally:
+                    print(*printed, sep="\n")
+        assert not [line for line in printed if "SCRIPT ERROR" in line and "Parse Error" not in line]
+
+    asyncio.run(run())
 
 
 async def meet_the_sample(cluster: Cluster, driver: InJavaScript) -> None:
@@ -150,9 +169,77 @@ async def check_realm(driver: InJavaScript, folder: Path) -> None:
     assert ["avatar.steer", {"dx": 1, "dy": 0}] in inputs and ["realm.hit", {"target": "slime"}] in inputs
 
 
-def test_in_the_engine(cluster: Cluster, tmp_path: Path) -> None:
+async def check_kick(cluster: Cluster, driver: InJavaScript, scheme: str) -> None:
+    """A plugin kicks a stalled game, which has more unread data than a web build's flow control allows."""
+    proxy, game, events = GatewayProxy(cluster.gateways[0]), Script(driver, STATE), 30
+    await proxy.build()
+    async with asyncio.timeout(START_S):
+        gateways = [f"{scheme}://localhost:{proxy.port}"]
+        await game.do("open", user=f"{scheme}-cheat", gateways=gateways, options={"trusts": True})
+        await game.do("stall")
+        reply = asyncio.create_task(game.do("call", method="counter.cheat", fields={"events": events}))
+        await proxy.wait_until_unused()
+        await game.do("wake", calls=0)
+        assert await reply == {"value": 0}
+        assert (await game.do("told", count=events + 1))[-1]["fields"] == {"text": "cheating"}
+        assert (await driver.do({"do": "told", "as": "a", "count": 1}))["error"]["why"] == "kicked"
+    await proxy.remove()
+
+
+async def check_frames(driver: InJavaScript, tls: ssl.SSLContext | None) -> None:
+    """All three forms of a frame's length in both directions, fragments, pings and invalid frames."""
+    gateway = Script(driver, STATE)
+    gateway.results["hello"] = {"limits": {"message_bytes": 1 << 20}}
+    async with closing.listening(gateway, tls):
+        await gateway.do("open", user="ann", gateways=[gateway.address + "/a?b"], options={"trusts": True})
+        assert gateway.socket.request is not None and gateway.socket.request.path == "/a?b"
+        for size in (*range(70, 100), 65_000, 500_000):
+            fields = gateway.results["echo"] = {"text": "é" + "x" * size}
+            assert (await gateway.do("call", method="echo", fields=fields))["text"] == fields["text"]
+            assert any(frame.get("text") == fields["text"] for frame in gateway.received)
+        await (await gateway.socket.ping())
+        await gateway.socket.send(['{"msg":"in', ' parts"}'])
+        assert (await gateway.do("told", count=1))[0]["name"] == "in parts"
+        for invalid in (b"\x83\x00", b"\x81\x80mask", b"\x81\x7f" + b"\xff" * 8):
+            gateway.resumed.clear()
+            gateway.socket.transport.write(invalid)
+            await gateway.resumed.wait()
+        await gateway.do("close")
+
+
+async def check_certificates(driver: InJavaScript, tls: ssl.SSLContext) -> None:
+    """The client skips a gateway whose certificate is not trusted, or is for another host."""
+    impostor = Script(driver, STATE)
+    async with closing.listening(impostor, tls), scripted(driver, STATE) as plain:
+        for host, trusts in (("localhost", False), ("127.0.0.1", True)):
+            gateways = [impostor.address.replace("localhost", host), plain.address]
+            await plain.do("open", user="ann", gateways=gateways, options={"trusts": trusts})
+            await plain.do("close")
+    assert not impostor.received
+
+
+def test_the_native_socket(certificate: Path) -> None:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificate, certificate.with_suffix(".key"))
+
+    async def story(driver: InJavaScript, _: list[str]) -> None:
+        for context in (None, tls):
+            await closing.check_closes(driver, context)
+            await check_frames(driver, context)
+        await check_certificates(driver, tls)
+
+    play(story, {certificate.name: certificate.read_bytes()})
+
+
+def test_the_editor_imports_the_project_without_warnings() -> None:
+    with native.started(engine.project(engine.LIBRARY), "--import") as editor:
+        output = editor.communicate(timeout=START_S)[0]
+    assert editor.returncode == 0 and "ERROR" not in output and "WARNING" not in output, output
+
+
+def test_in_the_native_engine(cluster: Cluster, certificate: Path, tmp_path: Path) -> None:
     files = {
-        **DRIVER,
+        certificate.name: certificate.read_bytes(),
         "vectors.json": netcode_vectors.PATH.read_bytes(),
         "worlds.json": json.dumps([*world_scenarios.SCENARIOS.values()]).encode(),
         "slides.json": world_scenarios.SLIDE_VECTORS.read_bytes(),
@@ -160,26 +247,40 @@ def test_in_the_engine(cluster: Cluster, tmp_path: Path) -> None:
         "readme.gd": program_in_readme(engine.LIBRARY / "README.md", "gdscript", cluster).encode(),
     }
 
-    async def story() -> None:
-        async with javascript() as driver:
-            with engine.running(files, driver.url) as printed:
-                try:
-                    await play_with(cluster, driver, "godot-")
-                    await check_inputs(driver, printed)
-                    await check_vectors(driver)
-                    await check_worlds(driver, printed)
-                    await check_shooter(driver, tmp_path / "shooter")
-                    await check_realm(driver, tmp_path / "realm")
-                    await meet_the_sample(cluster, driver)
-                    await driver.do({"do": "add", "file": "res://readme.gd"})
-                    assert await said_in_lobby(cluster) == "Hello from Godot!"
-                    await check_types(driver, printed)
-                finally:
-                    print(*printed, sep="\n")
+    async def story(driver: InJavaScript, printed: list[str]) -> None:
+        for scheme in ("ws", "wss"):
+            await check_kick(cluster, driver, scheme)
+        await play_with(cluster, driver, "godot-")
+        await check_inputs(driver, printed)
+        await check_vectors(driver)
+        await check_worlds(driver, printed)
+        await check_shooter(driver, tmp_path / "shooter")
+        await check_realm(driver, tmp_path / "realm")
+        await meet_the_sample(cluster, driver)
+        await driver.do({"do": "add", "file": "res://readme.gd"})
+        assert await said_in_lobby(cluster) == "Hello from Godot!"
+        await check_types(driver, printed)
 
-    asyncio.run(story())
+    play(story, files)
 
 
+@pytest.mark.browser
+def test_in_the_web_build(cluster: Cluster) -> None:
+    """A browser has another socket, which needs flow control, and another file system."""
+
+    async def story(driver: InJavaScript, printed: list[str]) -> None:
+        await closing.check_closes(driver)
+        await check_inputs(driver, printed)
+        async with playing() as (played, address):
+            await come_back(played, driver, address)
+        for number, name in enumerate(("each connection breaks soon", "kicked while", "a state of 300 KB")):
+            (scenario,) = [scenario for scenario in SCENARIOS if scenario["name"].startswith(name)]
+            await Story(cluster, driver, f"web-{number}-").run(scenario)
+
+    play(story, {}, web=True)
+
+
+@pytest.mark.browser
 def test_a_gateway_serves_a_precompressed_web_build(cluster: Cluster, tmp_path: Path) -> None:
     build = shutil.copytree(engine.engine(), cluster.folder / "web/play")
     (build / "index.wasm.br").write_bytes(brotli.compress((build / "index.wasm").read_bytes(), quality=0))

@@ -79,11 +79,14 @@ class GatewayProxy:
         for writer in self._passing:
             writer.transport.abort()
 
+    async def wait_until_unused(self) -> None:
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
     async def remove(self) -> None:
         self.cut()
         self._server.close()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        await self.wait_until_unused()
         await self._server.wait_closed()
 
 

@@ -30,7 +30,7 @@ func _carry_out(step: Dictionary) -> void:
 		answer = {ok = null}
 	elif step["do"] == "run":
 		var script: GDScript = load(step.file)
-		answer = {ok = script.new().run() if script else null}
+		answer = {ok = script.new().run() if script and script.can_instantiate() else null}
 	elif step["do"] == "sample":
 		answer = await _sample(step.gateways)
 	elif step["do"] == "shooter":
@@ -52,6 +52,10 @@ func _open(step: Dictionary) -> Dictionary:
 	me.patience_s = options.get("patienceMs", 0) / 1000.0
 	me.compact = options.get("compact", true)
 	me.keep = "user://" + options.keep.get_file() if "keep" in options else ""
+	if options.get("trusts"):
+		var certificate := X509Certificate.new()
+		certificate.load("res://localhost.crt")
+		me.tls = TLSOptions.client(certificate)
 	add_child(me)
 	_clients[step["as"]] = me
 	_heard[me] = []
@@ -314,6 +318,14 @@ func _do(step: Dictionary, me: ConnServerClient) -> Dictionary:
 				if values == step.gives:
 					return {ok = values}
 				await get_tree().process_frame
+		"stall":  # the client gets no frames
+			me.set_process(false)
+			return {ok = null}
+		"wake":  # the game may write to a dead socket before the client's next frame
+			for _call in int(step.calls):
+				me.call_method("ping")
+			me.set_process(true)
+			return {ok = null}
 		"apart":
 			while me.state == ConnServerClient.State.READY:
 				await get_tree().process_frame

@@ -32,6 +32,15 @@ def tell(ctx: Context, me: Counter, text: str) -> None:
     ctx.tell(me, "counter.told", text=text)
 
 
+@plugin.method("counter.cheat")
+def cheat(ctx: Context, me: Counter, events: int) -> dict[str, int]:
+    for _ in range(events):
+        ctx.tell(me, "counter.told", text="x" * 10_000)
+    ctx.tell(me, "counter.told", text="cheating")
+    ctx.kick(me)
+    return {"value": me.value}
+
+
 @plugin.method("counter.seldom", rate_hz=4)
 def seldom(ctx: Context, me: Counter) -> dict[str, int]:
     me.value += 1

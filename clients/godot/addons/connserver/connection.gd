@@ -3,8 +3,10 @@ extends RefCounted
 ##
 ## In a browser, Godot drops data that overflows a WebSocketPeer's buffer, for example while the
 ## page is suspended. The gateway therefore applies flow control, and numbers its messages.
+## Native builds rely on TCP's flow control, so the gateway holds nothing back when it closes.
 
 const Compact := preload("compact.gd")
+const NativeSocket := preload("native_socket.gd")
 const PADDING_MS := 2000  # for this long after an input, the gateway may read only once per tick
 const UNREAD_BYTES := 1 << 18
 const PROTOCOL := "connserver.v1.json"
@@ -17,7 +19,7 @@ var has_heard := false
 ## The size of a message that wakes the gateway at once; 0 if every message does.
 var wake_bytes := 0
 
-var _socket := WebSocketPeer.new()
+var _socket: Variant = WebSocketPeer.new() if OS.has_feature("web") else NativeSocket.new()
 var _number := 0
 var _parts := PackedByteArray()
 var _compact := Compact.new()
@@ -26,19 +28,18 @@ var _needs_padding := false
 
 
 func _init(url: String, tls: TLSOptions) -> void:
-	_socket.supported_protocols = [PROTOCOL]
-	_socket.inbound_buffer_size = 2 * UNREAD_BYTES
+	_socket.supported_protocols = PackedStringArray([PROTOCOL])
 	_socket.outbound_buffer_size = 1 << 23  # 64 calls of the maximum size.
-	_socket.max_queued_packets = UNREAD_BYTES / 8  # no message is shorter
+	if _socket is WebSocketPeer:
+		_socket.inbound_buffer_size = 2 * UNREAD_BYTES
+		_socket.max_queued_packets = UNREAD_BYTES / 8  # no message is shorter
 	if _socket.connect_to_url(url, tls) != OK:
 		failure = "%s: not an address that can be reached" % url
 
 
 ## Sends the first message of a connection that has just opened.
-func begin(message: Dictionary) -> void:
-	if not OS.has_feature("web"):
-		_socket.set_no_delay(true)  # nagle's algorithm would delay small messages
-	send(message)
+func begin(hello: Dictionary) -> void:
+	send(hello.merged({unread_bytes = UNREAD_BYTES}) if _socket is WebSocketPeer else hello)
 
 
 func poll() -> void:
@@ -65,7 +66,7 @@ func close() -> void:
 ## The next message; empty if there is none now.
 func receive() -> Dictionary:
 	while not failure and _socket.get_available_packet_count():
-		var frame := _socket.get_packet()
+		var frame: PackedByteArray = _socket.get_packet()
 		has_heard = true
 		match char(frame[0]) if frame else "":
 			"?":  # a flow control probe, to be echoed

@@ -184,8 +184,7 @@ func _enter() -> void:
 	_requests.clear()
 	_hello_at = ConnServerShared.clock.call()
 	var hello := {msg = "hello", protocol = 1, client = NAME, waiting_ms = 1000}
-	hello.merge({numbers = true, unread_bytes = Connection.UNREAD_BYTES})
-	_connection.begin(hello.merged({padding = true, compact = _client.compact}))
+	_connection.begin(hello.merged({numbers = true, padding = true, compact = _client.compact}))
 	_send_login()
 
 
