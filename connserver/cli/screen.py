@@ -11,6 +11,7 @@ import re
 import shlex
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +20,9 @@ import click
 from connserver.admin.host.startup_progress import Progress, progress, shown_endpoint
 from connserver.cli.output import ChangingText, at_terminal, console, echo, table
 from connserver.cluster.messages import ProcessRecord
+from connserver.config import ClusterConfig
+from connserver.config.active_settings import active_config
+from connserver.util.addresses import is_wildcard
 
 WAIT_REPORT_DELAY_S: Final = 1.0
 """Without a terminal, what a process waits for is shown after this time."""
@@ -90,8 +94,8 @@ class Screen:
             echo(line)
 
 
-def show_table(records: Sequence[ProcessRecord], file: Path, *, foreground: bool) -> None:
-    """Print the table of processes, the reasons of failed ones, and commands to try next."""
+def show_table(records: Sequence[ProcessRecord], file: Path, *, foreground: bool, page: str = "") -> None:
+    """Print the table of processes, the reasons of failed ones, commands to try next, and the web page."""
     columns = ("node", "process", "pid", "endpoint", "state")
     rows = [
         (record.node, record.name, record.pid or "", shown_endpoint(record), record.state)
@@ -111,6 +115,28 @@ def show_table(records: Sequence[ProcessRecord], file: Path, *, foreground: bool
     for line in lines:
         echo(f"  {command(line, file)}")
     echo("^C stops the cluster." if foreground else f"To stop it:\n  {command('down', file)}")
+    if page:
+        echo(f"\nOpen {page} in a browser.")
+
+
+def page_address(config: ClusterConfig, records: Sequence[ProcessRecord]) -> str:
+    """Return the URL of the web page at this host's first ready gateway, or "" if there is none."""
+    from connserver.runtime.web_files.site import Site
+
+    config = active_config(config)
+    settings = config.gateway
+    if settings.files is None or settings.proxy_protocol:
+        return ""
+    with contextlib.suppress(OSError):
+        if not Site(settings.files, config).locate(Path(settings.fallback_page or "index.html")):
+            return ""
+    ready = {record.endpoint for record in records if record.role == "gateway" and record.state == "ready"}
+    for node in config.host_nodes:
+        for gateway in node.gateways:
+            if str(gateway) in ready:
+                address = replace(gateway, host=node.host) if is_wildcard(gateway.host) else gateway
+                return f"{'https' if settings.tls_certificate_file else 'http'}://{address}/"
+    return ""
 
 
 def program(folder: Path | None = None) -> str:

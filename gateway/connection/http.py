@@ -29,7 +29,11 @@ HEALTH_METHODS: Final = "GET, HEAD, OPTIONS"
 WITH_HEAD_ONLY: Final = (b"GET ", b"HEAD ", b"OPTIONS ")
 """The prefixes of requests that can be answered here."""
 
-CONNECT: Final = "Connect by WebSocket, or send classic, XML or JSON messages to this port.\n"
+CONNECT: Final = (
+    "This ConnServer gateway is running, but has no web page. To serve one, set `files` under [gateway] in "
+    "cluster.toml, and run `cs-cluster apply`.\n"
+    "Game clients connect to this port by WebSocket, or send it classic, XML or JSON messages.\n"
+)
 """Shown in a browser that opens a gateway without static files."""
 
 NOT_PASSED_ON: Final = (

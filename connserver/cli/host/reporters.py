@@ -13,7 +13,7 @@ from connserver.admin.host.blockers import StartupBlockers
 from connserver.admin.host.startup_progress import progress
 from connserver.admin.host.supervision import TASK_FAILED, Reporter
 from connserver.cli.output import echo, print_json
-from connserver.cli.screen import Screen, command, show_table
+from connserver.cli.screen import Screen, command, page_address, show_table
 from connserver.cluster.messages import ProcessRecord
 from connserver.protocol.records import asdict
 
@@ -58,7 +58,7 @@ class TerminalReporter(Reporter):
         if self._as_json:
             print_json({"processes": [asdict(record) for record in records]}, pretty=False)
         else:
-            show_table(records, self._config.file, foreground=True)
+            show_table(records, self._config.file, foreground=True, page=page_address(self._config, records))
             # In another thread, so that the supervisor's event loop is not blocked.
             arguments = self._config, self._reload
             threading.Thread(target=print_pending_reloads, args=arguments, daemon=True).start()

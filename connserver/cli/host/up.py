@@ -19,7 +19,7 @@ from connserver.cli.host.backup import extract_missing
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
 from connserver.cli.output import ChangingText, echo, json_option, print_json
-from connserver.cli.screen import Screen, command, show_table
+from connserver.cli.screen import Screen, command, page_address, show_table
 from connserver.cluster.admin_api.base import to_document
 from connserver.config import ClusterConfig, Locations, node_of_this_machine
 from connserver.errors import ConfigError, ConnServerError
@@ -127,7 +127,7 @@ def _start_in_background(config: ClusterConfig, *, as_json: bool) -> int:
         processes = [asdict(process) for process in started.processes]
         print_json({"processes": processes, **to_document(started.blockers)}, pretty=False)
         return int(started.has_failures)
-    show_table(started.processes, config.file, foreground=False)
+    show_table(started.processes, config.file, foreground=False, page=page_address(config, started.processes))
     for line in started.blockers.lines:
         echo(line)
     if not started.blockers.lines:

@@ -27,6 +27,9 @@ from connserver.runtime.web_files.private import PrivateFiles
 from connserver.runtime.web_files.published import PublishedFiles
 from connserver.runtime.web_files.variants import Variant, Variants
 
+LIBRARY: Final = PurePath(".connserver/connserver.min.js")
+"""Where every site has the JavaScript client. It cannot collide with a file, because it is hidden."""
+LIBRARY_FILE: Final = Path(__file__).resolve().parents[2] / "client" / LIBRARY.name
 EMPTY: Final = Body.whole(MemoryContent(b""))
 URL_CHARACTERS: Final = "%!$&'()*+,;=:@/?"
 """Not escaped again in a redirect."""
@@ -80,6 +83,8 @@ class Site:
 
     def answer(self, request: FileRequest) -> FileResponse | None:
         """The response with the requested file, or a redirect to its directory. None if there is no file."""
+        if request.target.partition("?")[0] == f"/{LIBRARY}":
+            return self._answer_with(LIBRARY, request)
         relative = requested_path(request.target)
         if relative is None:
             return None
@@ -104,6 +109,8 @@ class Site:
 
     def locate(self, relative: PurePath) -> Path | None:
         """The real path of a file; None if it does not exist or must not be served."""
+        if relative == LIBRARY:
+            return LIBRARY_FILE
         root = Path(os.path.realpath(self.directory))  # a deployment can point this link at a new build
         path = resolve(root, relative)
         return None if path is None or self.private.classify_file(root, path) else path

@@ -13,8 +13,9 @@ import pytest
 from connserver.admin.host.startup_progress import progress, shown_endpoint
 from connserver.cli import main
 from connserver.cli.output import console, echo, print_json, table
-from connserver.cli.screen import SLOW_S, Screen, as_typed, show_table
+from connserver.cli.screen import SLOW_S, Screen, as_typed, page_address, show_table
 from connserver.cluster.messages import ProcessRecord
+from connserver.config import load_cluster
 from connserver.runtime.log_files import LogFile, lines, parse
 from connserver.runtime.process import describe_exit
 from connserver.runtime.web_files import find
@@ -100,6 +101,31 @@ class TestProgress:
         for state, advice in (("ready", "Now try:"), ("failed", "A gateway has failed")):
             show_table([record("gw", "gateway", state)], Path("cluster.toml"), foreground=False)
             assert [line for line in capsys.readouterr().out.splitlines() if line.startswith(advice)]
+
+    @pytest.mark.parametrize(
+        ("settings", "states", "address"),
+        [
+            ('files = "web"', ("ready", "ready"), "http://[::1]:7001/"),
+            ('files = "web"', ("failed", "ready"), "http://127.0.0.1:7002/"),
+            ('files = "web"', ("failed", "failed"), ""),
+            ('files = "web"\nproxy_protocol = true', ("ready", "ready"), ""),
+            ('files = "missing"', ("ready", "ready"), ""),
+            ("", ("ready", "ready"), ""),
+        ],
+    )
+    def test_only_a_page_that_a_browser_can_open_is_named(
+        self, tmp_path: Path, settings: str, states: tuple[str, str], address: str
+    ) -> None:
+        gateways = ["[::1]:7001", "0.0.0.0:7002"]
+        (tmp_path / "web").mkdir()
+        (tmp_path / "web/index.html").write_text("hello")
+        (tmp_path / "cluster.toml").write_text(
+            f'[[nodes]]\nname = "n1"\ngateways = {gateways}\n'
+            f"[auth]\nallow_anonymous = true\n[gateway]\n{settings}"
+        )
+        config = load_cluster(tmp_path / "cluster.toml", environ={"CS_STATE_DIR": str(tmp_path / "state")})
+        records = [record("gw", "gateway", states[index], endpoint=gateways[index]) for index in (0, 1)]
+        assert page_address(config, records) == address
 
     def test_a_local_socket_is_shown_by_its_name(self) -> None:
         assert shown_endpoint(record("w", "worker", "ready", endpoint="ipc:///a/b/w.sock")) == "w.sock"
