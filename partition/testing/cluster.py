@@ -345,7 +345,8 @@ class Cluster:
 
     @property
     def _is_delayed(self) -> bool:
-        return self.overlap is not None or self.network.delay_s > 0
+        # A direct delivery must not overtake the messages that an overlap has left in flight.
+        return self.overlap is not None or self.network.delay_s > 0 or self.network.next_due() < inf
 
     def _transmit(self, stream: Stream, deliver: Callable[..., None], *arguments: Any) -> None:
         if self._is_delayed:

@@ -38,6 +38,14 @@ def remind_later(ctx: Context, me: Player, to: Ref[Player]) -> None:
     ctx.timer("reminder").set(remind, after_s=1, to=to)
 
 
+@plugin.method("game.post")
+def post(ctx: Context, me: Player, to: list[Ref[Player]], text: str) -> None:
+    """Replies before the notes have arrived, and keeps a copy of each that has."""
+    for character in text:
+        for other in to:
+            ctx.call(other, note, then=echoed, text=character)
+
+
 @plugin.background
 def echo(text: str) -> str:
     return text

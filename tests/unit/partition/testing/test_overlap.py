@@ -64,6 +64,30 @@ def test_overlapping_calls_run_once_through_a_restart_or_splits(seed: int) -> No
     tell_both(world, *clients, lambda: world._cluster.split(2), lambda: world._cluster.split(0))
 
 
+@pytest.mark.parametrize("seed", range(24))  # about one in eight ends with a result in flight
+def test_messages_that_outlast_the_actions_keep_their_order(seed: int) -> None:
+    world, ann, bob, _ = start(seed, 0)
+    world.together(lambda: ann.call("game.post", to=[bob.oid], text="abcdef"))
+    assert world.fields(ann)["notes"] == list("abcdef")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_delayed_messages_reach_groups_that_have_split(seed: int) -> None:
+    world, ann, *_ = start(seed)
+    others = [world.login(f"other{number}").oid for number in range(8)]
+    world._cluster.split(1)
+    world._cluster.split(2)
+    ann.call("game.post", to=others, text="ab")
+    assert [world.fields(other)["notes"] for other in others] == [["a", "b"]] * 8
+
+
+def test_a_crash_loses_the_running_background_jobs() -> None:
+    world, ann, *_ = start()
+    world.crash_after("game.echoed")
+    ann.call("game.jobs")
+    assert len(world.fields(ann)["notes"]) == 1
+
+
 def test_messages_take_up_to_the_delay_while_the_clock_advances() -> None:
     delays = []
     for seed in SEEDS:
