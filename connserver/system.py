@@ -33,6 +33,8 @@ CGROUP: Final = Path("/sys/fs/cgroup")
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_NAME: Final = 15
 PR_SET_CHILD_SUBREAPER: Final = 36
+PR_SET_PTRACER: Final = 0x59616D61
+PTRACE_DISABLED: Final = 3
 
 # Linux's numbers, the same on x86-64 and Arm.
 _CLOCK_BOOTTIME: Final = 7
@@ -226,6 +228,14 @@ def prctl(option: int, argument: int | bytes) -> None:
     """Call prctl(2); does nothing on systems without it."""
     if LINUX:
         _libc().prctl(option, argument, 0, 0, 0)
+
+
+def ptrace_scope() -> int:
+    """How far Yama restricts reading other processes, from 0 (not at all) to PTRACE_DISABLED."""
+    try:
+        return int(Path("/proc/sys/kernel/yama/ptrace_scope").read_text())
+    except OSError:
+        return 0
 
 
 def process_label(name: str) -> str:

@@ -95,6 +95,7 @@ SECTIONS: Final = {
     },
     "Test under load": {
         "bench": ("connserver.cli.benchmark", "Benchmark the cluster's throughput and latency."),
+        "profile": ("connserver.cli.profile", "Find the game's costliest handlers and lines."),
         "drill": ("connserver.cli.drill", "Kill a process under load and count lost operations."),
     },
 }

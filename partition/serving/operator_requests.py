@@ -6,6 +6,7 @@ handled by `partition.worker`, and plugin changes by `partition.plugin_commands`
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from heapq import nsmallest
 from typing import Final
@@ -20,7 +21,7 @@ from connserver.limits import ADMIN_ROWS, ROOM_WHO_PAGE
 from connserver.protocol.ids import Groups, format_oid, named_id, object_id, parse_oid, partition_of
 from connserver.protocol.model import Value
 from connserver.protocol.records import convert
-from connserver.system import used_memory
+from connserver.system import PR_SET_PTRACER, prctl, used_memory
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.effects import Outcome, operator
 from partition.group.faults.quarantine import Quarantine
@@ -329,6 +330,14 @@ def _get_usage(request: status.GetWorkerUsage, group: Group, now: float) -> stat
     )
 
 
+def _allow_profiler(request: status.AllowProfiler, group: Group, now: float) -> Empty:
+    # After a failover, the request can reach another machine, where the profiler's pid is another process.
+    if request.worker_pid != os.getpid():
+        raise ValueError(f"process {request.worker_pid} is no longer the primary of group {request.group}")
+    prctl(PR_SET_PTRACER, request.profiler_pid)
+    return Empty()
+
+
 GROUP_HANDLERS: Final = Handlers[[Group, float]](
     objects.GetObject.handled_by(_get_object),
     objects.ListObjects.handled_by(_list_objects),
@@ -355,6 +364,7 @@ GROUP_HANDLERS: Final = Handlers[[Group, float]](
     players.CloseRoom.handled_by(_close_room),
     topology.ReserveSplit.handled_by(_reserve_split),
     status.GetWorkerUsage.handled_by(_get_usage),
+    status.AllowProfiler.handled_by(_allow_profiler),
     *secret_requests.HANDLERS,
     *world_requests.HANDLERS,
 )

@@ -109,6 +109,7 @@ def _run_commands(cluster: Cluster, game: Path) -> set[Name]:
 
     for command in ("check", "routes", "gateway list", "apply --print", "upgrade --print"):
         run(command)
+    run("profile", "--seconds", "1", "--output", cluster.folder / "profile.svg")
     run("backup", cluster.folder / "backup")
     run("backup check", cluster.folder / "backup")
     run("failover", "0")

@@ -7,11 +7,14 @@ The full form extends each record of the summary.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Annotated, Final, TypeAlias
+
+from msgspec import Meta
 
 from connserver.cluster.admin_api.base import (
     AdminRecord,
     Command,
+    Empty,
     Request,
     RequiredText,
     RunsOn,
@@ -22,6 +25,9 @@ from connserver.protocol.records import fallback
 
 UPGRADE_STEPS: Final = 4
 """A host waits for its turn, hands its groups off, restarts, and catches up."""
+
+Pid: TypeAlias = Annotated[int, Meta(ge=1, le=2**31 - 1)]
+"""Excludes -1, which means "any process" to the kernel."""
 
 # --- status ---
 
@@ -325,3 +331,12 @@ class GetWorkerUsage(Request[WorkerUsage]):
 
     command = Command("worker.usage", RunsOn.PRIMARY, mutates=False)
     group: int
+
+
+class AllowProfiler(Request[Empty]):
+    """Let a process of the cluster's user, and its children, read the primary's memory until it exits."""
+
+    command = Command("worker.allow_profiler", RunsOn.PRIMARY, mutates=True)
+    group: int
+    worker_pid: Pid
+    profiler_pid: Pid
