@@ -39,6 +39,7 @@ REPORTING = [
     ["failover"],
     ["recover"],
     ["drill"],
+    ["profile"],
     ["bench"],
     ["plugin", "list"],
     *(["session", action] for action in ("list", "kick")),

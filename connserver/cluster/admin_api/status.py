@@ -336,7 +336,7 @@ class GetWorkerUsage(Request[WorkerUsage]):
 class AllowProfiler(Request[Empty]):
     """Let a process of the cluster's user, and its children, read the primary's memory until it exits."""
 
-    command = Command("worker.allow_profiler", RunsOn.PRIMARY, mutates=True)
+    command = Command("worker.profiler.allow", RunsOn.PRIMARY, mutates=True)
     group: int
     worker_pid: Pid
     profiler_pid: Pid

@@ -59,7 +59,7 @@ class Machine(FakeAdmin):
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
         if command == "plugin.list":
             return {"plugins": [], "more": False}
-        if command == "worker.allow_profiler":
+        if command == "worker.profiler.allow":
             self.allowed.append((arguments["worker_pid"], arguments["profiler_pid"]))
             return {}
         if not self.primaries:
@@ -138,7 +138,7 @@ def test_only_the_named_worker_admits_only_the_named_profiler(monkeypatch: pytes
 
     def allow(worker: int, profiler: int) -> None:
         arguments = {"worker_pid": worker, "profiler_pid": profiler}
-        operator_requests.operate(Mock(group=0), "worker.allow_profiler", arguments, 0)
+        operator_requests.operate(Mock(group=0), "worker.profiler.allow", arguments, 0)
 
     for worker, profiler in ((os.getpid() + 1, 7), (os.getpid(), -1), (os.getpid(), 2**32 - 1)):
         with pytest.raises(ValueError, match=r"no longer the primary|profiler_pid"):
