@@ -57,7 +57,7 @@ def profile_command(
 
 
 def _print_profile(result: Profile) -> None:
-    tables = {
+    tables: dict[tuple[str, ...], list[list[object]]] = {
         ("group", "game", "server", "idle", "samples"): [
             [row.group, f"{row.game_percent}%", f"{row.server_percent}%", f"{row.idle_percent}%", row.samples]
             for row in result.groups
