@@ -151,7 +151,7 @@ def test_only_the_named_worker_admits_only_the_named_profiler(monkeypatch: pytes
     ("output", "error"),
     [
         ("Permission Denied: Try running again", "may not read"),
-        ("$*", "cannot sample w-n1-0: .*--nonblocking"),
+        ("$*", "cannot sample w-n1-0: .*--nonblocking --idle"),
     ],
 )
 def test_py_spy_never_suspends_the_worker_and_its_failures_are_reported(
