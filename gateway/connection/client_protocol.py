@@ -58,6 +58,9 @@ if TYPE_CHECKING:
 CLOSE_TIMEOUT_S: Final = 5.0
 """After its last message a client has this long to read it and to close the connection."""
 
+FINAL_CLOSES: Final = (CloseCode.KICKED, CloseCode.REPLACED)
+"""After these a client does not resume, so it would never get the messages that it has missed."""
+
 ELSEWHERE: Final = CloseConnection(
     CloseCode.RECONNECT, "this gateway cannot serve now: connect to another one", send_goodbye=True
 )
@@ -83,6 +86,7 @@ class ClientProtocol(asyncio.Protocol):
         "__weakref__",
         "_abort_at",
         "_cycle",
+        "_deferred_close",
         "_descriptor",
         "_eof_received",
         "_framer",
@@ -113,6 +117,8 @@ class ClientProtocol(asyncio.Protocol):
         self._reading = True
         self._timer: asyncio.Handle | None = None
         self._abort_at = inf
+        self._deferred_close: CloseConnection | None = None
+        """The close that waits for the messages which the client's flow control window holds back."""
         self._eof_received = False
         self._next_check = inf
 
@@ -213,6 +219,8 @@ class ClientProtocol(asyncio.Protocol):
         machine = self.machine
         if machine.ignores_input:
             self.stop_polling()
+            if self._deferred_close is not None and not self._reader.receive_acks(data, now):
+                self.close(self._deferred_close)
             return
         self.received_at = now
         self._reader.receive(data, now)
@@ -426,19 +434,27 @@ class ClientProtocol(asyncio.Protocol):
 
     def close(self, effect: CloseConnection) -> None:
         """Send what is queued and the reason, shut down the sending side, then wait for the client to
-        close."""
+        close. One of FINAL_CLOSES first waits up to CLOSE_TIMEOUT_S for room in the client's window.
+        """
+        can_wait = effect.code in FINAL_CLOSES and not (self.machine.ignores_input or self._eof_received)
         self.stop_polling()
         if self.http is not None:
             self.http.end_exchange(effect.reason)
         self.machine.closed()
         if self.binding is not None and self.binding.receipts:
             self._gateway.inputs.receipts.give_up(self, self.binding)
-        self.writer.close(effect)
         self._cancel_timer()
         self._gateway.disconnected(self)
         now = self._gateway.loop.time()
         self._abort_at = now + CLOSE_TIMEOUT_S
         self._check_at(self._abort_at)
+        if can_wait and self.writer.window is not None and self._reader.receive_acks(b"", now):
+            self._deferred_close = effect
+            self._gateway.writers.pop(self.number, None)  # no further broadcasts
+            self._set_reading(True, now)
+            return
+        self._deferred_close = None
+        self.writer.close(effect)
         if self._eof_received:
             self._transport.close()
         elif not self._transport.is_closing():
@@ -452,6 +468,8 @@ class ClientProtocol(asyncio.Protocol):
 
         With `at_once`, close without waiting. The client gets the replies after it has resumed its session.
         """
+        if self._deferred_close is not None:  # the gateway may stop before that wait would end
+            self.close(self._deferred_close)
         if self.machine.is_closed:
             return
         try:
@@ -482,7 +500,9 @@ class ClientProtocol(asyncio.Protocol):
         if now + STEP_S < self._next_check:
             return
         if self.machine.is_closed:
-            if now >= self._abort_at:
+            if now >= self._abort_at and self._deferred_close is not None:
+                self.close(self._deferred_close)
+            elif now >= self._abort_at:
                 self._transport.abort()
             elif self._abort_at < inf:
                 self._check_at(self._abort_at)

@@ -122,6 +122,23 @@ class ClientReader:
             self._feed(data, now)
         self._check_tls_eof()
 
+    def receive_acks(self, data: bytes, now: float) -> bool:
+        """Handle only the flow control acknowledgements of a closing connection. True: wait for more.
+
+        Nothing paces such a connection, so the wait also ends if the client sends too much.
+        """
+        assert self._writer.window is not None
+        self._machine.allowance.bytes -= len(data)
+        if self._machine.allowance.bytes < 0 or len(self.buffered) + len(data) > 4 * SLICE_BYTES:
+            return False
+        if data and self._tls is not None:
+            data = self._decrypt(data)
+        data, self.buffered = self.buffered + data, b""
+        for event in self._framer.feed(data, now) if data else ():
+            if type(event) is Frames:
+                self._writer.take_acks(event.payloads)
+        return self._writer.window.is_full and self._framer.takes_frames
+
     def _check_tls_eof(self) -> None:
         if self._tls is not None and self._tls.ended and not self.buffered:
             self._machine.backlog.append(HALF_CLOSED)

@@ -169,14 +169,15 @@ async def check_realm(driver: InJavaScript, folder: Path) -> None:
     assert ["avatar.steer", {"dx": 1, "dy": 0}] in inputs and ["realm.hit", {"target": "slime"}] in inputs
 
 
-async def check_kick(cluster: Cluster, driver: InJavaScript, scheme: str) -> None:
-    """A plugin kicks a stalled game, which has more unread data than a web build's flow control allows."""
+async def check_kick(cluster: Cluster, driver: InJavaScript, scheme: str, *, stalls: bool = True) -> None:
+    """A plugin kicks a game that has more unread data than a web build's flow control allows."""
     proxy, game, events = GatewayProxy(cluster.gateways[0]), Script(driver, STATE), 30
     await proxy.build()
     async with asyncio.timeout(START_S):
         gateways = [f"{scheme}://localhost:{proxy.port}"]
         await game.do("open", user=f"{scheme}-cheat", gateways=gateways, options={"trusts": True})
-        await game.do("stall")
+        if stalls:
+            await game.do("stall")
         reply = asyncio.create_task(game.do("call", method="counter.cheat", fields={"events": events}))
         await proxy.wait_until_unused()
         await game.do("wake", calls=0)
@@ -270,6 +271,7 @@ def test_in_the_web_build(cluster: Cluster) -> None:
 
     async def story(driver: InJavaScript, printed: list[str]) -> None:
         await closing.check_closes(driver)
+        await check_kick(cluster, driver, "ws", stalls=False)
         await check_inputs(driver, printed)
         async with playing() as (played, address):
             await come_back(played, driver, address)
