@@ -170,12 +170,16 @@ async def check_realm(driver: InJavaScript, folder: Path) -> None:
 
 
 async def check_kick(cluster: Cluster, driver: InJavaScript, scheme: str, *, stalls: bool = True) -> None:
-    """A plugin kicks a game that has more unread data than a web build's flow control allows."""
+    """A plugin kicks a game that has more unread data than a web build's flow control allows.
+
+    A proxy shows when a stalled game's connection has ended. Unlike a gateway, it answers later writes with a
+    reset, which makes a browser lose the close code.
+    """
     proxy, game, events = GatewayProxy(cluster.gateways[0]), Script(driver, STATE), 30
     await proxy.build()
     async with asyncio.timeout(START_S):
-        gateways = [f"{scheme}://localhost:{proxy.port}"]
-        await game.do("open", user=f"{scheme}-cheat", gateways=gateways, options={"trusts": True})
+        gateways = [f"{scheme}://localhost:{proxy.port if stalls else cluster.ports[0]}"]
+        await game.do("open", user=f"{scheme}-cheat", gateways=gateways, options={"trusts": scheme == "wss"})
         if stalls:
             await game.do("stall")
         reply = asyncio.create_task(game.do("call", method="counter.cheat", fields={"events": events}))

@@ -321,8 +321,8 @@ func _do(step: Dictionary, me: ConnServerClient) -> Dictionary:
 		"stall":  # the client gets no frames
 			me.set_process(false)
 			return {ok = null}
-		"wake":  # the game may write to a dead socket before the client's next frame
-			for _call in int(step.calls):
+		"wake":  # a native game may write to a dead socket before the client's next frame
+			for _call in 0 if OS.has_feature("web") else int(step.calls):
 				me.call_method("ping")
 			me.set_process(true)
 			return {ok = null}
