@@ -227,11 +227,13 @@ class InboundStreams:
         heartbeat = self._paused_since is not None and now - self._heartbeat_at >= HEARTBEAT_S
         if heartbeat:
             self._heartbeat_at = now
+        # A long callback blocks the process first, and then pauses reading, because its time slice is over.
+        gap_s = (now if self._paused_since is None else self._paused_since) - self._ticked
+        if self._ticked and gap_s > BLOCKED_S:
+            self._add_pause(gap_s, now)
         if self._paused_since is not None:
             self.set_reading(True, now)
             self.set_reading(False, now)
-        elif self._ticked and now - self._ticked > BLOCKED_S:
-            self._add_pause(now - self._ticked, now)
         self._ticked = now
         may_send = heartbeat or now - self._acked_at >= ACK_INTERVAL_S
         if may_send:

@@ -229,3 +229,10 @@ def test_a_late_stream_of_a_previous_primary_does_not_replace_the_new_ones() -> 
     wire.taken()
     streams.outbox_acked(2, 3, 9, STREAM_TIMEOUT_S + 0.3)
     assert wire.taken() == [(b"group:2:new", OutboxAck(5, 3, 0, 3, 9))]
+
+
+def test_a_long_callback_that_ends_its_time_slice_is_not_the_gateways_silence() -> None:
+    streams, _ = opened()
+    streams.tick(0.5)
+    streams.set_reading(False, 20.0)
+    assert streams.tick(20.0) == []
