@@ -111,7 +111,13 @@ def parse_note(fields: Mapping[str, Any], sources: Sources) -> Note | None:
         case "request.quarantined":
             text = f"{fields.get('method')} is not called again: its worker crashed whenever it ran"
             return Note("error", text)
-        case _ if "plugin" not in fields or event == "method.slow":
+        case "method.slow":
+            text = (
+                f"{fields['method']} is slow: it took {float(fields['milliseconds']):.0f} ms, in which its "
+                "group ran nothing else; `cs-cluster profile` finds the costly lines"
+            )
+            return Note("warning", text)
+        case _ if "plugin" not in fields:
             return None
         case "process.prints":
             return Note("info", str(fields["text"]))
@@ -265,6 +271,8 @@ class PluginOutput:
         self._timer: asyncio.TimerHandle | None = None
         self._deferred_lines: list[dict[str, Any]] = []
         """The new version's lines, held back until its reload has been reported."""
+        self._slow_ms: dict[str, float] = {}
+        """The duration that was last shown for each slow handler of this version."""
         self._revision = 0
         """The last plugin set revision seen. Every replica logs the switch, but only the first counts."""
 
@@ -280,7 +288,7 @@ class PluginOutput:
                 step=DEBOUNCE_MS // 2,
                 force_polling=False,  # polling is the default in WSL, but this folder does get events
             ):
-                self._read()
+                self.flush()
         finally:
             if self._timer is not None:
                 self._timer.cancel()
@@ -303,9 +311,10 @@ class PluginOutput:
         )
         self._deferred_lines = lines[end:]
         self._show_lines(lines[:end])
-        asyncio.get_running_loop().call_soon(self._read)
+        asyncio.get_running_loop().call_soon(self.flush)
 
-    def _read(self) -> None:
+    def flush(self) -> None:
+        """Show the lines that have been logged so far."""
         lines, self._deferred_lines = [*self._deferred_lines, *self._logs.read()], []
         self._show_lines(lines)
 
@@ -318,13 +327,25 @@ class PluginOutput:
                     self._show(counted, times)
                 self._repeats.clear()
                 self._notes.clear()
+                self._slow_ms.clear()
             note = parse_note(fields, self._sources)
-            if note is not None:
+            if note is not None and fields.get("event") == "method.slow":
+                self._show_slow(note, fields["method"], float(fields["milliseconds"]))
+            elif note is not None:
                 self._notes.add(note)
                 if self._repeats.admit(note, now):
                     self._show(note, 1)
         if self._timer is None:
             self._show_summaries()
+
+    def _show_slow(self, note: Note, method: str, milliseconds: float) -> None:
+        """Show a slow handler once, and again when it takes twice as long.
+
+        Pages do not show it, because a busy machine makes any handler slow now and then.
+        """
+        if milliseconds >= 2 * self._slow_ms.get(method, 0):
+            self._slow_ms[method] = milliseconds
+            self._show(note, 1)
 
     def _show_summaries(self) -> None:
         loop = asyncio.get_running_loop()

@@ -209,6 +209,8 @@ def configure(
     root.setLevel(LEVELS[level])
     # asyncio's debug lines help only its own developers.
     logging.getLogger("asyncio").setLevel(max(LEVELS[level], logging.INFO))
+    # watchfiles logs every change, even that of the log which it is writing to.
+    logging.getLogger("watchfiles").setLevel(max(LEVELS[level], logging.WARNING))
     logging.captureWarnings(True)
     sys.excepthook = _uncaught
     threading.excepthook = _uncaught_in_thread

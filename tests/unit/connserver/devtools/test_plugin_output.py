@@ -135,12 +135,12 @@ def test_new_lines_reach_the_terminal_and_the_pages(plugin: Path, form: str) -> 
         with log.open("a") as file:
             file.write(written("process.prints", form, plugin="game", text='a "text"'))
             file.write(written("plugin.says", form, plugin="game", text="a pawn", x_name="ann"))
-        output._read()
+        output.flush()
         assert [note["text"] for note in notes.wait(-1, 0)[1]] == ['a "text"', "a pawn name=ann"]
         with log.open("a") as file:
             file.write(written("plugins.switched", form, revision=2))
             file.write(written("plugin.says", form, plugin="game", text="a pawn", x_name="ann"))
-        output._read()
+        output.flush()
 
     asyncio.run(read())
     assert shown == ['a "text"', "a pawn name=ann", "a pawn name=ann"]
@@ -227,3 +227,22 @@ def test_pages_reach_the_plugins_at_their_own_address(tmp_path: Path) -> None:
         pages.close()
         gateway.shutdown()
         gateway.server_close()
+
+
+def test_a_slow_handler_is_shown_again_only_when_it_is_much_slower_or_reloaded(plugin: Path) -> None:
+    shown: list[Note] = []
+    output = PluginOutput(plugin.parent, sources(plugin), lambda note, times: shown.append(note), PageNotes())
+    lines = [
+        written("method.slow", method="a.b", plugin="game", milliseconds=ms) for ms in (30, 59.5, 61, 25)
+    ]
+    (plugin.parent / "w-n1-0.log").write_text(
+        "".join([*lines, written("plugins.switched", revision=2), lines[3]])
+    )
+
+    async def flush() -> None:
+        output.flush()
+
+    asyncio.run(flush())
+    assert [note.text.partition(",")[0] for note in shown] == [
+        f"a.b is slow: it took {ms} ms" for ms in (30, 61, 25)
+    ]
