@@ -114,6 +114,7 @@ class Gateway:
             ),
             time.time,
             is_dev=config.local.open_login,
+            workers_may_pause=config.local.debug,
             clock=SteadyClock(time.time, time.monotonic),
         )
         self._certificate = Certificate(config.gateway)
@@ -152,7 +153,10 @@ class Gateway:
         self._drain_s = config.gateway.drain_ms / 1000
         boot = int.from_bytes(os.urandom(7), "big") | 1
         digest, self._settings = config.digest, settings_of(config.section_digests)
-        self._links = [WorkerLink(group, options.name, boot, digest, loop.time()) for group in config.groups]
+        self._links = [
+            WorkerLink(group, options.name, boot, digest, loop.time(), may_pause=config.local.debug)
+            for group in config.groups
+        ]
         self.inputs = InputRouter(loop, self._links, self.rules, self._flush_link)
         self._distribution = Distribution(
             loop, self.clients, self.writers, self._links, self.counts, self.rules, self.inputs

@@ -102,6 +102,7 @@ class WorkerLink:
 
     `digest`: the hash of this gateway's configuration; workers with another one refuse the link.
     `input_methods`: what the worker has announced on this attempt.
+    `may_pause`: a debugger can stop the worker, so its silence is not a failure.
     """
 
     __slots__ = (
@@ -111,6 +112,7 @@ class WorkerLink:
         "_gone_notices",
         "_heartbeat_at",
         "_last_op",
+        "_may_pause",
         "_name",
         "_open_by",
         "_out",
@@ -131,7 +133,9 @@ class WorkerLink:
         "unanswered_bytes",
     )
 
-    def __init__(self, group: int, name: str, boot: int, digest: str, now: float) -> None:
+    def __init__(
+        self, group: int, name: str, boot: int, digest: str, now: float, *, may_pause: bool = False
+    ) -> None:
         self.group = group
         self.state = LinkState.CLOSED
         self.route: RouteEntry | None = None
@@ -140,6 +144,7 @@ class WorkerLink:
         self.attempt = 0
         self.down_since = now
         self.unanswered_bytes = 0
+        self._may_pause = may_pause
         self._name = name
         self.boot = boot
         self._digest = digest
@@ -187,7 +192,8 @@ class WorkerLink:
         """
         if self.state is LinkState.OPEN:
             interval_s = HEARTBEAT_S if has_clients else IDLE_HEARTBEAT_S
-            if self._overflowed or now - self._duplex.last_received >= MAX_MISSED_HEARTBEATS * interval_s:
+            is_silent = now - self._duplex.last_received >= MAX_MISSED_HEARTBEATS * interval_s
+            if self._overflowed or (is_silent and not self._may_pause):
                 self._close(now)
                 self._open(now)
             else:
@@ -377,7 +383,7 @@ class WorkerLink:
 
     def for_new_group(self, group: int, now: float) -> WorkerLink:
         """Create the link for a group that was split off this one. It inherits the GONE notices."""
-        link = WorkerLink(group, self._name, self.boot, self._digest, now)
+        link = WorkerLink(group, self._name, self.boot, self._digest, now, may_pause=self._may_pause)
         link._gone_notices.extend(self._gone_notices)
         return link
 

@@ -170,6 +170,7 @@ class Daemon:
             replication,
             self,
             self._timers,
+            workers_may_pause=options.config.local.debug,
         )
         incidents = IncidentReader(lambda: locations.log_dir)
         self._node = GossipNode(

@@ -43,6 +43,7 @@ class WorkerGossipLink:
     """`hello`: sent while the gossip process does not respond. `report()`: sent about once a second.
 
     `on_role`, `on_admin` and `on_message` receive roles, operators' commands and messages of the log.
+    `may_pause`: a debugger can stop this process, so silence does not mean that the gossip process is gone.
     """
 
     def __init__(
@@ -54,6 +55,8 @@ class WorkerGossipLink:
         on_message: Callable[[Any], None],
         on_admin: Callable[[AdminRequest], None],
         report: Callable[[], WorkerReport],
+        *,
+        may_pause: bool = False,
     ) -> None:
         self._loop = loop
         self._hello = hello
@@ -63,6 +66,7 @@ class WorkerGossipLink:
         self._report = report
         self._received_at = float("-inf")
         self._timeout_s = TIMEOUT_S
+        self._may_pause = may_pause
         self._reported_at = 0.0
         identity = b"worker:%d:%d" % (hello.group, hello.pid)
         self._timer: asyncio.Handle = loop.call_later(HELLO_S, self._tick)
@@ -102,6 +106,8 @@ class WorkerGossipLink:
             return
         self._received_at = now = self._loop.time()
         self._timeout_s = TIMEOUT_S
+        if self._may_pause:
+            self._timer.cancel()  # until the next connection
         if isinstance(message, Role):
             self._on_role(message)
             if now - self._reported_at >= REPORT_S:

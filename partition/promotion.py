@@ -147,6 +147,10 @@ def promote(
         lambda: dispatcher.is_overdue(services.plugins.current.time_limits),
         services.heartbeat,
     )
+    if services.config.local.debug:
+        from partition.debugging.pauses import PausableDeadline
+
+        deadline = PausableDeadline(group, services.clock)
     intake = Intake(group, services.note, quarantine, deadline, services.clock)
     primary = Primary(
         services.loop,
@@ -240,7 +244,7 @@ def _dispatcher(services: WorkerServices, backup: Backup) -> Dispatcher:
         random=random.Random(),
         on_incident=services.incidents.record,
         incident_prefix=f"{services.node}-{services.group}",
-        on_slow=_slow,
+        on_slow=(lambda method, milliseconds: None) if services.config.local.debug else _slow,
         on_log=on_log,
         memory=services.memory,
     )

@@ -13,7 +13,7 @@ import asyncio
 import os
 import secrets
 from errno import EADDRINUSE
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import zmq
 
@@ -68,6 +68,9 @@ from partition.serving.operator_requests import operate_in_turn
 from partition.serving.primary import Primary
 from partition.versions.version_manager import new_version_manager
 from partition.worker_state import WorkerState
+
+if TYPE_CHECKING:
+    from partition.debugging.link import DebugLink
 
 STOP_COMMIT_S = 1.0
 """How long a stopping primary waits until what it has executed is committed."""
@@ -124,6 +127,12 @@ class Worker:
         self.stopped: asyncio.Future[int] = loop.create_future()
         self._lifeline = Lifeline(loop, options, lambda reason: self._stop(reason, 0))
         self._watchdog = Watchdog(loop)
+        self._primary_monitor: Watchdog | DebugLink = self._watchdog
+        """Runs while this worker has a grant."""
+        if options.config.local.debug:
+            from partition.debugging import link
+
+            self._primary_monitor = link.DebugLink(loop, options)
         self._clock = SteadyClock()
         self._metrics_socket = MetricsSocket(loop, options, self._metrics)
         self._load_guard: LoadGuard | None = None
@@ -188,6 +197,7 @@ class Worker:
             self._on_message,
             self._on_admin,
             self._report,
+            may_pause=self._config.local.debug,
         )
         identity = b"worker-routes:%d:%d" % (self._group, os.getpid())
         self._routes = RouteFeed(
@@ -388,7 +398,7 @@ class Worker:
             return
         primary = active.primary
         self._state.promoted(role.view, primary.take_snapshot, primary.enter_round, primary.wake_archivers)
-        self._watchdog.start()
+        self._primary_monitor.start()
         primary.when_active(
             lambda: self._plugins.store_plugin_set(primary.group.store, primary.group.system_objects)
         )
@@ -419,7 +429,7 @@ class Worker:
         self._active = None
         active.stop()
         self._routes.close()
-        self._watchdog.close()
+        self._primary_monitor.close()
 
     # --- the log ---
 

@@ -25,6 +25,7 @@ from connserver.cli.host.reporters import TerminalReporter
 from connserver.cli.output import console, echo, json_option, print_json, words
 from connserver.cli.typed_lines import can_answer, typed_lines
 from connserver.cluster.messages import ProcessRecord
+from connserver.devtools.debugger import Debugger
 from connserver.devtools.plugin_output import Note, PageNotes, PluginOutput, Sources
 from connserver.devtools.reloader import ROLLBACK_WORD, TASK_MODULES, Reloader
 from connserver.errors import ClusterError
@@ -39,6 +40,8 @@ STABLE_S: Final = 2.0
 """How long gateways that crashed during the start must stay up before the page's address is printed."""
 MAX_LAG_MS: Final = 1_000
 """With much more lag, client libraries would consider their gateway dead."""
+DEBUG_PORT: Final = 5678
+"""The port that IDEs suggest for debugpy."""
 STYLES: Final = {"error": "red", "warning": "yellow"}
 
 
@@ -73,10 +76,30 @@ def _validate_address(context: click.Context, parameter: click.Parameter, value:
     default=0,
     help="Add this round-trip delay in milliseconds, with jitter, to every client's connection.",
 )
+@click.option(
+    "--debug",
+    is_flag=True,
+    help="Stop at breakpoint(), and let an IDE attach with debugpy. Handlers have no time limit.",
+)
+@click.option(
+    "--debug-port",
+    metavar="PORT",
+    type=click.IntRange(1, 65_535),
+    help=f"Port for an IDE; further groups use the next ones. Implies --debug. Default: {DEBUG_PORT}.",
+)
 @yes_option
 @json_option
 @click.pass_context
-def dev_command(context: click.Context, host: str, port: int, lag: int, yes: bool, as_json: bool) -> int:
+def dev_command(
+    context: click.Context,
+    host: str,
+    port: int,
+    lag: int,
+    debug: bool,
+    debug_port: int | None,
+    yes: bool,
+    as_json: bool,
+) -> int:
     """Run the game in this directory, and hot-reload its plugins when you save a file.
 
     Serves the `web` directory next to cluster.toml to browsers on this machine. Clients stay connected
@@ -90,6 +113,7 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
       cs-cluster new meadow && cd meadow && cs-cluster dev
       cs-cluster dev --host 192.168.1.5     # for phones on the same network
       cs-cluster dev --lag 100              # feel what a distant player feels
+      cs-cluster dev --debug                # stop at breakpoints, while clients stay connected
     """
     from connserver.config import Locations, is_one_machine
     from connserver.config.developer import Developer
@@ -98,7 +122,8 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
 
     origins = [url.rstrip("/") for url in (*page_urls(host, port), f"http://localhost:{port}/")]
     public_host = "" if is_loopback(host) else host
-    developer = Developer(host=public_host, origins=tuple(origins) if port else (), lag_ms=lag)
+    debug = debug or debug_port is not None
+    developer = Developer(host=public_host, origins=tuple(origins) if port else (), lag_ms=lag, debug=debug)
     config = load(context, developer=developer)
     if not is_one_machine(config.nodes):
         raise ClusterError(
@@ -122,9 +147,14 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
         reporter = DevReporter(config, pages, is_public=bool(public_host), as_json=as_json)
         sources = Sources([plugin.path for plugin in config.plugins], config.file.parent)
         output = PluginOutput(Locations(config).log_dir, sources, reporter.plugin_note, notes)
-        reloader = Reloader(config, reporter, output)
+        if debug:
+            has_terminal = can_answer if can_answer() else lambda: False  # as in `typed_lines`
+            reporter.debugger = Debugger(debug_port or DEBUG_PORT, reporter, has_terminal, output.flush)
+        reloader = Reloader(config, reporter, output, reporter.debugger)
 
         async def companion(supervisor: Supervisor) -> None:
+            if reporter.debugger is not None:
+                await reporter.debugger.start(Locations(config).debug_socket())
             with typed_lines(reloader.on_line) if config.plugins else contextlib.nullcontext():
                 await asyncio.gather(output.run(), reloader.run(supervisor))
 
@@ -154,6 +184,7 @@ class DevReporter(TerminalReporter):
         self._lag_ms = config.local.lag_ms
         self._is_public = is_public
         self.is_synced = False
+        self.debugger: Debugger | None = None
         self._gateway_restarts = 0
         self._stable_at = 0.0
         self._deferred_output: list[Callable[[], None]] = []
@@ -196,6 +227,14 @@ class DevReporter(TerminalReporter):
             echo("Plugins are reloaded when you save a file. ^C stops the game.")
         for show in self._deferred_output:
             show()
+        if self.debugger is not None:
+            self.debugger.is_up = True
+
+    def stopping(self, records: Sequence[ProcessRecord]) -> None:
+        """See Reporter."""
+        if self.debugger is not None:
+            self.debugger.close()
+        super().stopping(records)
 
     def _print_network_access(self, urls: Sequence[str]) -> None:
         """Warn that other machines can connect, and show the page's URL as a QR code for phones."""
@@ -207,10 +246,21 @@ class DevReporter(TerminalReporter):
 
     def reload(self, text: str) -> None:
         """Print the result of a reload."""
+        self._print_notice("reload", text)
+
+    def debug(self, text: str) -> None:
+        """Print a notice of the debugger."""
+        self._print_notice("debug", text)
+
+    def prompt(self, text: str) -> None:
+        """Print the output of pdb."""
+        echo(text.expandtabs(), nl=False, err=self._as_json)
+
+    def _print_notice(self, key: str, text: str) -> None:
         if not self._is_up:
-            self._deferred_output.append(partial(self.reload, text))
+            self._deferred_output.append(partial(self._print_notice, key, text))
         elif self._as_json:
-            print_json({"reload": text}, pretty=False)
+            print_json({key: text}, pretty=False)
         else:
             echo(text)
 

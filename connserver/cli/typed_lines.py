@@ -31,7 +31,10 @@ def can_answer() -> bool:
 
 @contextmanager
 def typed_lines(receive: Callable[[str], None]) -> Iterator[None]:
-    """Pass each line typed during the block to `receive`, if `can_answer`. Needs a running event loop."""
+    """Pass each line typed during the block to `receive`, if `can_answer`. Needs a running event loop.
+
+    ^D is passed as the line "quit".
+    """
     loop = asyncio.get_running_loop()
     if not can_answer():
         yield
@@ -44,13 +47,13 @@ def typed_lines(receive: Callable[[str], None]) -> Iterator[None]:
 
     def read() -> None:
         nonlocal retry_timer
-        if not can_answer():
+        is_foreground = can_answer()
+        data = os.read(descriptor, MAX_LINE_BYTES) if is_foreground else b""
+        if not data:  # also after ^D, because a closed terminal reports the end of file continuously
             loop.remove_reader(descriptor)
             retry_timer = loop.call_later(BACKGROUND_POLL_INTERVAL_S, listen)
-            return
-        data = os.read(descriptor, MAX_LINE_BYTES)
-        if not data:
-            loop.remove_reader(descriptor)  # ^D
+            if is_foreground:
+                receive("quit")
         for line in data.decode("utf-8", "replace").splitlines():
             receive(line.strip())
 

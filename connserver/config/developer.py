@@ -14,6 +14,8 @@ from connserver.config.schema import AuthConfig, ClusterConfig, Endpoint
 from connserver.util.addresses import is_wildcard
 
 LOCAL: Final = "127.0.0.1"
+DEBUG_SUSPICION_MS: Final = 3_000
+"""With `debug`, a brief stall of the machine must not cause a failover, which would detach the debugger."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,12 +23,13 @@ class Developer:
     """The options of `cs-cluster dev` that affect the configuration.
 
     `host`: an additional listen address for the gateways, or "". `origins`: the origins of the page that
-    `dev` serves. `lag_ms`: the round-trip delay to simulate.
+    `dev` serves. `lag_ms`: the round-trip delay to simulate. `debug`: workers may stop in a debugger.
     """
 
     host: str = ""
     origins: tuple[str, ...] = ()
     lag_ms: int = 0
+    debug: bool = False
 
 
 def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
@@ -41,12 +44,14 @@ def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
         gateway = replace(gateway, allowed_origins=(*gateway.allowed_origins, *developer.origins))
     if _lacks_key(auth):
         auth = replace(auth, provider="anonymous", secret_file=None)
+    if developer.debug and config.replication.suspicion_ms < DEBUG_SUSPICION_MS:
+        config = replace(config, replication=replace(config.replication, suspicion_ms=DEBUG_SUSPICION_MS))
     return replace(
         config,
         nodes=nodes,
         gateway=gateway,
         auth=replace(auth, allow_anonymous=True),
-        local=replace(config.local, open_login=True, lag_ms=developer.lag_ms),
+        local=replace(config.local, open_login=True, lag_ms=developer.lag_ms, debug=developer.debug),
     )
 
 

@@ -83,6 +83,10 @@ class Locations:
         """The path of the socket through which a node's workers connect to its gossip process."""
         return f"{self.run_dir()}/l-{node}.sock"
 
+    def debug_socket(self) -> str:
+        """The path of the socket through which workers connect to `cs-cluster dev --debug`."""
+        return f"{self.run_dir()}/debug.sock"
+
     def publish_endpoint(self, node: str) -> str:
         """The address at which a gossip process publishes to the others."""
         if self.is_one_machine:

@@ -299,15 +299,17 @@ class SecretFiles:
 class LocalConfig:
     """This host's own settings, from local.toml, `CS_…` variables and flags.
 
-    Only `cs-cluster dev` sets `open_login` (a client without credentials can log in under any name) and
-    `lag_ms` (the round-trip delay that gateways add). `replaced` lists the settings that this host overrides,
-    such as `log.level`, with their values in cluster.toml.
+    Only `cs-cluster dev` sets `open_login` (a client without credentials can log in under any name), `lag_ms`
+    (the round-trip delay that gateways add) and `debug` (workers may stop in a debugger, so nothing that
+    waits for one times out). `replaced` lists the settings that this host overrides, such as `log.level`,
+    with their values in cluster.toml.
     """
 
     node: str | None = stopped(None)
     state_dir: Path = stopped(Path("/var/lib/connserver"))
     open_login: bool = stopped(False)
     lag_ms: int = stopped(0)
+    debug: bool = stopped(False)
     secrets: SecretFiles = rolling(SecretFiles())
     replaced: tuple[tuple[str, str], ...] = rolling(())
 

@@ -137,7 +137,7 @@ class Handler(WebHandler):
             name: value for name, value in self.headers.items() if name.lower() not in HOP_BY_HOP_HEADERS
         }
         headers |= {"Host": self.headers["Host"], "X-Forwarded-For": self.client_address[0]}
-        connection = http.client.HTTPConnection(gateway.host, gateway.port, timeout=GATEWAY_TIMEOUT_S)
+        connection = http.client.HTTPConnection(gateway.host, gateway.port, timeout=self.server.timeout_s)
         try:
             connection.request(self.command, self.path, body, headers)
             response = connection.getresponse()
@@ -189,6 +189,7 @@ class PageServer(WebServer):
         tls: bool = False,
         config: ClusterConfig | None = None,
     ) -> None:
+        self.timeout_s = None if config and config.local.debug else GATEWAY_TIMEOUT_S
         self.site = Site(folder, config or ClusterConfig(), SCRIPTS)
         self.notes = notes
         self._host, self._gateways, self._tls = host, gateways, tls

@@ -34,6 +34,7 @@ from connserver.plugin.reset_fields import ResetField
 from connserver.supervisor.events import LAST_LINE
 
 if TYPE_CHECKING:
+    from connserver.devtools.debugger import Debugger
     from connserver.supervisor.shell import Supervisor
 
 CHECK_TASK: Final = "plugin-check"
@@ -81,7 +82,14 @@ class Reloader:
     other versions attached.
     """
 
-    def __init__(self, config: ClusterConfig, reporter: ReloadReporter, output: PluginOutput) -> None:
+    def __init__(
+        self,
+        config: ClusterConfig,
+        reporter: ReloadReporter,
+        output: PluginOutput,
+        debugger: Debugger | None = None,
+    ) -> None:
+        self._debugger = debugger
         self._config = config
         self._output = output
         self._folders = {plugin.path: plugin.handler_timeout_ms for plugin in config.plugins}
@@ -100,12 +108,18 @@ class Reloader:
         initial_sync = asyncio.ensure_future(self._sync_at_start())
         try:
             while True:
-                await self._reload(supervisor, await saved_files.next())
+                reload = partial(self._reload, supervisor, await saved_files.next())
+                try:
+                    await (self._debugger.reload(reload) if self._debugger else reload())
+                except ClusterError as error:
+                    self._report_failure(error)
         finally:
             initial_sync.cancel()
 
     def on_line(self, line: str) -> None:
         """Handle a line that the developer has typed."""
+        if self._debugger is not None and self._debugger.on_line(line):
+            return
         if line == ROLLBACK_WORD and self._rollback_candidates:
             self._rollback = asyncio.ensure_future(self._roll_back(self._rollback_candidates))
             self._rollback_candidates = ()
@@ -157,9 +171,6 @@ class Reloader:
             supervisor.restart(
                 tuple(record.name for record in supervisor.records() if record.role == "worker")
             )
-        except ClusterError as error:
-            self._report_failure(error)
-            return
         self._report_reload(f"{', '.join(saved_names)}: reloaded", synced)
 
     async def _roll_back(self, names: Sequence[str]) -> None:

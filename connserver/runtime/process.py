@@ -183,12 +183,14 @@ class Lifeline:
 def run(options: ProcessOptions, main: Callable[[ProcessOptions], int]) -> int:
     """Configure telemetry and the resolver, then run a role's main; returns the exit status."""
     from connserver import telemetry
+    from connserver.runtime.breakpoints import ignore_breakpoints
     from connserver.util.resolver import RESOLVER
 
     faulthandler.enable(file=2)  # prints a traceback if C code crashes
     log = options.config.log
     telemetry.configure(node=options.node, name=options.name, format=log.format, level=log.level)
     RESOLVER.folder = options.locations.names_dir
+    ignore_breakpoints()
     return main(options)
 
 

@@ -46,6 +46,8 @@ class Rules:
     clock: Callable[[], float] = field(default_factory=SteadyClock)
     """The time for clients and for the input schedule. Like the workers' clock, it does not jump."""
     secrets: ResumeSecrets = field(default_factory=ResumeSecrets)
+    workers_may_pause: bool = False
+    """A debugger can stop the workers, so requests never time out, and keepalives keep clients waiting."""
     rates: ClientRates = field(init=False)
     in_flight: int = field(init=False)
     logins: AddressLimit = field(init=False)

@@ -472,7 +472,7 @@ class ConnectionMachine:
         """
         limits = rules.limits
         keepalive_s = rules.keepalive_ms / 1000
-        if unfinished is not None or self._awaits_reply(now, oldest):
+        if unfinished is not None or rules.workers_may_pause or self._awaits_reply(now, oldest):
             keepalive_s = min(keepalive_s, self.waiting_s)
         next_check = sent + keepalive_s
         if self._has_sent_close and self._final_close is not None and now - oldest >= CLOSE_GRACE_S:
@@ -501,7 +501,7 @@ class ConnectionMachine:
             if now >= finish_by:
                 self._time_out(f"a message was incomplete after {limits.message_ms} ms", refusal)
             next_check = min(next_check, finish_by)
-        if oldest != inf:
+        if oldest != inf and not rules.workers_may_pause:
             if now - oldest >= REPLY_TIMEOUT_S:
                 self._out.add(TimeOutRequests())
                 next_check = now  # the next request may be due as well

@@ -109,6 +109,8 @@ class LogShell:
         config: ReplicationConfig,
         owner: LogOwner,
         timers: CoalescedTimers,
+        *,
+        workers_may_pause: bool = False,
     ) -> None:
         power = config.durability == "power"
         opened = WalFiles.open(folder / LOG_FOLDER, Boot(boot_id(), power, cluster, name), level)
@@ -138,7 +140,7 @@ class LogShell:
         # Rule 12: the previous process's leases end before this one sends anything.
         revoke_leases(folder)
         self._notes: dict[int, ActivityReader] = {}
-        self._hangs = HangDetection(now)
+        self._hangs = HangDetection(now, inf) if workers_may_pause else HangDetection(now)
         self._hanging: dict[int, Source | None] = {}
         """By group: the cause of the hang for which its worker is being aborted."""
         self._exits = ExitWatch(loop, self._exited)

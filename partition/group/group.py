@@ -191,6 +191,13 @@ class Group:
         """Set the time for all following events."""
         self.turn.now = now
 
+    def skip_pause(self, since: float, now: float) -> None:
+        """Exclude a stop in a debugger from the rooms' deadlines, the resume windows and `ctx.dt`."""
+        self.set_time(now)
+        self.room_services.downtime.skip_pause(since)
+        self.sessions.skip_pause(now - since)
+        self.scheduler.periodic_tasks.skip_pause(now - since)
+
     def end_turn(self) -> Turn:
         """End the turn, and return what must be committed and sent."""
         self.inputs.send_receipts()

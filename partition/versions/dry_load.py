@@ -157,6 +157,7 @@ def main() -> None:
     """Read the request from standard input, and write the result to standard output."""
     output = os.dup(1)
     os.dup2(2, 1)  # what a plugin prints goes to standard error
+    os.environ["PYTHONBREAKPOINT"] = "0"  # the workers report it
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     system.set_memory_limit(PLUGIN_CHECK_MEMORY_BYTES)
     signal.alarm(int(PLUGIN_CHECK_S) + 1)  # ends this process even if the worker has crashed

@@ -131,6 +131,11 @@ class Downtime:
             self._waiting, self._polled_at = rooms, self._turn.now
             self._until = self._turn.now + RECONNECT_GRACE_S
 
+    def skip_pause(self, since: float) -> None:
+        """Extend the deadlines by a stop in a debugger, which has lasted until now."""
+        self._delay({*self._with_deadlines()}, since)
+        self._polled_at = self._turn.now  # or `run` would add the pause again
+
     def gateway_connected(self, gateway: int) -> None:
         """Record that a gateway's clients are reachable again."""
         self._gateways.add(gateway)

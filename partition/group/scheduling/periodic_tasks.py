@@ -136,6 +136,12 @@ class PeriodicTasks:
             self._updates.add(room)
         self._turn.end_if_large()
 
+    def skip_pause(self, seconds: float) -> None:
+        """Leave this time out of each target's next `ctx.dt`."""
+        for targets in self._targets.values():
+            for target in targets.values():
+                target.ran_at += seconds
+
     def plugins_changed(self) -> None:
         """Reset the crash guard keys, which depend on the plugin's version."""
         for targets in self._targets.values():

@@ -148,6 +148,11 @@ class SessionRegistry:
             **({"login_again_s": max(0, round(until - self.turn.now))} if until < inf else {}),
         }
 
+    def skip_pause(self, seconds: float) -> None:
+        """Extend the resume windows by a time in which no client could resume. This is not stored."""
+        for session in self._disconnected.values():
+            session.expires += seconds
+
     def next_expiry(self) -> float:
         """Return when the first session expires, or infinity."""
         resumable = next((session.expires for session in self._disconnected.values()), inf)

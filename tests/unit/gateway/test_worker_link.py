@@ -518,3 +518,10 @@ def test_a_group_is_missing_only_after_its_new_worker_exceeds_the_hang_timeout()
     assert link.is_missing(13 + MAX_MISSED_HEARTBEATS * HEARTBEAT_S), "its worker has long been silent"
     link.set_route(route(2, state="down"), 17)
     assert link.is_missing(17)
+
+
+def test_a_link_waits_for_a_worker_in_a_debugger() -> None:
+    link = WorkerLink(0, "gw", 1, "", 0.0, may_pause=True).for_new_group(3, 0.0)
+    link.set_route(route(1), 0.0)
+    link.receive(StreamOpened(1), 0.0)
+    assert [type(effect) for effect in link.tick(120.0)] == [Transmit]

@@ -625,3 +625,12 @@ def test_an_event_outside_the_table_is_a_bug() -> None:
     story = Story()
     with pytest.raises(AssertionError, match="detected in state open"):
         story.machine.detected(Encoding.XML)
+
+
+def test_a_client_keeps_waiting_for_a_worker_in_a_debugger() -> None:
+    story = Story()
+    story.rules.workers_may_pause = True
+    story.logs_in()
+    story.machine.waiting_s, story.now = 1.0, 120.0
+    assert story.check_deadlines(oldest=2.0, sent=119.0) == ([SendKeepalive()], 121.0)
+    assert story.check_deadlines(sent=119.0) == ([SendKeepalive()], 121.0)
