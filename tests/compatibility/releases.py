@@ -22,7 +22,7 @@ from connserver.storage.account import own_account
 from connserver.storage.programs import find_programs
 from tests.support.commits import CommitMissing, skip_without, unpack
 
-RELEASES = ("8264140", "a1d12c1", "4ef248e")
+RELEASES = ("8264140", "a1d12c1", "4ef248e", "537f38ed")
 """The releases, oldest first. Together they write every stored format that CHANGELOG.md lists."""
 SAMPLES = ("8264140",)
 """The releases whose sample plugins are tested. Add a release if its samples use a feature that no earlier
