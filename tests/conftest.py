@@ -1,20 +1,19 @@
-"""Setup for all tests: an isolated state directory, the order of the tests, and their distribution."""
+"""Setup for all tests: their order, and their distribution among processes."""
 
 from __future__ import annotations
 
 import gc
 import os
-import signal
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import settings
 
-from connserver.config import LocalConfig, locations
 from tests import distribution, suites
-from tests.support import alert_coverage, shared
+from tests.support import alert_coverage
+
+pytest_plugins = ["tests.isolation"]
 
 ROOT = Path(__file__).resolve().parent
 
@@ -40,34 +39,10 @@ INDEPENDENT = ("install/test_install.py", "simulation/test_whole.py", "simulatio
 FILTERS = ("keyword", "markexpr", "deselect", "ignore", "ignore_glob", "lf")
 """The options of pytest that leave tests out."""
 
-# A shell starts background jobs with SIGINT ignored. Children inherit that, which breaks tests of Ctrl-C.
-signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Hypothesis's deadline per example would fail at random on a busy machine.
-settings.register_profile("untimed", deadline=None)
-settings.load_profile("untimed")
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    """Create the shared directory before the xdist workers start, so that they inherit it."""
-    # Tests must never see or change a cluster that belongs to the user who runs them.
-    os.environ["CS_STATE_DIR"] = str(shared.folder() / "state")
+def pytest_configure() -> None:
     if os.environ.get("PYTEST_XDIST_WORKER") in distribution.ADDITIONAL:
         os.nice(distribution.PRIORITY)
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _forbid_default_state_dir() -> Iterator[None]:
-    """Catch uses of the default state directory: a configuration built in code ignores CS_STATE_DIR."""
-    make = locations._ensure_folder
-
-    def checked(path: Path, mode: int) -> Path:
-        assert not path.is_relative_to(LocalConfig().state_dir), "give this test's LocalConfig a state_dir"
-        return make(path, mode)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(locations, "_ensure_folder", checked)
-        yield
 
 
 def _runs_whole_suite(config: pytest.Config) -> bool:
@@ -102,6 +77,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)  # simulations allocate much, and little of it is cyclic garbage
         gc.enable()
 
 

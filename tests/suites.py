@@ -1,12 +1,13 @@
 """A pytest plugin that divides the tests into the quick suite (`./cs test`) and the slow one (`--slow`).
 
-Every test is in exactly one of them. A quick test needs no browser, compiler, Node, Mono or root, and takes
-at most a few seconds. `--all` runs both suites together, and tests that are selected by path, `-k` or `-m`
-run whichever suite they are in.
+Every test is in exactly one of them. A quick test needs no browser, compiler, Mono or root, and takes well
+under a second. `--all` runs both suites together, and tests that are selected by path, `-k` or `-m` run
+whichever suite they are in.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Generator
 from pathlib import Path
 
@@ -28,6 +29,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--postgres", type=Path, metavar="BIN", help="the PostgreSQL for tests of the archive")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    for marker in (
+        "slow(after=0): in the slow suite, except for the first `after` cases of a parametrized test",
+        "ci: a slow test that .ci/run also runs without --release",
+    ):
+        config.addinivalue_line("markers", marker)
+
+
 def selected_suite(config: pytest.Config) -> str:
     """Return "quick", "slow", or "" if the command line selects tests from both."""
     if config.getoption("all"):
@@ -44,8 +53,17 @@ def is_in_quick_directory(path: Path) -> bool:
     return path.relative_to(ROOT).parts[0] in QUICK
 
 
-def is_quick(item: pytest.Item) -> bool:
-    return is_in_quick_directory(item.path) and item.get_closest_marker("slow") is None
+def quick_tests(items: list[pytest.Item]) -> set[pytest.Item]:
+    paths = set(filter(is_in_quick_directory, {item.path for item in items}))
+    cases: Counter[str] = Counter()
+    quick = set()
+    for item in items:
+        function = item.nodeid.partition("[")[0]
+        cases[function] += 1
+        slow = item.get_closest_marker("slow")
+        if item.path in paths and (slow is None or cases[function] <= slow.kwargs.get("after", 0)):
+            quick.add(item)
+    return quick
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -58,9 +76,10 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if suite := selected_suite(config):
-        is_quick_suite = suite == "quick"
-        config.hook.pytest_deselected(items=[item for item in items if is_quick(item) != is_quick_suite])
-        items[:] = [item for item in items if is_quick(item) == is_quick_suite]
+        quick = quick_tests(items)
+        selected = quick if suite == "quick" else set(items) - quick
+        config.hook.pytest_deselected(items=[item for item in items if item not in selected])
+        items[:] = [item for item in items if item in selected]
 
 
 def _fail_if_skipped(config: pytest.Config, report: pytest.TestReport | pytest.CollectReport) -> None:

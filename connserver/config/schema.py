@@ -306,7 +306,8 @@ class LocalConfig:
     """
 
     node: str | None = stopped(None)
-    state_dir: Path = stopped(Path("/var/lib/connserver"))
+    state_dir: Path = stopped(Path("/dev/null/state"))
+    """The default cannot exist, so a configuration that is built in code never finds a real cluster."""
     open_login: bool = stopped(False)
     lag_ms: int = stopped(0)
     debug: bool = stopped(False)

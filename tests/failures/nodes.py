@@ -37,11 +37,13 @@ from tests.support import alert_coverage
 from tests.support.admin import WireAdmin
 from tests.support.cluster import Mark, _die_with_the_tests, wait_for
 from tests.support.network import Network, possible
+from tests.support.ports import free_ports
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 HERE: Final = Path(__file__).resolve().parent
 NODES: Final = ("n1", "n2", "n3")
-GATEWAY_PORT: Final = 9_000
+GATEWAY_PORT: Final = free_ports(2)[0]
+"""The same on every node. The next port is free for a second gateway."""
 DEATH_WINDOW_S: Final = 60.0
 MAX_SPLITS: Final = 4
 _DEATH: Final = re.compile(r"^time=(\S+) .*event=process\.died name=(\S+)", re.MULTILINE)

@@ -1,7 +1,6 @@
 """The commands in the documents work, in a fresh copy of the source tree.
 
-The page on the demo cluster starts it. The pages on plugins, undo and operations use it, and the last of them
-stops it.
+They run as written, with their fixed ports, so each test has a network namespace of its own.
 """
 
 import os
@@ -12,73 +11,51 @@ from pathlib import Path
 
 import pytest
 
+from connserver.storage.account import own_account
+from connserver.storage.programs import find_programs
+from tests.support import shared
 from tests.support.native import compiler, folder
-from tests.support.ports import is_free
+from tests.support.network import private_loopback
+from tests.support.source_tree import ROOT
 
-ROOT = Path(__file__).resolve().parent.parent.parent
-PORTS = (8080, 9000, 9001, 9002, 9370)
-"""Those that the pages use."""
-
-
-@pytest.fixture(scope="module", autouse=True)
-def ports_of_the_pages() -> None:
-    """The commands run as they are written, so they would fail beside a cluster that uses these ports."""
-    for port in PORTS:
-        if not is_free(port):
-            pytest.skip(f"the pages use port {port}, which is in use: stop that program, or run `./cs down`")
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(1200)]
 
 
-@pytest.mark.integration
-@pytest.mark.timeout(1200)
-def test_all_documented_commands_work() -> None:
+def run_pages(*arguments: str | Path, **variables: str) -> None:
+    postgres = find_programs(own_account(), shared.folder())  # nothing can be downloaded in the namespace
     done = subprocess.run(
-        [
-            sys.executable,
-            str(ROOT / "scripts" / "readme-blocks"),
-            "README.md",
-            "docs/demo-cluster.md",
-            "docs/plugins.md",
-            "docs/undo.md",
-            "docs/operations.md",
-            "docs/tutorial.md",
-        ],
+        [*private_loopback(), sys.executable, "scripts/readme-blocks", *arguments],
         cwd=ROOT,
+        env={
+            **os.environ,
+            "PATH": f"{Path(sys.executable).parent}:{postgres}:{os.environ['PATH']}",
+            **variables,
+        },
         capture_output=True,
         text=True,
         timeout=1150,
-        check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.integration
-@pytest.mark.timeout(600)
-def test_documented_http_commands_work() -> None:
-    done = subprocess.run(
-        [sys.executable, str(ROOT / "scripts" / "readme-blocks"), "docs/http.md"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=550,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+@pytest.mark.ci
+def test_the_commands_of_the_readme_work() -> None:
+    run_pages("README.md")
 
 
-@pytest.mark.integration
-@pytest.mark.timeout(900)
+def test_the_commands_for_the_demo_cluster_work() -> None:
+    """The first page starts the cluster, and the last one stops it."""
+    run_pages("docs/demo-cluster.md", "docs/plugins.md", "docs/undo.md", "docs/operations.md")
+
+
+@pytest.mark.parametrize("page", ["tutorial.md", "http.md"])
+def test_the_commands_of_a_guide_work(page: str) -> None:
+    run_pages(f"docs/{page}")
+
+
 def test_documented_cpp_plugin_commands_work(tmp_path: Path) -> None:
     """Runs in an empty folder, because the page is for users who have installed the package."""
     fast = folder() / "without-optimization"
     fast.write_text(f'#!/bin/sh\nexec {shlex.join(compiler())} "$@" -O0\n')
     fast.chmod(0o755)
-    done = subprocess.run(
-        [sys.executable, str(ROOT / "scripts" / "readme-blocks"), "docs/native.md", "--tree", str(tmp_path)],
-        cwd=ROOT,
-        env={**os.environ, "CXX": str(fast), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"},
-        capture_output=True,
-        text=True,
-        timeout=850,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+    run_pages("docs/native.md", "--tree", tmp_path, CXX=str(fast))

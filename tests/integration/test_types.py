@@ -236,10 +236,11 @@ def test_any_name_produces_valid_files(tmp_path: Path) -> None:
         "Any2", "Client2", "None2", "Room", "TurnBased", "TurnBased2"
     ]  # fmt: skip
     assert "self: int, fixed: int | None, method: str" in python
-    if MCS is not None:
-        (tmp_path / "Any2Room.cs").write_text(write_csharp(read_game([tmp_path]), "Any2Room"))
-        assert mcs(tmp_path, "Any2Room.cs") == []
     assert "interface string2 {" in typescript and "interface string {" not in typescript
+    if MCS is None:
+        pytest.skip("needs mcs for the C# file")
+    (tmp_path / "Any2Room.cs").write_text(write_csharp(read_game([tmp_path]), "Any2Room"))
+    assert mcs(tmp_path, "Any2Room.cs") == []
 
 
 def test_all_languages_describe_the_same_api(folder: Path) -> None:

@@ -22,6 +22,8 @@ from collections.abc import Iterable, Iterator
 from itertools import count
 from pathlib import Path
 
+import pytest
+
 _numbers = count(1)
 
 _SETTINGS = Path("/etc/netns")
@@ -51,6 +53,17 @@ def possible() -> bool:
     except OSError:
         return False
     return True
+
+
+def private_loopback() -> list[str]:
+    """Return the prefix of a command that gets a loopback interface of its own, or skip the test."""
+    as_user = ["--map-current-user", "--keep-caps"] if os.geteuid() else []
+    prefix = ["unshare", "--net", *as_user, "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    try:
+        _run(*prefix, "true")
+    except OSError as error:
+        pytest.skip(f"needs a network namespace: {error}")
+    return prefix
 
 
 def _enter(space: int) -> None:

@@ -14,6 +14,9 @@ from tests import suites
 
 FILES = {
     "unit/test_a.py": "def test_quick(): pass\n@pytest.mark.slow\ndef test_marked(): pass",
+    "plugins/test_d.py": (
+        "@pytest.mark.slow(after=1)\n@pytest.mark.parametrize('seed', [1, 2])\ndef test_seed(seed): pass"
+    ),
     "integration/test_b.py": "def test_by_directory(): pass",
     "skips/test_c.py": (
         "@pytest.mark.skipif(True, reason='no browser')\ndef test_skipped(): pass\n"
@@ -22,13 +25,14 @@ FILES = {
 }
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize(
     ("arguments", "passed", "failed"),
     [
-        ("", {"quick"}, set()),
-        ("--slow", {"marked", "by_directory"}, set()),
-        ("--slow --fail-on-skip", {"marked", "by_directory"}, {"skipped"}),
-        ("--all", {"quick", "marked", "by_directory"}, set()),
+        ("", {"quick", "seed[1]"}, set()),
+        ("--slow", {"marked", "by_directory", "seed[2]"}, set()),
+        ("--slow --fail-on-skip", {"marked", "by_directory", "seed[2]"}, {"skipped"}),
+        ("--all", {"quick", "marked", "by_directory", "seed[1]", "seed[2]"}, set()),
         ("tests/unit", {"quick", "marked"}, set()),
         ("-k directory", {"by_directory"}, set()),
     ],
@@ -38,8 +42,8 @@ def test_selection(arguments: str, passed: set[str], failed: set[str], tmp_path:
         (tmp_path / "tests" / name).parent.mkdir(parents=True)
         (tmp_path / "tests" / name).write_text(f"import pytest\n{code}\n")
     shutil.copy(suites.__file__, tmp_path / "tests" / "conftest.py")
-    (tmp_path / "pytest.ini").write_text("[pytest]\ntestpaths = tests\nmarkers = slow\n")
+    (tmp_path / "pytest.ini").write_text("[pytest]\ntestpaths = tests\n")
     command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-rpfE", *arguments.split()]
     output = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
-    assert set(re.findall(r"^PASSED \S+::test_(\w+)", output, re.MULTILINE)) == passed, output
+    assert set(re.findall(r"^PASSED \S+::test_(\S+)", output, re.MULTILINE)) == passed, output
     assert set(re.findall(r"^(?:FAILED|ERROR) \S+::test_(\w+)", output, re.MULTILINE)) == failed, output

@@ -61,7 +61,7 @@ def test_precedence_is_resolved_per_key(tmp_path: Path) -> None:
         CS_STATE_DIR="",
     )
     assert (config.local.node, config.log.format, config.log.level) == ("n2", "json", "debug")
-    assert config.local.state_dir == default_state_dir({"HOME": str(tmp_path)})
+    assert config.local.state_dir == load(tmp_path).local.state_dir
 
 
 def test_the_address_for_metrics_belongs_to_the_host(tmp_path: Path) -> None:

@@ -44,6 +44,8 @@ def faults(folder: Path, text: str, **environ: str) -> list[str]:
     return [f"{fault.line}: {fault.message}".replace(str(folder), "HERE") for fault in caught.value.faults]
 
 
+@pytest.mark.ci
+@pytest.mark.slow  # the quick suite must pass after a user has edited the file
 def test_the_shipped_file_is_valid(tmp_path: Path) -> None:
     config = load_cluster(ROOT / "cluster.toml", environ={"CS_STATE_DIR": str(tmp_path)})
     assert config.cluster.name == "demo"
@@ -56,6 +58,8 @@ def test_the_shipped_file_is_valid(tmp_path: Path) -> None:
     assert [plugin.path for plugin in config.plugins] == [ROOT / "plugins/chat", ROOT / "plugins/world"]
 
 
+@pytest.mark.ci
+@pytest.mark.slow  # the quick suite must pass after a user has edited the file
 def test_the_shipped_file_shows_every_key_with_its_default_and_a_comment() -> None:
     shown: dict[str, str] = {}
     section = ""

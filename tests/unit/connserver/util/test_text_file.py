@@ -13,6 +13,7 @@ from connserver.errors import ConfigError
 from connserver.transport.security import read_secrets
 from connserver.util.text_file import decode_text, parse_dsn, secret_forms
 from partition.callbacks.manifest import read_manifest
+from tests.support.source_tree import ROOT
 
 SAVED = {
     "Notepad": lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
@@ -79,6 +80,7 @@ def test_other_encodings_and_lookalikes_are_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("git") or not Path(".git").exists(), reason="not a clone")
+@pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a Git clone")
 def test_a_clone_on_windows_keeps_the_line_endings_of_scripts() -> None:
-    done = subprocess.run(["git", "check-attr", "eol", "cs"], capture_output=True, text=True, check=True)
+    done = subprocess.run(["git", "check-attr", "eol", "cs"], cwd=ROOT, capture_output=True, text=True)
     assert done.stdout == "cs: eol: lf\n"
