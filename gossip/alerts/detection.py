@@ -7,14 +7,14 @@ from collections.abc import Iterable, Sequence
 from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
-from gossip.alerts.registry import AFTER_S, Alert
+from gossip.alerts.registry import AFTER_S, Alert, AlertName
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.partial_outages import misplaced
 from gossip.routing.table import STARTING, UNAVAILABLE, move_condition
 
 BEHIND_ENTRIES = 1_000
 """A replica that lacks more committed entries than this raises an alert."""
-STORAGE_ALERTS = {
+STORAGE_ALERTS: dict[str, AlertName] = {
     "down": "storage-down",
     "foreign": "storage-foreign",
     "deposed": "storage-lagging",

@@ -7,7 +7,7 @@ clears by itself when its cause does.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
+from typing import Final, Literal, get_args
 
 from msgspec import Struct
 
@@ -15,53 +15,61 @@ from connserver.cluster.messages import AlertRecord, OperationRecord
 
 WARNING, CRITICAL = "warning", "critical"
 
-SEVERITIES: Final = {
-    "node-dead": CRITICAL,
-    "node-isolated": CRITICAL,
-    "node-failed": CRITICAL,
-    "node-stopped": WARNING,
-    "node-refused": CRITICAL,
-    "node-twice": CRITICAL,
-    "node-unsupervised": WARNING,
-    "node-log": WARNING,
-    "log-lines-lost": WARNING,
-    "disk-low": WARNING,
-    "memory-low": WARNING,
-    "clock-off": WARNING,
-    "copies-behind": WARNING,
-    "link-cut": WARNING,
-    "placement-waits": WARNING,
-    "placement-differs": CRITICAL,
-    "settings-differ": WARNING,
-    "settings-wait": WARNING,
-    "operation-blocked": WARNING,
-    "process-down": CRITICAL,
-    "process-waits": WARNING,
-    "gateway-silent": CRITICAL,
-    "gateway-refuses": CRITICAL,
-    "group-unserved": CRITICAL,
-    "group-starting": WARNING,
-    "group-unreached": CRITICAL,
-    "group-moving": WARNING,
-    "group-log": CRITICAL,
-    "worker-filling": WARNING,
-    "worker-full": CRITICAL,
-    "object-damaged": CRITICAL,
-    "calls-parked": WARNING,
-    "timers-overdue": WARNING,
-    "ticks-late": WARNING,
-    "plugin-failing": WARNING,
-    "plugin-quarantined": WARNING,
-    "plugin-unloadable": CRITICAL,
-    "storage-foreign": CRITICAL,
-    "storage-down": CRITICAL,
-    "storage-lagging": WARNING,
-    "storage-behind": WARNING,
-    "clients-refused": WARNING,
+CriticalAlertName = Literal[
+    "node-dead",
+    "node-isolated",
+    "node-failed",
+    "node-refused",
+    "node-twice",
+    "placement-differs",
+    "process-down",
+    "gateway-silent",
+    "gateway-refuses",
+    "group-unserved",
+    "group-unreached",
+    "group-log",
+    "worker-full",
+    "object-damaged",
+    "plugin-unloadable",
+    "storage-foreign",
+    "storage-down",
+]
+WarningAlertName = Literal[
+    "node-stopped",
+    "node-unsupervised",
+    "node-log",
+    "log-lines-lost",
+    "disk-low",
+    "memory-low",
+    "clock-off",
+    "copies-behind",
+    "link-cut",
+    "placement-waits",
+    "settings-differ",
+    "settings-wait",
+    "operation-blocked",
+    "process-waits",
+    "group-starting",
+    "group-moving",
+    "worker-filling",
+    "calls-parked",
+    "timers-overdue",
+    "ticks-late",
+    "plugin-failing",
+    "plugin-quarantined",
+    "storage-lagging",
+    "storage-behind",
+    "clients-refused",
+]
+AlertName = CriticalAlertName | WarningAlertName
+
+SEVERITIES: Final[dict[AlertName, str]] = {
+    **dict.fromkeys(get_args(CriticalAlertName), CRITICAL),
+    **dict.fromkeys(get_args(WarningAlertName), WARNING),
 }
 """All alerts by name. The table in docs/operations.md says what to do about each."""
 
-AFTER_S: Final = {
+AFTER_S: Final[dict[AlertName, float]] = {
     "node-stopped": 600.0,
     "memory-low": 30.0,
     "clock-off": 10.0,
@@ -83,7 +91,7 @@ class Alert(Struct, frozen=True):
     """One problem. `about` is its subject, such as `node:n1`. `text` says what is wrong and what to do, and
     must not contain numbers that keep changing."""
 
-    name: str
+    name: AlertName
     about: str
     text: str
 

@@ -1,8 +1,8 @@
 """Collects the names that operators, their scripts and stored data depend on.
 
-Each list in `names/` has lines of the form `name: member member …`, such as a log event with its fields. A
-test fails when a recorded name or member disappears. New ones need no entry, but this command records them,
-without ever removing a line:
+Each list in `names/` has lines of the form `name: member member …`, such as a log event with its fields.
+`scripts/check` fails when a recorded name or member disappears. New ones need no entry, but this command
+records them, without ever removing a line:
 
     .venv/bin/python -m tests.compatibility.external_names
 

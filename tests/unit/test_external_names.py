@@ -2,15 +2,7 @@
 
 from __future__ import annotations
 
-import pytest
-
-from tests.compatibility.external_names import COLLECTORS, Name, attribute_sets, missing, recorded
-
-
-@pytest.mark.parametrize("list_name", COLLECTORS)
-def test_recorded_names_still_exist(list_name: str) -> None:
-    gone = missing(recorded(list_name), COLLECTORS[list_name]())
-    assert not gone, f"tests/compatibility/names/{list_name}.txt has names that must stay: {gone}"
+from tests.compatibility.external_names import Name, attribute_sets, missing, recorded
 
 
 def test_attributes_that_become_keys_keep_their_names() -> None:

@@ -1,4 +1,4 @@
-"""What depends on the operating system is in `connserver.system`, and its fallbacks behave like Linux."""
+"""The fallbacks of `connserver.system` behave like Linux."""
 
 from __future__ import annotations
 
@@ -18,17 +18,6 @@ from connserver import system
 from connserver.errors import PluginLoadError
 from connserver.native.build import build_plugin, host_library
 
-ROOT = Path(__file__).parents[3]
-NOT_PORTABLE = re.compile(
-    r"""["']/(proc|sys)/|CLOCK_BOOTTIME|RLIMIT_(DATA|NOFILE)|SOCK_NONBLOCK|TCP_(USER_TIMEOUT|NOTSENT|KEEP)"""
-    r"|select\.(epoll|EPOLL)|os\.(memfd|pidfd|eventfd|posix_f|f(data)?sync|sched_|pipe2)|sys\.platform"
-)
-EXCEPTIONS = {
-    "connserver/system.py",
-    "connserver/cli/__init__.py",  # refuses Windows, where connserver.system cannot be imported
-    "partition/native/dependencies.py",  # plugins in C++ need Linux
-}
-
 
 @pytest.fixture(params=["this system", "fallback"])
 def either_system(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -36,17 +25,6 @@ def either_system(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatc
         monkeypatch.setattr(system, "LINUX", False)
         monkeypatch.delattr(os, "posix_fallocate", raising=False)
         monkeypatch.delattr(select, "epoll", raising=False)
-
-
-def test_no_other_module_depends_on_the_system() -> None:
-    files = [
-        file
-        for name in ("connserver", "gateway", "gossip", "partition")
-        for file in (ROOT / name).rglob("*.py")
-    ]
-    assert {
-        str(file.relative_to(ROOT)) for file in files if NOT_PORTABLE.search(file.read_text())
-    } == EXCEPTIONS
 
 
 @pytest.mark.usefixtures("either_system")

@@ -1,0 +1,80 @@
+"""The static checks that ruff and import-linter cannot express. `scripts/check` runs them."""
+
+from __future__ import annotations
+
+import ast
+import gc
+import re
+import sys
+from collections.abc import Iterator
+from graphlib import CycleError, TopologicalSorter
+
+from tests.compatibility.external_names import COLLECTORS, missing, recorded
+from tests.support.source_tree import source_files, syntax_tree
+
+NOT_PORTABLE = re.compile(
+    r"""["']/(proc|sys)/|CLOCK_BOOTTIME|RLIMIT_(DATA|NOFILE)|SOCK_NONBLOCK|TCP_(USER_TIMEOUT|NOTSENT|KEEP)"""
+    r"|select\.(epoll|EPOLL)|os\.(memfd|pidfd|eventfd|posix_f|f(data)?sync|sched_|pipe2)|sys\.platform"
+)
+SYSTEM_MODULES = {
+    "connserver.system",
+    "connserver.cli",  # refuses Windows, where connserver.system cannot be imported
+    "partition.native.dependencies",  # plugins in C++ need Linux
+}
+
+
+def runtime_imports(node: ast.AST) -> Iterator[ast.Import | ast.ImportFrom]:
+    """Yield the imports below a node, including those in functions, but not those under TYPE_CHECKING."""
+    if isinstance(node, ast.Import | ast.ImportFrom):
+        yield node
+    elif isinstance(node, ast.If) and ast.unparse(node.test).endswith("TYPE_CHECKING"):
+        for statement in node.orelse:
+            yield from runtime_imports(statement)
+    elif not isinstance(node, ast.expr):
+        for child in ast.iter_child_nodes(node):
+            yield from runtime_imports(child)
+
+
+def import_graph(*packages: str) -> dict[str, set[str]]:
+    """Map each module of these packages to those among them that it imports."""
+    files = source_files(*packages)
+    graph: dict[str, set[str]] = {module: set() for module in files}
+    for module, path in files.items():
+        for statement in runtime_imports(syntax_tree(path)):
+            for alias in statement.names:
+                name = alias.name if isinstance(statement, ast.Import) else f"{statement.module}.{alias.name}"
+                imported = name if name in files else name.rpartition(".")[0]
+                if imported in files and imported != module:
+                    graph[module].add(imported)
+    return graph
+
+
+def import_cycles() -> Iterator[str]:
+    try:
+        TopologicalSorter(import_graph()).prepare()
+    except CycleError as error:
+        yield f"import cycle: {' -> '.join(reversed(error.args[1]))}"
+
+
+def imported_tests() -> Iterator[str]:
+    for importer, modules in import_graph("tests").items():
+        for module in modules:
+            if module.rpartition(".")[2].startswith("test_"):
+                yield f"{importer} imports {module}; move what tests share to tests/support"
+
+
+def unportable_code() -> Iterator[str]:
+    for module, path in source_files().items():
+        if module not in SYSTEM_MODULES and (match := NOT_PORTABLE.search(path.read_text(encoding="utf-8"))):
+            yield f"{module}: {match[0]} depends on the operating system; move it to connserver.system"
+
+
+def removed_names() -> Iterator[str]:
+    for list_name, collect in COLLECTORS.items():
+        for name in missing(recorded(list_name), collect()):
+            yield f"tests/compatibility/names/{list_name}.txt: `{name}` was released and is gone; restore it"
+
+
+if __name__ == "__main__":
+    gc.disable()  # the syntax trees live until the end, and scanning them would take most of the time
+    sys.exit("\n".join([*import_cycles(), *imported_tests(), *unportable_code(), *removed_names()]) or None)
