@@ -13,6 +13,7 @@ import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
@@ -21,6 +22,7 @@ from typing import Any
 from connserver.storage.account import own_account
 from connserver.storage.programs import find_programs
 from tests.support.commits import CommitMissing, skip_without, unpack
+from tests.support.shared import once
 
 RELEASES = ("8264140", "a1d12c1", "4ef248e", "537f38ed")
 """The releases, oldest first. Together they write every stored format that CHANGELOG.md lists."""
@@ -55,6 +57,11 @@ class Release:
             skip_without(missing)
         give_programs(folder)
         return cls(commit, folder)
+
+    @classmethod
+    def shared(cls, commit: str) -> Release:
+        """Return the copy that all tests share, so that its bytecode is compiled only once."""
+        return cls(commit, once(f"release-{commit}", partial(cls.unpacked, commit)))
 
     def copy_of_part(self, name: str) -> ModuleType:
         """Run a file of the release's `connserver.parts` on today's server, as a game's own copy of it."""

@@ -328,9 +328,10 @@ def test_bytes_are_unchanged(today: Past, address: tuple[str, int]) -> None:
 def test_client_programs_still_work(
     release: Release, today: Past, address: tuple[str, int], tmp_path: Path
 ) -> None:
-    """The listener of the README works with today's client and with that of the release."""
+    """The listener in the manual works with today's client and with that of the release."""
     program = tmp_path / "listen.py"
-    release.write_files("README.md", tmp_path)
+    page = "docs/demo-cluster.md"
+    release.write_files(page if (release.folder / page).exists() else "README.md", tmp_path)
     program.write_text(re.sub(r"127\.0\.0\.1:\d+", f"{address[0]}:{address[1]}", program.read_text()))
     with login(address, "host") as voice, ThreadPoolExecutor() as pool:
         voice.good("room.join", room="lobby")

@@ -26,8 +26,16 @@ HARMLESS = {
 """Signature changes that break no program."""
 
 
-MODULES = ("connserver", "connserver.plugin", "connserver.parts", "partition.testing", "connserver.client")
-"""The public modules. The first release has no `connserver.parts`."""
+MODULES = (
+    "connserver",
+    "connserver.plugin",
+    "connserver.parts",
+    "partition.testing",
+    "connserver.client",
+    "connserver.world",
+    "connserver.testing",
+)
+"""The public modules. Early releases lack some."""
 
 
 @pytest.fixture(scope="module")

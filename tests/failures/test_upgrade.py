@@ -1,9 +1,10 @@
-"""A rolling upgrade under load, including a node failure and a rollback, while two releases run."""
+"""Rolling upgrades under load: from the last release, and to a simulated next one with new formats."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import psycopg
 import pytest
 
 from connserver.cluster.release import release
+from tests.compatibility.releases import RELEASES, Release
 from tests.failures import trial
 from tests.failures.faults import Fault
 from tests.failures.judge import Thresholds
@@ -66,14 +68,37 @@ def shows(world: World, *versions: str) -> None:
     wait_for(f"the versions {versions}", lambda: heard() == versions)
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    """Three machines whose clusters run in the background."""
-    with new_world(groups=2, more=PATIENT) as created:
+class UpgradeFromRelease(Upgrade):
+    """Switches each node from the code that it runs to the current code."""
+
+    def strike(self, world: World) -> None:
+        for node in world.nodes.values():
+            assert "PYTHONPATH" in node.process.environ()
+            upgrade(node, self.new)
+            assert "PYTHONPATH" not in node.process.environ()
+        assert "use all that is new" in run(node, "upgrade", "--finish")
+
+
+@contextmanager
+def running(**options: Any) -> Iterator[World]:
+    """Start three machines whose clusters run in the background."""
+    with new_world(groups=2, more=PATIENT, **options) as created:
         with ThreadPoolExecutor() as pool:
             list(pool.map(start, created.nodes.values()))
         wait_for("all groups", created.in_full, 180)
         yield created
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    with running() as created:
+        yield created
+
+
+def loses_nothing(world: World, fault: Upgrade) -> None:
+    demand = Thresholds(min_acked=150, in_flight=4)
+    result = trial.run(world, "mixed", fault, tag="up", demand=demand, period_s=0.5)
+    assert result.good, "\n".join([result.row(), *result.verdict.reasons])
 
 
 def schema(world: World) -> Any:
@@ -87,13 +112,16 @@ def formats(node: Node) -> Any:
     return max(node.folder.glob("log/*.wal")).read_bytes()[7]
 
 
+@pytest.mark.ci
+def test_an_upgrade_from_the_last_release_under_load_loses_nothing() -> None:
+    last = Release.shared(RELEASES[-1])
+    with running(environment=last.environment, plugin=last.folder / "tests/failures/plugin") as world:
+        loses_nothing(world, UpgradeFromRelease({}))
+
+
 @pytest.mark.timeout(600)
 def test_an_upgrade_under_load_loses_nothing_and_can_be_rolled_back(world: World, tmp_path: Path) -> None:
-    new = make_next(tmp_path)
-    fault = Upgrade(new)
-    demand = Thresholds(min_acked=150, in_flight=4)
-    result = trial.run(world, "mixed", fault, tag="up", demand=demand, period_s=0.5)
-    assert result.good, "\n".join([result.row(), *result.verdict.reasons])
+    loses_nothing(world, Upgrade(make_next(tmp_path)))
     wait_for("the new format", lambda: {formats(node) for node in world.nodes.values()} == {NEXT_FORMAT})
     wait_for("the new schema", lambda: schema(world) == NEXT_SCHEMA)
     old = world.nodes["n3"]
