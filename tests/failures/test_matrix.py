@@ -78,6 +78,7 @@ def test_a_failed_backup_does_not_delay_its_group(world: World, fault: Fault) ->
 # --- primaries -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "fault", [faults.KillWorker(), faults.KillGossip(), faults.KillNode(), faults.KillParts()], ids=named
 )
@@ -86,6 +87,7 @@ def test_requests_run_once_if_the_primary_is_killed(world: World, fault: Fault) 
     assert result.failovers >= 1, result.row()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "fault",
     [
@@ -118,6 +120,7 @@ def test_members_receive_all_events_while_the_workers_of_a_room_crash(world: Wor
     assert [len(gateways) for gateways in begun.values()] == [3] * len(begun)
 
 
+@pytest.mark.ci
 def test_reads_writes_and_swaps_are_linearizable_while_the_primary_is_killed(world: World) -> None:
     holds(world, faults.KillWorker(), workload="register")
 
@@ -129,6 +132,7 @@ def test_a_second_crash_during_a_view_change_loses_nothing(world: World) -> None
 # --- the network ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     "fault",
     [
@@ -173,6 +177,7 @@ def test_groups_are_unavailable_if_a_disk_is_lost_while_another_node_is_down(wor
     assert end - begin > fault.hold_s and not answered, "something was answered without a majority"
 
 
+@pytest.mark.ci
 @pytest.mark.timeout(400)
 def test_nothing_is_lost_if_all_processes_are_killed_at_once(world: World) -> None:
     holds(world, faults.KillAll(), START_MS)

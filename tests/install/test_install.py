@@ -45,7 +45,9 @@ def files_of(archive: Path) -> set[str]:
         return set(sdist.getnames())
 
 
-@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize(
+    "method", [pytest.param(name, marks=[pytest.mark.ci] if name == "wheel" else []) for name in METHODS]
+)
 def test_a_new_game_is_played_after_installing(method: str) -> None:
     with public_directory() as directory:
         installation = METHODS[method](sys.executable, directory)

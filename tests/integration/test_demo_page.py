@@ -15,6 +15,7 @@ from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
 from tests.support.shared import give_database
 
 pytestmark = [
+    pytest.mark.ci,
     pytest.mark.integration,
     pytest.mark.browser,
     pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium"),

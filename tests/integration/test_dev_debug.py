@@ -202,6 +202,7 @@ def test_pdb_in_the_terminal(game: Game) -> None:
     game.expect("main.py:7: breakpoint() was ignored")
 
 
+@pytest.mark.ci
 def test_an_ide_with_debugpy(game: Game) -> None:
     game.start()
     with closing(Ide(game.debug_port, game.source, RETURN_LINE)) as ide:

@@ -61,6 +61,7 @@ def cluster(game: Path) -> Iterator[Cluster]:
         assert started.down() == 0
 
 
+@pytest.mark.ci
 def test_a_match_continues_when_its_node_is_killed(cluster: Cluster, game: Path, tmp_path: Path) -> None:
     site = game_site(game / "web", cluster.ports)
     best: list[dict[str, int]] = [{}, {}]

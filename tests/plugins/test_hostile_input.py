@@ -332,6 +332,7 @@ def _measurable(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     signal.signal(signal.SIGALRM, alarm)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("game", STAGES)
 def test_hostile_input_does_no_harm(game: str, tmp_path: Path, provider: IdentityProvider) -> None:
     attack = Attack(STAGES[game](tmp_path, provider))

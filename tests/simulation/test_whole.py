@@ -51,6 +51,7 @@ def test_the_printed_command_runs_the_same_trace() -> None:
 WHOLE = [name for name in mutations.MUTATIONS if batches.worlds_of(name) == batches.WHOLE]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("trace", directed.TRACES, ids=lambda trace: trace.__name__)
 def test_trace(trace: Callable[[], None]) -> None:
     trace()
@@ -73,6 +74,7 @@ def test_bug_is_caught(name: str) -> None:
         assert any(runner.run(seed).error for seed in seeds), mutations.MUTATIONS[name].bug
 
 
+@pytest.mark.slow
 def test_a_room_with_a_state_survives_everything() -> None:
     """Each method call takes effect once, and all members see the same state."""
     outcome = run_once(runner.BOARD_FROM)

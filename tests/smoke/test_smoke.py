@@ -1,4 +1,4 @@
-"""The README's first game on a real three-node cluster, which loses its primary in the middle of a match."""
+"""A new game on a real three-node cluster, which loses its primary in the middle of a match."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ HERE = Path(__file__).parent
 SYSTEMS = {"this_system": {}, "without_linux_calls": {"PYTHONPATH": str(HERE / "without_linux")}}
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("system", SYSTEMS)
 def test_a_match_survives_the_loss_of_its_primary(system: str) -> None:
     cs_cluster = Path(sys.executable).with_name("cs-cluster")

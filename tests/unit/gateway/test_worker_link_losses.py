@@ -137,6 +137,7 @@ class Clients:
                 self.repeated += 1
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize("seed", range(25))
 def test_requests_and_outputs_arrive_once_and_in_order_despite_losses(seed: int) -> None:
     chance = random.Random(seed)

@@ -47,6 +47,7 @@ def test_a_dead_node_is_the_only_alert(mesh: Mesh) -> None:
     assert names(mesh, "n1") == names(mesh, "n2") == [("node-dead", "node:n3")]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("wrong", ["n1", "n3"])
 def test_the_node_whose_clock_is_wrong_is_named_by_all(mesh: Mesh, wrong: str) -> None:
     mesh.hosts[wrong].clock_off_ms = 1_500
@@ -62,6 +63,7 @@ def test_the_node_whose_clock_is_wrong_is_named_by_all(mesh: Mesh, wrong: str) -
     assert names(mesh) == []
 
 
+@pytest.mark.slow
 def test_a_shortage_of_a_host_is_one_alert_for_all_its_nodes(mesh: Mesh) -> None:
     rows = [ProcessRecord("n2", "supervisor", "supervisor", 1, "ready", 0, "", "")]
     for _ in range(20):
@@ -93,6 +95,7 @@ def test_a_full_disk_is_one_alert_in_the_place_of_the_warning(mesh: Mesh) -> Non
         assert sorted(names(mesh)) == [(name, "node:n2") for name in expected]
 
 
+@pytest.mark.slow
 def test_a_node_that_does_not_keep_up_is_an_alert(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(AFTER_S, "copies-behind", 1.0)
     with monkeypatch.context() as lost:

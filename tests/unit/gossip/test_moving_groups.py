@@ -120,6 +120,7 @@ class Cluster(Mesh):
         return [set(names) for names in found]
 
 
+@pytest.mark.slow
 def test_a_fourth_node_takes_its_share_and_gives_it_back() -> None:
     cluster = Cluster("n1", "n2", "n3")
     cluster.change("n1", "n2", "n3", "n4")
@@ -156,6 +157,7 @@ def test_from_one_node_to_three_and_back() -> None:
     assert cluster.places() == [{"n3"}] * GROUPS
 
 
+@pytest.mark.slow
 def test_a_cluster_of_an_earlier_version_moves_groups_when_it_is_told() -> None:
     cluster = Cluster("n1", "n2", "n3")
     for name in cluster.names:
@@ -188,6 +190,7 @@ def deaf(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
         yield patched
 
 
+@pytest.mark.slow
 def test_a_move_continues_after_all_processes_were_killed(deaf: pytest.MonkeyPatch) -> None:
     cluster = Cluster("n1", "n2", "n3")
     cluster.change("n1", "n2", "n3", "n4")
@@ -211,6 +214,7 @@ def test_a_move_that_does_not_end_is_an_alert(deaf: pytest.MonkeyPatch) -> None:
     assert cluster.alerts("n1") == []
 
 
+@pytest.mark.slow
 def test_a_group_is_prepared_for_its_split_when_no_other_moves(deaf: pytest.MonkeyPatch) -> None:
     """Until it is split, it stays where it is, and all others can move."""
     cluster = Cluster("n1", "n2", "n3")

@@ -84,6 +84,7 @@ def test_roles_are_repeated_as_a_heartbeat_also_to_one_that_waits(mesh: Mesh) ->
     assert [new - old for new, old in zip(after, before, strict=True)] == [2, 2]
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_changes_nothing(mesh: Mesh) -> None:
     mesh.run(2.0)
     versions = [mesh.hosts[name].machine.admin_answers.routes.version for name in mesh.names]
@@ -95,6 +96,7 @@ def test_an_idle_cluster_changes_nothing(mesh: Mesh) -> None:
     assert [len(host.disk.records) for host in mesh.hosts.values()] == written
 
 
+@pytest.mark.slow
 def test_routes_are_published_regularly_also_without_change(mesh: Mesh) -> None:
     before = len(mesh.hosts["n1"].routes)
     mesh.run(5 * ROUTES_REPEAT_S)

@@ -49,6 +49,7 @@ def fresh() -> Mesh:
 # --- configuration -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_node_with_another_database_is_refused_and_the_section_is_named() -> None:
     mesh = fresh()
     mesh.hosts["n3"].digest = "e" * 32
@@ -115,6 +116,7 @@ def test_a_new_cluster_starts_only_with_equal_lists_of_nodes() -> None:
     assert len({host.disk.placement for host in mesh.hosts.values()}) == 1
 
 
+@pytest.mark.slow
 def test_no_view_ends_while_heartbeats_become_rare(mesh: Mesh) -> None:
     """A node that sends them rarely is no reason for suspicion to those that still expect them often."""
     beats = mesh.log_timing.heartbeat_ms, mesh.log_timing.suspicion_ms
@@ -198,6 +200,7 @@ def test_direct_messages_of_a_refused_node_have_no_effect() -> None:
 # --- placement -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_two_of_three_wait_for_the_third_and_then_place_the_groups() -> None:
     mesh = fresh()
     mesh.start("n1", "n2")
@@ -343,6 +346,7 @@ def test_a_refutation_is_sent_at_once(mesh: Mesh) -> None:
     assert 2 in [message.incarnation for message in said if isinstance(message, Heartbeat)]
 
 
+@pytest.mark.slow
 def test_a_paused_node_does_not_forget_its_gateways(mesh: Mesh) -> None:
     mesh.local("n1", b"gateway:gw-n1-0:ab", GatewayReport("gw-n1-0", 70, "127.0.0.1:9000", 12, 3.5))
     mesh.hosts["n1"].paused = True

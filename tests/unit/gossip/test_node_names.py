@@ -43,6 +43,7 @@ def write(mesh: Mesh, payload: bytes) -> None:
         assert all(payloads[-1] == payload for payloads in everywhere(mesh, group)), group
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("digest", ["e" * 32, "d" * 32], ids=["old file", "same file"])
 def test_an_old_machine_that_boots_again_changes_nothing(mesh: Mesh, digest: str) -> None:
     old = old_machine(mesh, digest=digest)

@@ -30,6 +30,7 @@ def soon_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- split ---
 
 
+@pytest.mark.slow(after=1)
 @VICTIMS
 @pytest.mark.parametrize("step", [1, 2, 3, 4])
 def test_a_reserved_split_finishes_after_a_crash_at_any_step(step: int, victims: tuple[str, ...]) -> None:
@@ -50,6 +51,7 @@ def test_a_split_whose_reservation_was_lost_in_a_failover_reserves_again() -> No
     mesh.until(lambda: mesh.firsts == HALVES and mesh.is_idle)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("step", [0, 3])
 def test_a_split_finishes_if_a_node_is_lost_for_good(step: int) -> None:
     """At step 0 the new group has no log yet, whose first start would need the lost node."""
@@ -107,6 +109,7 @@ def test_a_split_that_fails_is_retried_at_growing_intervals() -> None:
 # --- nodes and settings ---
 
 
+@pytest.mark.slow(after=1)
 @VICTIMS
 @pytest.mark.parametrize(("kind", "step"), [("add", 1), ("apply", 2), ("move", 1), ("replace", 2)])
 def test_a_replacement_finishes_after_a_crash_at_any_step(
@@ -140,6 +143,7 @@ def test_a_replaced_node_keeps_its_groups_until_its_successor_runs() -> None:
     assert mesh.operations()["add"]["cancel"] == "cs-cluster node remove n4"
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("victim", ["n3", "n4"], ids=["old", "new"])
 def test_a_replacement_finishes_after_a_crash_of_either_of_its_nodes(victim: str) -> None:
     mesh = OperationsMesh()
@@ -151,6 +155,7 @@ def test_a_replacement_finishes_after_a_crash_of_either_of_its_nodes(victim: str
     assert placement(mesh) == [{"n1", "n2", "n4"}]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     ("kind", "step", "victims"),
     [("remove", 1, ("n1",)), ("move", 1, ("n3",)), ("move", 1, NODES), ("remove", 2, NODES)],
@@ -164,6 +169,7 @@ def test_a_removal_finishes_after_a_crash_at_any_step(kind: str, step: int, vict
     assert placement(mesh) in ([{"n1"}], [{"n2"}])
 
 
+@pytest.mark.slow
 def test_a_removal_says_which_node_it_needs() -> None:
     mesh = OperationsMesh((*NODES, "n4"))
     assert placement(mesh) == [{*NODES}]
@@ -193,6 +199,7 @@ def test_a_cancelled_removal_brings_the_groups_back() -> None:
     assert active_nodes(mesh) == {NODES} and placement(mesh) == [{*NODES}]
 
 
+@pytest.mark.slow(after=1)
 @VICTIMS
 @pytest.mark.parametrize("step", [1, 2, 3])
 def test_new_settings_are_applied_after_a_crash_at_any_step(step: int, victims: tuple[str, ...]) -> None:
@@ -206,6 +213,7 @@ def test_new_settings_are_applied_after_a_crash_at_any_step(step: int, victims: 
     assert not any(host.machine.settings.tracker.is_outdated for host in mesh.running)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("step", [1, 2, 3])
 def test_new_settings_can_be_undone_at_any_step(step: int) -> None:
     mesh = OperationsMesh()

@@ -37,6 +37,7 @@ def send_to(mesh: Mesh, name: str, failure: StartupFailure) -> None:
     mesh.perform(name, mesh.hosts[name].node.receive_published("n3", heartbeat, mesh.now))  # type: ignore[union-attr]
 
 
+@pytest.mark.slow
 def test_running_nodes_show_the_reason_until_the_node_starts(mesh: Mesh) -> None:
     raised: list[int] = []
     failure = refused(mesh, mesh.hosts["n3"].disk.incarnation + 1, raised)

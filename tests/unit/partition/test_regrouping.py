@@ -21,6 +21,7 @@ from tests.support.memberships import Evening
 from tests.unit.partition.worlds import Kept
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("groups", [1, 3, 4, 7])
 def test_calls_in_flight_run_once(groups: int) -> None:
     moved = 0
@@ -48,6 +49,7 @@ def test_calls_in_flight_run_once(groups: int) -> None:
     assert moved > 50
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("seed", range(6))
 def test_rooms_and_their_members_agree_afterwards(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     shipped, seen = CallRouter.send, set()

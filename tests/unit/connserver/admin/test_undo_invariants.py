@@ -202,6 +202,7 @@ class Table:
         assert self.game.holds(self.state)
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize("name", GAMES)
 def test_no_undo_breaks_an_invariant(name: str) -> None:
     declarations = Declarations({"table": DeclaredKind(schema=1, defaults={})})

@@ -73,6 +73,7 @@ def test_a_command_says_whose_name_it_was_given(world: TestWorld) -> None:
     assert mallory.closed
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize(
     "command",
     [

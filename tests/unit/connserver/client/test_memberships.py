@@ -321,6 +321,7 @@ class Program:
         return not room._is_member and any(isinstance(event, RoomLost) for event in self.seen[room])
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("part", range(4))
 def test_the_application_and_the_cluster_agree_on_memberships(part: int) -> None:
     for seed in range(part, 800, 4):

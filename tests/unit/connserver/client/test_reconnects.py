@@ -165,6 +165,7 @@ def saw_from(line: Line, first: int) -> None:
     assert seen == list(range(first, newest + 1)), line.broken
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("history", [0, 2])
 @pytest.mark.parametrize("group", [0, 1])
 def test_a_join_interrupted_at_any_message_misses_no_event(group: int, history: int) -> None:
@@ -225,6 +226,7 @@ def test_rooms_missing_in_a_resume_are_replayed_since_the_join(
         saw_from(line, line.seq_of(ticket))
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("group", [0, 1])
 def test_volatile_values_are_correct_after_every_interruption(group: int) -> None:
     """The room is not joined again for them: the resume sends all values."""
@@ -255,6 +257,7 @@ def test_a_resume_reports_that_a_room_has_lost_its_values() -> None:
     assert line.values == {"pos": None}
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("group", [0, 1])
 def test_a_recreated_room_restarts_its_sequence_after_a_new_login(group: int) -> None:
     """The new room has fewer events than the client received from the old one."""

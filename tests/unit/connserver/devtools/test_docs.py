@@ -58,6 +58,7 @@ def pages(manual: dict[str, bytes]) -> dict[str, Html]:
     return {name: Html(content) for name, content in manual.items() if name.endswith(".html")}
 
 
+@pytest.mark.slow
 def test_every_link_and_anchor_resolves(manual: dict[str, bytes], pages: dict[str, Html]) -> None:
     sections = json.loads(manual["static/sections.js"].partition(b"=")[2].rstrip(b";\n"))
     references = {(name, url) for name, page in pages.items() for url in page.links + page.loads}
@@ -213,6 +214,7 @@ def must_not_render() -> dict[str, bytes]:
     raise AssertionError("the site was rendered again")
 
 
+@pytest.mark.slow
 def test_the_command_prints_the_url_of_the_cached_site(tmp_path: Path) -> None:
     environment = {"XDG_CACHE_HOME": str(tmp_path), "DISPLAY": None, "WAYLAND_DISPLAY": None}
     result = CliRunner().invoke(docs_command, env=environment, catch_exceptions=False)

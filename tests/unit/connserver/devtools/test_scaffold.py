@@ -31,6 +31,7 @@ def test_game_names_are_validated(name: str, is_valid: bool) -> None:
     assert bool(is_game_name(name)) is is_valid
 
 
+@pytest.mark.slow
 def test_the_world_template_is_short_and_passes_its_own_tests(tmp_path: Path) -> None:
     game = tmp_path / "game"
     scaffold(Game(name="game", gateway_port=9000), game, "world")

@@ -60,6 +60,7 @@ def test_the_lowest_score_can_be_the_best() -> None:
     assert rows(ann) == [(1, "b", 1), (2, "a", 5)]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("places", [1, 10, 60])
 def test_only_the_top_scores_are_kept(places: int) -> None:
     world = TestWorld([game(places=places)], partitions=4)

@@ -50,6 +50,7 @@ def test_the_callback_fails_once(scenario: Scenario) -> None:
     assert_outcome(scenario, "failure", incidents=1)
 
 
+@pytest.mark.slow(after=3)
 @pytest.mark.parametrize(
     ("cls", "options", "outcome"),
     [
@@ -130,6 +131,7 @@ def test_undo_reverses_the_gold_and_leaves_the_part_consistent(scenario: Scenari
     assert_outcome(scenario, "undone")
 
 
+@pytest.mark.slow(after=1)
 def test_a_worker_crashes_at_every_step(scenario: Scenario) -> None:
     outcomes: list[Any] = []
     steps = list(scenario.world.steps_of(lambda: outcomes.append(scenario.finish())))

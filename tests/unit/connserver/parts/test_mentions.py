@@ -100,6 +100,7 @@ def test_an_upgrading_cluster_stores_and_calls_only_what_the_previous_release_kn
     assert_erased(world, bob)
 
 
+@pytest.mark.slow
 def test_unregistered_holders_are_found_through_a_crash_at_any_step() -> None:
     world, _, bob = town(FeatureLevel.SPLIT)
     world._cluster.set_level(FeatureLevel.PRIVACY)

@@ -63,6 +63,7 @@ def rows(client: Client, method: str = "week.top", **fields: Any) -> list[tuple[
     return [(row["place"], row["name"], row["score"]) for row in reply_rows]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     ("keep", "lowest"), [("best", False), ("best", True), ("latest", False), ("sum", False)]
 )

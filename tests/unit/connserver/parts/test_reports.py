@@ -82,6 +82,7 @@ def test_a_flood_of_lines_does_not_flush_an_insult(world, moderator, rude) -> No
     world.check()
 
 
+@pytest.mark.slow
 def test_a_line_a_second_is_never_too_fast(world, rude) -> None:
     replies = [ask(world, rude, "chat.say", room="chat", text="good game, well played") for _ in range(250)]
     assert {reply["status"] for reply in replies} == {0}

@@ -63,6 +63,7 @@ Way = Callable[[TestWorld], None]
 WAYS = (erase, delete_object, fail_over_http, erase_over_http)
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize(("first", "second"), list(product(WAYS, WAYS)))
 def test_no_order_of_deletions_sheds_anything(world: TestWorld, first: Way, second: Way) -> None:
     victim, mod = harass(world)

@@ -110,6 +110,7 @@ def has_terminator(encoding: Encoding, data: bytes) -> bool:
             return False
 
 
+@pytest.mark.slow
 @given(message=MESSAGES)
 @settings(max_examples=150)
 def test_every_value_survives_every_encoding(message: Any) -> None:

@@ -20,6 +20,7 @@ VALUES = strategies.recursive(
 STATES = strategies.dictionaries(NAMES, VALUES, max_size=4)
 
 
+@pytest.mark.slow
 @given(STATES, STATES)
 def test_applying_a_delta_gives_the_new_state(old: dict, new: dict) -> None:
     client, kept = copy.deepcopy(old), copy.deepcopy(new)
@@ -30,6 +31,7 @@ def test_applying_a_delta_gives_the_new_state(old: dict, new: dict) -> None:
     assert difference(new, copy.deepcopy(new)) == {}
 
 
+@pytest.mark.slow
 @given(strategies.lists(STATES, min_size=2, max_size=5))
 def test_a_merged_delta_has_the_effect_of_its_parts(states: list[dict]) -> None:
     combined = MergedDelta()

@@ -101,6 +101,7 @@ def see(client: dict[Any, Any], message: Any) -> None:
         client[message["room"], change["from"], change["key"]] = change["value"]
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(["a", "b"]), st.booleans(), VALUES)))
 def test_a_blocked_client_ends_with_the_values_of_the_others(ticks: list[Any]) -> None:
     latest = LatestChanges()
@@ -116,6 +117,7 @@ def test_a_blocked_client_ends_with_the_values_of_the_others(ticks: list[Any]) -
     assert blocked == other
 
 
+@pytest.mark.slow
 def test_values_of_busy_rooms_are_all_kept() -> None:
     latest = LatestChanges()
     for t in (1.0, 2.0):

@@ -60,6 +60,7 @@ ENDS = {
 }
 
 
+@pytest.mark.slow
 @given(
     data=st.data(),
     encoding=st.sampled_from(list(ENDS)),
@@ -149,6 +150,7 @@ def test_messages_to_a_client_use_its_terminator(encoding: Encoding, data: bytes
     assert splitter.terminator == end
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.timeout(20)
 @pytest.mark.parametrize("encoding", [CLASSIC, XML, JSON])
 @pytest.mark.parametrize("unit", [b"a", b"\r", b"a\n", b"%0"])

@@ -397,6 +397,7 @@ def test_handshakes_that_are_refused(data: bytes, status: int) -> None:
         assert headers["Sec-WebSocket-Version"] == "13"  # RFC 6455, 4.4
 
 
+@pytest.mark.slow
 @given(data=st.data())
 @settings(max_examples=100)
 def test_any_chunking_of_frames_gives_the_same_messages(data: Any) -> None:

@@ -257,6 +257,7 @@ def test_alerts_say_since_when_by_the_wall_clock() -> None:
     assert alert["since"] == timestamp(WALL_MS + 2_500)
 
 
+@pytest.mark.slow
 def test_a_clock_that_is_set_late_sets_the_times_of_alerts_right() -> None:
     """A machine without a battery starts in 1970, until its clock is synchronised."""
     mesh = Mesh()

@@ -139,6 +139,7 @@ def test_a_replica_of_an_older_era_drops_its_log() -> None:
     assert stage.sets["n3"].counters["eras_ended"] == 1
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("victim", NAMES)
 @pytest.mark.parametrize("base", [None, 1])
 def test_a_crash_while_an_era_forms_only_delays(victim: str, base: int | None) -> None:

@@ -133,6 +133,7 @@ def test_a_cut_before_the_end_is_damage() -> None:
     assert all(group.phase is Phase.LOST for group in restored.node.groups.values())
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.integers(SEGMENT_HEADER_BYTES, len(segment(FULL)) - 1), st.integers(0, 7))
 def test_a_flipped_bit_is_never_mistaken_for_absence(at: int, bit: int) -> None:

@@ -48,6 +48,7 @@ def story() -> Story:
     return story
 
 
+@pytest.mark.slow
 def test_no_group_is_handed_off_to_a_worker_that_hangs(story: Story) -> None:
     assert story.check(SILENT_S) == [] and story.is_ready
     assert story.check(CHECK_INTERVAL_S) == [(1, story.worker.pid)] and not story.is_ready
@@ -71,6 +72,7 @@ def test_a_worker_that_continues_attaches_again(story: Story) -> None:
     assert story.is_ready and story.worker.entries == {1: b"a", 2: b"b"}
 
 
+@pytest.mark.slow
 def test_a_report_counts_and_so_does_progress(story: Story) -> None:
     for _ in range(4):
         assert story.check(SILENT_S) == []
@@ -80,6 +82,7 @@ def test_a_report_counts_and_so_does_progress(story: Story) -> None:
     assert story.is_ready
 
 
+@pytest.mark.slow
 def test_a_worker_that_never_reported_or_has_a_grant_is_not_detached() -> None:
     story = Story()
     assert story.check(2 * SILENT_S) == [] and story.is_ready

@@ -92,6 +92,7 @@ def warnings_for(world: TestWorld, plugin: Plugin) -> list[str]:
     return texts
 
 
+@pytest.mark.slow(after=7)
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("count", [2, 400])
 @pytest.mark.parametrize("is_renamed", [False, True])
@@ -275,6 +276,7 @@ def test_dev_accepts_only_the_loss_of_removed_fields() -> None:
         _reject_resets("hockey", distinct([ResetField("rink", "pucks", "pucks was renamed"), removed]))
 
 
+@pytest.mark.slow
 def test_a_field_that_is_too_large_to_be_stored_is_announced_with_the_limit() -> None:
     (text,) = warnings_for(match("transient", count=55_000), rink("stored"))
     assert "too large" in text and str(OBJECT_BYTES) in text and "NotRequired" not in text

@@ -143,6 +143,7 @@ def ticks(world: TestWorld) -> list[int]:
     return [mine["ticks"] for _, mine in sorted(world.all(Mine).items())]
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("seed", range(8))
 def test_coins_are_conserved_and_at_most_half_a_second_is_lost(seed: int) -> None:
     random = Random(seed)

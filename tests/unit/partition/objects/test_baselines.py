@@ -145,6 +145,7 @@ def random_change(value: Any, rng: random.Random, held: list[Any]) -> Any:
     return None
 
 
+@pytest.mark.slow(after=10)
 @pytest.mark.parametrize("size", SIZES)
 def test_an_object_equals_a_plain_model_after_commits_and_rollbacks(size: int) -> None:
     table, rng = Table(size), random.Random(size)
@@ -211,6 +212,7 @@ def ordinary_error(annotation: Any, value: Any) -> str:
     return ""
 
 
+@pytest.mark.slow(after=3)
 @pytest.mark.parametrize("size", [1, FIRST_WATCHED + 1, fields.LARGE + 1, LARGE_LIST_ITEMS])
 @pytest.mark.parametrize("name", [*MAPS, *LISTS])
 def test_an_invalid_value_is_refused_with_the_ordinary_message(name: str, size: int) -> None:

@@ -324,6 +324,7 @@ class Run:
             self.changes = []
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(CALLS, st.sampled_from([4, 4, 6, 11, 13, 70]))
 def test_storing_in_blocks_gives_the_same_results_as_packing_whole(calls: list[Any], large: int) -> None:
@@ -349,6 +350,7 @@ def test_several_changes_of_maps_make_one_difference() -> None:
             run.play([(rng.choice(["points", "places"]), what, rng.randrange(6), rng.randrange(60))], "")
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("field", FIELDS)
 def test_an_equal_value_of_another_type_is_noticed(field: str) -> None:
     for number in range(4):

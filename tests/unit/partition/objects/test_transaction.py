@@ -515,6 +515,7 @@ def picture(stage: Stage) -> Any:
     return repr(stage.fields()), things
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(st.tuples(st.lists(STEP, max_size=5), st.booleans()), max_size=8))
 def test_callbacks_take_effect_completely_or_not_at_all(calls: list[Any]) -> None:

@@ -48,6 +48,7 @@ def test_streams_overtake_each_other_but_keep_their_order(delay_s: float) -> Non
     assert orders > {"abc123", "123abc"}
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("gateway", [False, True])
 def test_overlapping_calls_run_once_through_a_crash_at_any_step(gateway: bool) -> None:
     world, *clients = start()
@@ -56,6 +57,7 @@ def test_overlapping_calls_run_once_through_a_crash_at_any_step(gateway: bool) -
     assert len(crashes) > 8 and all(planned == actual for planned, actual in crashes)
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_overlapping_calls_run_once_through_a_restart_or_splits(seed: int) -> None:
     world, *clients = start(seed)

@@ -161,6 +161,7 @@ BAD = {
 }
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("fault", sorted(BAD))
 def test_a_plugin_that_cannot_be_loaded_changes_nothing(world: World, tmp_path: Path, fault: str) -> None:
     code, reason = BAD[fault]
@@ -182,6 +183,7 @@ def stored(world: World, schema: int, **fields: Any) -> None:
     world.store.put(Image(OID, "pet", schema, msgpack.packb(fields)))
 
 
+@pytest.mark.slow
 def test_reload_and_rollback_with_migrations(world: World, tmp_path: Path) -> None:
     stored(world, 1, name="rex", noise=3)
     newer = plugin_folder(tmp_path / "pets", "pets", pets(2), version="2.0")
@@ -210,6 +212,7 @@ def test_the_http_routes_of_a_new_plugin_are_reported(world: World, tmp_path: Pa
     assert result["paths"] == ["POST /ring"]
 
 
+@pytest.mark.slow
 def test_a_rollback_uses_the_down_migrations_of_the_newer_version(world: World, tmp_path: Path) -> None:
     before = modules()
     newer = plugin_folder(tmp_path / "pets", "pets", pets(2, UP + DOWN), version="2.0")
@@ -292,6 +295,7 @@ def laps(lowest: bool, schema: int = 1) -> str:
     return pets(schema, UP if schema > 1 else "").replace("schema=", f"fixed={{'lowest': {lowest}}}, schema=")
 
 
+@pytest.mark.slow
 def test_a_fixed_option_changes_only_without_objects_or_with_a_migration(
     world: World, tmp_path: Path
 ) -> None:
@@ -364,6 +368,7 @@ def test_an_edited_copy_is_replaced(world: World, tmp_path: Path) -> None:
     assert "edited" not in (copy / "main.py").read_text()
 
 
+@pytest.mark.slow
 def test_a_reload_names_stored_fields_that_become_invisible(world: World, tmp_path: Path) -> None:
     renamed = pets(1).replace("noise: int", "volume: int")
     newer = plugin_folder(tmp_path / "pets", "pets", renamed, version="2.0")
@@ -404,6 +409,7 @@ class ReportingLock:
         self._lock.release()
 
 
+@pytest.mark.slow
 def test_a_backup_that_follows_a_change_keeps_the_code_of_the_next_one(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -441,6 +447,7 @@ def test_a_backup_that_follows_a_change_keeps_the_code_of_the_next_one(
     assert plan.describe().now == "1.0"
 
 
+@pytest.mark.slow
 def test_sensitive_fields_stay_hidden_after_their_plugin_is_detached(world: World, tmp_path: Path) -> None:
     source = (
         "from connserver import Object, Plugin, sensitive\n"
@@ -457,6 +464,7 @@ def test_sensitive_fields_stay_hidden_after_their_plugin_is_detached(world: Worl
         assert masking.apply("address", {"email": "a@example.com", "since": 5}) == {"email": MASK, "since": 5}
 
 
+@pytest.mark.slow
 def test_a_change_names_room_kinds_whose_empty_rooms_it_deletes_sooner(world: World, tmp_path: Path) -> None:
     def reload(options: str) -> dict[str, Any]:
         room = (
@@ -471,6 +479,7 @@ def test_a_change_names_room_kinds_whose_empty_rooms_it_deletes_sooner(world: Wo
     assert world.change("rollback", "pets")["shorter_kept_s"] == []
 
 
+@pytest.mark.slow
 def test_a_reload_cannot_abandon_idempotency_keys_but_a_rollback_can(world: World, tmp_path: Path) -> None:
     def with_route(arguments: str) -> Path:
         route = f"@plugin.http('POST', {arguments}, key=str)\ndef pay(ctx: Context, r: HttpRequest): ..."

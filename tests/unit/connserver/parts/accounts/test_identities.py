@@ -128,6 +128,7 @@ def test_an_account_has_a_bounded_number_of_identities(world: TestWorld) -> None
     assert len(world.all("account-identity")) == MAX_IDENTITIES
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("gateway", [False, True])
 def test_a_crash_at_any_commit_links_once(world: TestWorld, gateway: bool) -> None:
     ann, phone, replies = open_as(world, "ann"), open_as(world, "phone"), []

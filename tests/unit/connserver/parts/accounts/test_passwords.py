@@ -119,6 +119,7 @@ def test_each_hash_has_a_random_salt_and_its_parameters(world: TestWorld) -> Non
     assert stored_name(world)["scheme"].startswith("$argon2id$v=19$m=16,t=2,p=1$")
 
 
+@pytest.mark.slow
 def test_old_hashes_are_upgraded_at_sign_in_once_the_cluster_cannot_roll_back(world: TestWorld) -> None:
     world._cluster.set_level(FeatureLevel.SPLIT)
     ann = register(world, "ann")
@@ -186,6 +187,7 @@ def test_others_are_signed_out_even_if_the_changing_session_ends_first(world: Te
     assert can_open(world, "ann", ann.user) and not can_open(world, "thief", ann.user)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("gateway", [False, True])
 def test_a_crash_at_any_commit_changes_no_answer(world: TestWorld, gateway: bool) -> None:
     ann, phone, replies = open_as(world, "ann"), open_as(world, "phone"), []

@@ -14,6 +14,7 @@ from tests.support.bank import Bank, plugin
 from tests.support.memberships import Evening
 
 
+@pytest.mark.slow(after=3)
 @pytest.mark.parametrize("seed", range(16))
 def test_no_coin_is_lost_or_doubled(seed: int) -> None:
     dice = random.Random(seed)
@@ -35,6 +36,7 @@ def test_no_coin_is_lost_or_doubled(seed: int) -> None:
     assert not any(player.asked for player in bank.players), "every request is answered"
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize("seed", range(12))
 def test_rooms_and_their_members_agree(seed: int) -> None:
     evening = Evening(seed)

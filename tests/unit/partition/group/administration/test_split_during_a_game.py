@@ -113,6 +113,7 @@ def story(split_at: int) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 def test_a_split_does_not_change_the_outcome_of_a_game() -> None:
     expected = story(-1)
     assert {player["gold"] for player in expected["players"].values()} > {1_101, 10_101}

@@ -61,6 +61,7 @@ class Track:
         return [after - before for before, after in pairwise(self.seen)]
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize(("tick_hz", "step_hz"), [(30, 30), (60, 60), (20, 60), (60, 30)])
 @pytest.mark.parametrize("phase", [0.0, 0.3, 0.7])
 def test_steps_run_evenly_under_jitter_with_little_delay(tick_hz: int, step_hz: int, phase: float) -> None:

@@ -11,6 +11,7 @@ from tests.support.memberships import ROOMS, Evening, plugin
 from tests.support.partition_mesh import Mesh, Player
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize("seed", range(16))
 def test_rooms_and_sessions_agree_on_memberships(seed: int) -> None:
     evening = Evening(seed)

@@ -300,6 +300,7 @@ def test_a_reused_key_is_not_found_at_the_place_of_its_former_entity(world: Test
     assert past(ann, 0.3) == {} and past(ann, 0.02)["a"]["x"] >= 500
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("period", [1, 4])
 @pytest.mark.parametrize("snap", [None, 2.5])

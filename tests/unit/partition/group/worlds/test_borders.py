@@ -228,6 +228,7 @@ def test_the_names_of_zones_never_change():
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_crowd_at_a_corner_keeps_every_coin_through_crashes_and_splits(seed):
     rng = random.Random(seed)

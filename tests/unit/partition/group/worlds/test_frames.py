@@ -29,6 +29,7 @@ def assert_sees_its_surroundings(world, view):
         assert distance(each, everything[key]) < 0.01 and distance(each, me) <= MAX_SIGHT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bytes_per_s", [2_000, 100_000])
 def test_after_any_walk_a_player_sees_exactly_its_surroundings(bytes_per_s):
     rng = random.Random(1)
@@ -101,6 +102,7 @@ def test_one_player_cannot_drown_out_the_events_of_another():
     assert [event.fields["text"] for event in bob.events()].count("hi") >= 9
 
 
+@pytest.mark.slow
 def test_a_crowd_stays_within_the_budget_and_the_nearest_are_updated_most():
     budget, rng = 4_000, random.Random(1)
     crowd = {(x, y) for x in range(4, 20) for y in range(4, 20)} - {(10, 10)}
