@@ -60,6 +60,9 @@ if ! is_made; then
     say "ConnServer does not run on Windows itself; run it in WSL: https://learn.microsoft.com/windows/wsl/install"
     exit 1 ;;
   esac
+  if [ -e "$venv" ]; then target=$venv; else target=$home; fi
+  [ -w "$target" ] ||
+    { say "cannot install, because $target is not writable; run this as its owner, or in a clone of your own"; exit 1; }
   find_python() {  # the python3 of macOS and of older Linux distributions is too old
     for name in python3 python3.14 python3.13 python3.12 python3.11; do
       "$name" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo "$name"; return; }
