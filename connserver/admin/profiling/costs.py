@@ -10,7 +10,7 @@ import linecache
 import re
 from collections import Counter, defaultdict
 from collections.abc import Mapping
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from typing import Final
 
 from connserver.admin.profiling.flame_graph import Box
@@ -56,6 +56,7 @@ class Costs:
     def __init__(self, folders: Mapping[str, str]) -> None:
         self.busy = Box("busy")
         self._folders = folders
+        self._source_prefixes = {f"{Path(each).resolve()}/": each for each in folders.values() if each}
         self._groups = defaultdict[int, Counter[str]](Counter)
         self._handlers = Counter[tuple[str, str]]()
         self._lines = Counter[tuple[str, int, str]]()
@@ -106,10 +107,13 @@ class Costs:
 
     def _game_file(self, frame: Frame) -> str:
         """The author's name for the frame's file, or "" if it is not in a plugin."""
-        match = STAGED_FILE.fullmatch(frame.file)
-        if match is None:
-            return ""
-        return str(PurePath(self._folders.get(match["plugin"]) or match["plugin"], match["file"]))
+        if match := STAGED_FILE.fullmatch(frame.file):
+            return str(PurePath(self._folders.get(match["plugin"]) or match["plugin"], match["file"]))
+        # Under `dev --debug`, code names the author's own files. Their folder may also hold a .venv.
+        for prefix, folder in self._source_prefixes.items():
+            if frame.file.startswith(prefix) and "/site-packages/" not in frame.file:
+                return str(PurePath(folder, frame.file.removeprefix(prefix)))
+        return ""
 
     def _label(self, frame: Frame) -> tuple[str, bool]:
         if file := self._game_file(frame):

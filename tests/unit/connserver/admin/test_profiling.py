@@ -42,6 +42,13 @@ def test_a_library_counts_towards_the_line_that_called_it() -> None:
     assert boxes["dispatch (dispatch.py)"] == ("80.000%", "20.000%")
 
 
+def test_the_game_is_recognized_under_the_debugger(tmp_path: Path) -> None:
+    costs, main = Costs({"game": str(tmp_path), "restored": ""}), f"{tmp_path}/main.py"
+    installed = Frame("dumps", f"{tmp_path}/.venv/lib/python3.11/site-packages/yaml.py", 1)
+    costs.add(0, (*SERVER, Frame("play", main, 3), installed), 1)
+    assert costs.lines() == [LineCost(main, 3, "", 1, 100)]
+
+
 class Machine(FakeAdmin):
     """Runs n1 and n2, but not n3. A worker's pid is its node's number.
 
