@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import inspect
 import json
+import re
 import sys
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, NoReturn
 
 import click
+
+ADDRESS = re.compile(r" at 0x\w+")
 
 
 def names_of(module: str) -> dict[str, Any]:
@@ -52,7 +55,7 @@ def parameters(value: Any) -> list[list[Any]] | None:
         [
             parameter.name,
             parameter.kind.name,
-            None if parameter.default is parameter.empty else str(parameter.default) or '""',
+            None if parameter.default is parameter.empty else ADDRESS.sub("", str(parameter.default)) or '""',
         ]
         for parameter in signature.parameters.values()
     ]

@@ -78,7 +78,7 @@ def test_a_new_game_and_the_tutorials_pass_their_tests(release: Release, tmp_pat
     new.parent.mkdir()
     game.parent.mkdir()
     page = (release.folder / "docs/tutorial.md").read_text()
-    command = re.search(r"^\$ \./cs new bazaar(.*)$", page, re.MULTILINE)
+    command = re.search(r"^\$ (?:\./cs|cs-cluster) new bazaar(.*)$", page, re.MULTILINE)
     assert command is not None
     run_commands([("new", new), ("new", game, *command[1].split())], release.environment)
     written = release.write_files("docs/tutorial.md", game)

@@ -85,6 +85,7 @@ class Node:
     process: subprocess.Popen[str] | None = None
     boot_id: str = ""
     """What the node takes for the number of the kernel's boot; "" for the real one. Needs a namespace."""
+    python: str = sys.executable
 
     @property
     def folder(self) -> Path:
@@ -126,7 +127,7 @@ class Node:
             file.write_text(self.boot_id)
             inside += ["sh", "-c", BOOTED, str(file)]
         options = ["--cluster", str(self.file), "--state-dir", str(self.state), "--node", self.name]
-        return [*inside, sys.executable, "-P", "-m", *self.program, *options, *arguments]
+        return [*inside, self.python, "-P", "-m", *self.program, *options, *arguments]
 
     def _environ(self) -> dict[str, str]:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("CS_")}

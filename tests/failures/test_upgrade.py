@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -74,15 +75,18 @@ class UpgradeFromRelease(Upgrade):
     def strike(self, world: World) -> None:
         for node in world.nodes.values():
             assert "PYTHONPATH" in node.process.environ()
+            node.python = sys.executable
             upgrade(node, self.new)
             assert "PYTHONPATH" not in node.process.environ()
         assert "use all that is new" in run(node, "upgrade", "--finish")
 
 
 @contextmanager
-def running(**options: Any) -> Iterator[World]:
+def running(python: str = sys.executable, **options: Any) -> Iterator[World]:
     """Start three machines whose clusters run in the background."""
     with new_world(groups=2, more=PATIENT, **options) as created:
+        for node in created.nodes.values():
+            node.python = python
         with ThreadPoolExecutor() as pool:
             list(pool.map(start, created.nodes.values()))
         wait_for("all groups", created.in_full, 180)
@@ -113,9 +117,11 @@ def formats(node: Node) -> Any:
 
 
 @pytest.mark.ci
-def test_an_upgrade_from_the_last_release_under_load_loses_nothing() -> None:
+def test_an_upgrade_from_the_last_release_under_load_loses_nothing(tmp_path: Path) -> None:
     last = Release.shared(RELEASES[-1])
-    with running(environment=last.environment, plugin=last.folder / "tests/failures/plugin") as world:
+    (tmp_path / "venv").symlink_to(sys.prefix)  # `upgrade` tells installations apart by their path
+    python = str(tmp_path / "venv/bin/python")
+    with running(python, environment=last.environment, plugin=last.folder / "tests/failures/plugin") as world:
         loses_nothing(world, UpgradeFromRelease({}))
 
 
