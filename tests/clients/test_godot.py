@@ -202,6 +202,9 @@ async def check_frames(driver: InJavaScript, tls: ssl.SSLContext | None) -> None
             fields = gateway.results["echo"] = {"text": "é" + "x" * size}
             assert (await gateway.do("call", method="echo", fields=fields))["text"] == fields["text"]
             assert any(frame.get("text") == fields["text"] for frame in gateway.received)
+        gateway.results["echo"], controls = {}, "".join(map(chr, range(1, 32))) + "\\v\\\v"
+        await gateway.do("call", method="echo", fields={"text": controls})
+        assert any(frame.get("text") == controls for frame in gateway.received)
         await (await gateway.socket.ping())
         await gateway.socket.send(['{"msg":"in', ' parts"}'])
         assert (await gateway.do("told", count=1))[0]["name"] == "in parts"

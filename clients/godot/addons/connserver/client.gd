@@ -172,7 +172,8 @@ func on(field: String, tell: Callable) -> Callable:
 	return _session.own.on(field, tell)
 
 
-## Logs out. [signal ended] follows.
+## Logs out. [signal ended] follows. Await it before you free this node, because a freed client
+## emits no signals, so code that awaits one of its calls would never continue.
 func close() -> void:
 	_link.close()
 
@@ -205,7 +206,7 @@ static func _check(method: String, fields: Dictionary, max_bytes: int) -> ConnSe
 	var wrong := Connection.unsendable(fields)
 	if wrong:
 		return ConnServerReply.failed("bad_message", "%s: %s" % [method, wrong])
-	var size := JSON.stringify(fields, "", false, true).to_utf8_buffer().size()
+	var size := Connection.encode(fields).to_utf8_buffer().size()
 	if size + method.length() + ENVELOPE_BYTES > max_bytes:
 		var reason := "%s: the message is too long; the limit is %d bytes" % [method, max_bytes]
 		return ConnServerReply.failed("too_large", reason)

@@ -51,12 +51,23 @@ func is_open() -> bool:
 
 
 func send(message: Dictionary) -> void:
-	_send_urgently(JSON.stringify(message, "", false, true))
+	_send_urgently(encode(message))
 
 
 func send_input(items: Array) -> void:
 	_pad_until = Time.get_ticks_msec() + PADDING_MS
-	_write(JSON.stringify(items, "", false, true))
+	_write(encode(items))
+
+
+## Returns valid JSON. The engine leaves most control characters unescaped, and writes one as `\v`.
+static func encode(value: Variant) -> String:
+	var text := JSON.stringify(value, "", false, true)
+	if "\\v" in text:  # which may also be an escaped backslash before a v
+		text = text.replace("\\\\", "\\u005c").replace("\\v", "\\u000b")
+	if text.strip_escapes() != text:
+		for code in range(1, 32):
+			text = text.replace(char(code), "\\u%04x" % code)
+	return text
 
 
 func close() -> void:
