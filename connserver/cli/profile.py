@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from pathlib import Path
 from typing import Final
 
@@ -48,6 +49,7 @@ def profile_command(
       cs-cluster profile
       cs-cluster profile --seconds 60 --group 2 --output lag.svg
     """
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # like ^C, so that py-spy ends too
     with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
         result = profile(cluster, seconds, group, output=output, progress=progress)
     if as_json:

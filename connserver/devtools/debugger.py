@@ -142,7 +142,7 @@ class Debugger:
         answers = asyncio.gather(*(primary.ask(PING) for primary in self._primaries.values()))
         _, pending = await asyncio.wait([answers], timeout=PAUSED_AFTER_S)
         if pending and self.is_up:
-            self._reporter.debug("The game is paused; your change is loaded when it continues.")
+            self._reporter.debug("The game is paused or busy; your change is loaded when it continues.")
         await answers
         return bool(pending)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import pdb
 import socket
 import sys
 from contextlib import suppress
@@ -23,7 +24,7 @@ class DebugLink:
         self._path = options.locations.debug_socket()
         self._connection: socket.socket | None = None
         self._debugpy_port = 0
-        self._ignore_breakpoint = sys.breakpointhook
+        self._ignore_breakpoint = pdb.set_trace = sys.breakpointhook
         sys.meta_path.insert(0, SourcePathFinder([plugin.path for plugin in options.config.plugins]))
 
     def start(self) -> None:
@@ -33,11 +34,11 @@ class DebugLink:
             connection.connect(self._path)
             connection.sendall(b"%s %d\n" % (PRIMARY, self._group))
             self._loop.add_reader(connection.fileno(), self._answer, connection)
-            sys.breakpointhook = self._breakpoint
+            sys.breakpointhook = pdb.set_trace = self._breakpoint
 
     def close(self) -> None:
         """Disconnect from `dev`, which detaches the IDE."""
-        sys.breakpointhook = self._ignore_breakpoint
+        sys.breakpointhook = pdb.set_trace = self._ignore_breakpoint
         if self._connection is not None:
             self._loop.remove_reader(self._connection.fileno())
             self._connection.close()

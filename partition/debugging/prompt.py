@@ -75,6 +75,10 @@ class Prompt(pdb.Pdb):
 
     do_restart = do_run
 
+    def do_interact(self, arg: str) -> None:
+        """Not available in a game."""
+        self.error("`interact` needs a terminal of its own; type Python statements at this prompt instead")
+
 
 def _is_in_callback(frame: FrameType | None) -> bool:
     modules = (caller.f_globals.get("__name__", "") for caller, _ in traceback.walk_stack(frame))

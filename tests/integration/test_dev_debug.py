@@ -167,7 +167,7 @@ def test_pdb_in_the_terminal(game: Game) -> None:
     assert str(game.source) in game.expect("(Pdb) ")
     game.type("p number * 1000\nnumber = 5\n")
     game.expect("21000")
-    game.source.write_text(PLUGIN.replace("2 *", "3 *"))
+    game.source.write_text(PLUGIN.replace("2 *", "3 *").replace("breakpoint", "import pdb; pdb.set_trace"))
     game.expect("your change is loaded when it continues")
     for _ in range(int(LOOP_TIMEOUT_S) + 2):  # outlast the watchdog, which has a worker's longest timeout
         game.receive("keepalive")
