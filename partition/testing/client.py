@@ -220,4 +220,6 @@ def _as_sent(value: Any) -> Any:
         return f"{value.oid:016x}"
     if isinstance(value, Client):
         return value.oid
+    if isinstance(value, WorldView):
+        return value._state.avatar
     return str(value) if isinstance(value, str) else value

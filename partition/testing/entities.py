@@ -38,6 +38,7 @@ def spawn(
     cluster: Cluster, name: str, at: Point | str | None, map_name: str, instance: str, fields: dict[str, Any]
 ) -> str:
     """See `TestWorld.spawn`. The entity's home is partition 0."""
+    _check_position(at)
     kinds = {entity.kind.name: entity for entity in cluster.plugins.entities.values()}
     if name not in kinds:
         raise ValueError(f"{name!r} is not a kind of entity; the plugins have: {', '.join(kinds) or 'none'}")
@@ -60,6 +61,7 @@ def spawn(
 
 def place(cluster: Cluster, oid: int, at: Point | str | None, map_name: str, instance: str) -> None:
     """See `TestWorld.place`."""
+    _check_position(at)
     body = stored_id(cluster, oid)
     group = cluster.groups[cluster.group_of(body)]
     entity = group.store.live(body)
@@ -76,6 +78,11 @@ def place(cluster: Cluster, oid: int, at: Point | str | None, map_name: str, ins
             plugin=cluster.plugins.kinds.of_class(type(entity)).plugin,
         )
         cluster.write(body, lambda run: run.hook(method, body, caller, cluster.now), caller)
+
+
+def _check_position(at: object) -> None:
+    if not (at is None or isinstance(at, str) or (isinstance(at, tuple | list) and len(at) == 2)):
+        raise ValueError(f"`at` must be a point (x, y) or the name of a map object, not {at!r}")
 
 
 @contextmanager

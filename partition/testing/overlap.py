@@ -7,7 +7,7 @@ the clock. Its next turn is a message in the `Network`, so the seed alone decide
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from math import inf
 from threading import Semaphore, Thread
@@ -37,6 +37,9 @@ class _Action:
     def _run(self, function: Callable[[], object], errors: list[BaseException]) -> None:
         try:
             self.result = function()
+            if isinstance(self.result, Coroutine):
+                self.result.close()
+                raise TypeError("together cannot run an async function; TestWorld's calls need no `await`")
         except BaseException as error:
             errors.append(error)
         self.is_done = True

@@ -272,7 +272,7 @@ class TestWorld:
         """
         self._refuse_in_action("together")
         if not all(map(callable, actions)):
-            raise TypeError("together takes functions; write `lambda: ann.call(…)` instead of `ann.call(…)`")
+            raise TypeError("together takes functions; write `lambda: ann.call(…)`, or `*actions` for a list")
         try:
             return Overlap(self._cluster).run(actions)
         except BaseException as error:
@@ -340,6 +340,8 @@ class TestWorld:
             Step(number, step.group, step.causes)
             for number, step in enumerate(cluster.steps[start.steps :], start=1)
         ]
+        if not action_steps:
+            warnings.warn("the action made no commit, so this loop never runs; check its reply", stacklevel=2)
         for step in action_steps:
             cluster.restore(start)
             self.crash_after(step.number, gateway=gateway)
@@ -376,6 +378,8 @@ class TestWorld:
         """Return the fields of every object of a kind (given as a class or a name), by object ID."""
         name = self._kind(kind)
         oids = [image.oid for group in self._cluster.groups for image in group.store.images(name)]
+        if not (oids or name in self._cluster.plugins.kinds.by_name or name.startswith("cs.")):
+            warnings.warn(f"no plugin declares the kind {name!r}; check its spelling", stacklevel=2)
         objects = {oid: self.fields(oid) for oid in oids}
         return {str(fields.get("entity_id") or format_oid(oid)): fields for oid, fields in objects.items()}
 
@@ -434,7 +438,8 @@ class TestWorld:
     ) -> None:
         """Move an entity or a view's avatar, as [`Entity.teleport`](world-api.md#entity) does in a handler.
 
-        It is handed over to its new zone at once. Players see it there after the next `TestWorld.advance`.
+        `at` is a point `(x, y)` or the name of a map object. The entity is handed over to its new zone at
+        once. Players see it there after the next `TestWorld.advance`.
         """
         entities.place(self._cluster, _oid(target), at, map, instance)
 

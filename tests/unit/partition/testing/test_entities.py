@@ -38,6 +38,20 @@ def test_entities_and_avatars_are_placed_across_groups(world: TestWorld) -> None
     world.check()
 
 
+def test_a_view_is_sent_as_its_avatar(world: TestWorld) -> None:
+    ann = world.login("ann")
+    view = ann.world("land")
+    assert ann.call("ping", target=view)["target"] == view.me["id"]
+
+
+def test_a_typo_that_would_make_a_test_pass_is_reported(world: TestWorld) -> None:
+    view = world.login("ann").world("land")
+    with pytest.warns(match="no plugin declares the kind 'wlf'"):
+        assert not world.all("wlf")
+    with pytest.warns(match="made no commit"):
+        assert not list(world.steps_of(lambda: view.call("land.crse")))
+
+
 def test_a_scene_in_an_instance(world: TestWorld) -> None:
     ann = world.login("ann").world("land")
     wolf = world.spawn(Wolf, map="cave", instance="party")
@@ -63,6 +77,7 @@ def test_an_absent_player_returns_where_the_avatar_was_placed(world: TestWorld) 
         ("player", {}, "not a kind of entity.*wolf"),
         ("hero", {}, "when its player joins"),
         ("wolf", {"at": (600, 1)}, "outside the map"),
+        ("wolf", {"at": (1,)}, "must be a point"),
         ("wolf", {"at": "den"}, "no object with the name 'den'"),
         ("wolf", {"map": "moon"}, "no map 'moon'"),
         ("wolf", {"hp": "many"}, "hp"),

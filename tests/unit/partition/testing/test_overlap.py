@@ -1,5 +1,6 @@
 """`TestWorld.together` and `delay_s`."""
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -196,6 +197,8 @@ def test_mistakes_name_the_remedy() -> None:
     world, ann, *_ = start()
     with pytest.raises(TypeError, match="lambda"):
         world.together(ann.call("game.jobs"))  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="async"):
+        world.together(lambda: asyncio.sleep(0))
     for nested in (world.together, lambda: list(world.steps_of(list))):
         with pytest.raises(RuntimeError, match="call it from the test"):
             world.together(nested)
