@@ -139,6 +139,9 @@ def dev_command(
     folder = config.file.parent / "web"
     notes = PageNotes()
     gateways = [endpoint for node in config.nodes for endpoint in node.gateways]
+    debug_port = debug_port or DEBUG_PORT
+    if debug and any(gateway.port - debug_port in config.groups for gateway in gateways):
+        raise ClusterError(f"the debugger's ports from {debug_port} include a gateway's; change --debug-port")
     tls = config.gateway.tls_certificate_file is not None
     pages = (
         PageServer(folder, host, port, notes, gateways, tls=tls, config=config) if folder.is_dir() else None
@@ -149,7 +152,7 @@ def dev_command(
         output = PluginOutput(Locations(config).log_dir, sources, reporter.plugin_note, notes)
         if debug:
             has_terminal = can_answer if can_answer() else lambda: False  # as in `typed_lines`
-            reporter.debugger = Debugger(debug_port or DEBUG_PORT, reporter, has_terminal, output.flush)
+            reporter.debugger = Debugger(debug_port, reporter, has_terminal, output.flush)
         reloader = Reloader(config, reporter, output, reporter.debugger)
 
         async def companion(supervisor: Supervisor) -> None:

@@ -175,8 +175,10 @@ class Debugger:
             reason = "the game was still starting"
         elif not self._has_terminal():
             reason = "`dev` has no terminal; run it in the foreground of one, or attach an IDE"
+        elif self._is_reloading and not self._has_quit:
+            reason = "plugins were being reloaded"
         else:
-            return not (self._is_reloading or self._has_quit)
+            return not self._has_quit
         if reason not in self._skip_reasons:
             self._skip_reasons.add(reason)
             self._reporter.debug(f"breakpoint() was skipped, because {reason}")

@@ -161,6 +161,12 @@ def game() -> Iterator[Game]:
         yield Game(Path(folder).resolve(), cleanup)
 
 
+def test_a_gateways_port_is_refused(game: Game) -> None:
+    command = [*game.command, "dev", f"--debug-port={game._port}"]
+    done = subprocess.run(command, cwd=game.folder, capture_output=True, text=True, timeout=START_S)
+    assert done.returncode and "change --debug-port" in done.stderr
+
+
 def test_pdb_in_the_terminal(game: Game) -> None:
     game.start()
     game.send(number=21, stop=True)
