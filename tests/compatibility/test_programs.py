@@ -83,6 +83,9 @@ def test_a_new_game_and_the_tutorials_pass_their_tests(release: Release, tmp_pat
     run_commands([("new", new), ("new", game, *command[1].split())], release.environment)
     written = release.write_files("docs/tutorial.md", game)
     assert "plugin/main.py" in written and any(name.startswith("tests/") for name in written)
+    if "check_logins=False" in page:  # a step of the tutorial, after it has added accounts
+        for file in game.glob("tests/test_*.py"):
+            file.write_text(file.read_text().replace("([PLUGIN])", "([PLUGIN], check_logins=False)"))
     assert run_tests(tmp_path, new / "tests", game / "tests") >= 5
     (game / "secret").write_text("0123456789abcdef" * 2)
     (game / "secret").chmod(0o600)

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from connserver.client import Client, ClientError
-from connserver.client.inputs import MAX_INPUT_BYTES
+from connserver.client_constants import MAX_INPUT_BYTES
 from tests.integration.client_drivers import InPython
 from tests.support.input_scenarios import (
     PADDING,
