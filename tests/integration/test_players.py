@@ -145,13 +145,13 @@ def test_a_program_logs_in_again_and_an_operator_assists(cluster: Cluster, tmp_p
 
     assert [play("one"), play("one"), play("two")] == [1, 2, 1]
     with SyncClient(*gateways, keep=tmp_path / "one") as me:
-        me.call("account.register", name="dora", password="correct horse")
-    (listed,) = cluster.ask("user", "list", "--search", "Dor")["users"]
-    done = cluster.cli("user", "reset-password", "Dora")
-    assert f"dora ({listed['user']}): all devices are signed out" in done.stderr
+        me.call("account.register", name="dora1", password="correct horse")
+    (listed,) = cluster.ask("user", "list", "--search", "Ra1")["users"]  # no random login name has a 1
+    done = cluster.cli("user", "reset-password", "Dora1")
+    assert f"dora1 ({listed['user']}): all devices are signed out" in done.stderr
     password = done.stdout.strip()
     with SyncClient(*gateways, keep=tmp_path / "two", patience_s=10) as me:
-        user = me.call("account.enter", name="dora", password=password)["user"]
+        user = me.call("account.enter", name="dora1", password=password)["user"]
     assert play("two", user=user) == 3 and Kept(tmp_path / "two").login()["user"] == user
 
 
