@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
+from uuid import uuid4
 
 from msgspec import to_builtins
 
 from connserver.admin.client import Admin, RetryingAdmin
 from connserver.admin.roles import OPERATOR, Operator
 from connserver.cluster.admin_api.base import REPLY_TIMEOUT_S
-from connserver.config import ClusterConfig, Locations
+from connserver.config import ClusterConfig, LocalConfig, Locations
+from tests.support import shared
 
 
 class WireAdmin(Admin):
@@ -28,7 +30,7 @@ class FakeAdmin(Admin):
     """An `Admin` without a cluster. Subclasses implement `answer`; `audited` collects the audit log."""
 
     def __init__(self, config: ClusterConfig | None = None, operator: str = "") -> None:
-        config = config or ClusterConfig()
+        config = config or ClusterConfig(local=LocalConfig(state_dir=shared.folder() / uuid4().hex))
         super().__init__(config, Locations(config), Operator(operator, OPERATOR), lazy=True)
         self.audited: list[tuple[str, dict[str, object], str]] = []
 
