@@ -21,6 +21,7 @@ console.log(JSON.stringify(inputs.map(input => (step(ship, input), { ...ship }))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(NODE is None, reason="no node in PATH")
 def test_both_step_functions_agree(tmp_path: Path) -> None:
     scaffold(Game(name="game", gateway_port=9000), tmp_path / "game", "shooter")

@@ -18,6 +18,7 @@ def test_trace(trace: Callable[[], None]) -> None:
 CORE = [name for name, mutation in mutations.MUTATIONS.items() if mutation.worlds == "core"]
 
 
+@pytest.mark.slow(after=7)
 @pytest.mark.parametrize("name", [name for name in CORE if name not in RANDOM_ONLY])
 def test_bug_is_caught(name: str) -> None:
     with mutations.inject_bug(name):

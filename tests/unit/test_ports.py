@@ -15,6 +15,7 @@ from tests.support.ports import free_port, free_ports
 ROOT = Path(__file__).resolve().parents[2]
 
 
+@pytest.mark.slow
 def test_no_port_is_given_twice_in_any_process_of_a_run() -> None:
     program = (
         "from tests.support.ports import free_ports; print(*(p for _ in range(100) for p in free_ports(2)))"

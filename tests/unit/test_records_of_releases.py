@@ -103,6 +103,7 @@ def sample(info: Any, *, unknown: bool, newest: bool) -> Any:
     return 1
 
 
+@pytest.mark.slow(after=50)
 @pytest.mark.parametrize("record", RECORDS, ids=lambda record: str(record.__name__))
 def test_a_record_of_another_release_can_be_read(record: type[Record]) -> None:
     read, info = record_reader(record), inspect.type_info(record)

@@ -59,6 +59,7 @@ def test_a_player_receives_only_the_pawns_in_view() -> None:
     world.check()
 
 
+@pytest.mark.slow
 def test_a_disconnected_player_stops_and_is_removed_when_the_session_expires() -> None:
     world, ann, bob, arena = start_arena()
     ann.input("arena.steer", room=arena, dx=0, dy=1)

@@ -42,6 +42,7 @@ def packed_frame(message: object) -> bytes:
     return Frame(Opcode.BINARY, msgpack.packb(message)).serialize(mask=True)
 
 
+@pytest.mark.slow(after=5)
 @pytest.mark.parametrize("read_bytes", [1, 7, 100, 100_000])
 @pytest.mark.parametrize("hello", [{}, {"numbers": True, "unread_bytes": 16_384}])
 @pytest.mark.parametrize("subprotocol", [b"", b"json", b"msgpack"])

@@ -31,6 +31,7 @@ def names(mesh: Mesh, name: str = "n1") -> list[tuple[str, str]]:
     return [(row["name"], row["about"]) for row in mesh.result(name, "status")["alerts"]]
 
 
+@pytest.mark.slow
 def test_a_graceful_restart_is_no_alert_and_a_forgotten_node_is_one(mesh: Mesh) -> None:
     mesh.perform("n3", mesh.hosts["n3"].machine.stopping(mesh.now))
     mesh.kill("n3")
@@ -41,6 +42,7 @@ def test_a_graceful_restart_is_no_alert_and_a_forgotten_node_is_one(mesh: Mesh) 
     assert names(mesh) == [("node-stopped", "node:n3")]
 
 
+@pytest.mark.slow
 def test_a_dead_node_is_the_only_alert(mesh: Mesh) -> None:
     mesh.kill("n3")
     mesh.run(20.0)

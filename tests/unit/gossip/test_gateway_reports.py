@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+import pytest
+
 from connserver.cluster.messages import GatewayAdvice, GatewayReport
 from tests.unit.gossip.mesh import Mesh, serving
 
@@ -21,6 +23,7 @@ def advice(mesh: Mesh, node: str, missing: Collection[int] = (), problem: str = 
     return answer.leave
 
 
+@pytest.mark.slow
 def test_a_gateway_is_compared_with_those_of_nodes_that_its_own_does_not_reach() -> None:
     mesh = serving()
     mesh.cuts = {("n1", "n3"), ("n3", "n1")}
@@ -58,6 +61,7 @@ def test_a_gateway_of_an_isolated_node_must_leave() -> None:
     assert not advice(mesh, "n3")
 
 
+@pytest.mark.slow
 def test_a_fourth_node_with_an_old_configuration_knows_no_worker() -> None:
     """So its gateway reaches none: it ignores the routes of all others."""
     mesh = Mesh(("n1", "n2", "n3", "n4"))
@@ -88,6 +92,7 @@ def test_a_gateway_that_refuses_clients_is_an_alert_on_all_nodes() -> None:
     assert not mesh.alerts("n1")
 
 
+@pytest.mark.slow
 def test_a_page_that_gateways_refuse_is_one_alert() -> None:
     mesh = serving()
     text = 'Pages from https://play.example may not connect to this gateway. If they are yours, add "…".'

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from connserver.runtime.metrics import Value
 from gossip.metrics import cluster_samples, problem
 from tests.unit.gossip.mesh import Mesh
@@ -19,6 +21,7 @@ def not_ready(mesh: Mesh, name: str) -> str:
     return problem(mesh.hosts[name].node.admin_answers.cluster)
 
 
+@pytest.mark.slow
 def test_dead_nodes_and_their_alerts_are_counted() -> None:
     mesh = Mesh()
     mesh.start()

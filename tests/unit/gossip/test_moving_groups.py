@@ -135,6 +135,7 @@ def test_a_fourth_node_takes_its_share_and_gives_it_back() -> None:
     assert cluster.places() == [{"n1", "n2", "n3"}] * GROUPS
 
 
+@pytest.mark.slow
 def test_another_node_takes_the_place_of_a_dead_one() -> None:
     cluster = Cluster("n1", "n2", "n3")
     cluster.kill("n2")
@@ -143,6 +144,7 @@ def test_another_node_takes_the_place_of_a_dead_one() -> None:
     assert cluster.places() == [{"n1", "n3", "n5"}] * GROUPS
 
 
+@pytest.mark.slow
 def test_from_one_node_to_three_and_back() -> None:
     cluster = Cluster("n1")
     cluster.change("n1", "n2")

@@ -213,6 +213,7 @@ def test_a_restarted_node_catches_up_and_can_take_over(mesh: Mesh) -> None:
     assert (entry.state, entry.node) == ("ready", "n2") and entry.endpoint.endswith("-999")
 
 
+@pytest.mark.slow
 def test_routes_never_show_an_older_primary(mesh: Mesh) -> None:
     mesh.kill("n2")
     mesh.run(2.0)
@@ -290,6 +291,7 @@ def test_a_graceful_shutdown_is_known_at_once(mesh: Mesh) -> None:
 # --- links that are cut ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_with_one_broken_link_all_nodes_are_alive_and_all_groups_served(mesh: Mesh) -> None:
     mesh.cuts = {("n2", "n1"), ("n1", "n2")}
     mesh.run(10.0)
@@ -308,6 +310,7 @@ def test_records_arrive_around_a_broken_link(mesh: Mesh) -> None:
     assert [row.storage for row in rows if row.group == 2] == ["down"]
 
 
+@pytest.mark.slow
 def test_with_a_link_broken_in_one_direction_all_nodes_are_alive(mesh: Mesh) -> None:
     mesh.cuts = {("n2", "n1")}
     mesh.run(10.0)

@@ -217,6 +217,7 @@ def test_two_of_three_wait_for_the_third_and_then_place_the_groups() -> None:
     assert mesh.route_states("n3") == ["ready"] * 4, "the workers of the two wait and then begin"
 
 
+@pytest.mark.slow
 def test_a_node_with_the_log_of_another_cluster_cannot_end_an_era_here(mesh: Mesh) -> None:
     """`recover` in the other cluster has begun era 2 there, which would void the logs of this one."""
     mesh.submit(mesh.route("n1", 0).node, 0, b"kept")
@@ -290,6 +291,7 @@ def test_a_node_with_a_different_placement_serves_nothing_and_the_others_continu
     assert "node n2 is dead" in reason and "n3 serves nothing: its placement differs" in reason
 
 
+@pytest.mark.slow
 def test_a_node_that_later_finds_a_different_placement_gives_no_grant(mesh: Mesh) -> None:
     for name in mesh.names:
         mesh.kill(name)
@@ -414,6 +416,7 @@ def test_a_second_worker_process_is_an_alert_and_one_in_the_wrong_place_stays_id
 # --- last words -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_other_nodes_show_why_a_gossip_process_exited(mesh: Mesh) -> None:
     words = "the log in /x cannot be written: Input/output error. Look at the disk"
     mesh.perform("n3", mesh.hosts["n3"].node.announce_exit(words, mesh.now))

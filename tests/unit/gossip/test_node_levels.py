@@ -39,6 +39,7 @@ def mesh() -> Mesh:
     return serving()
 
 
+@pytest.mark.slow
 def test_an_upgrade_can_be_finished_once_all_know_the_new_level(mesh: Mesh) -> None:
     for upgraded, name in enumerate(mesh.names, 1):
         restart(mesh, name, "2", NEWER)
@@ -69,6 +70,7 @@ def workers(mesh: Mesh) -> list[tuple[str, bytes]]:
     return [(name, worker) for name in mesh.names for worker in mesh.hosts[name].workers]
 
 
+@pytest.mark.slow
 def test_a_process_below_the_active_feature_level_is_refused_by_name_and_version(mesh: Mesh) -> None:
     for name in mesh.names:
         restart(mesh, name, "2", NEWER)

@@ -35,6 +35,7 @@ def test_one_of_two_nodes_that_cannot_reach_each_other_gives_its_primaries_away(
         assert alert.startswith("n1 and n2 cannot reach each other; both reach n3. Check the network between")
 
 
+@pytest.mark.slow
 def test_nothing_moves_back_when_the_link_works_again() -> None:
     mesh = serving()
     cut(mesh, ("n1", "n2"))
@@ -44,6 +45,7 @@ def test_nothing_moves_back_when_the_link_works_again() -> None:
     assert mesh.alerts("n1") == []
 
 
+@pytest.mark.slow
 def test_a_short_cut_moves_nothing() -> None:
     mesh = serving()
     for _ in range(5):
@@ -54,6 +56,7 @@ def test_a_short_cut_moves_nothing() -> None:
     assert primaries(mesh, "n1") == ["n1", "n2", "n3", "n1"]
 
 
+@pytest.mark.slow
 def test_moves_wait_longer_each_time_while_links_come_and_go() -> None:
     mesh = serving()
     cut(mesh, ("n1", "n2"))

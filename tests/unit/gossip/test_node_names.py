@@ -64,6 +64,7 @@ def test_an_old_machine_that_boots_again_changes_nothing(mesh: Mesh, digest: str
     assert [mesh.alerts(name) for name in mesh.names] == [[], [], []]
 
 
+@pytest.mark.slow
 def test_an_old_machine_is_not_the_node_either_while_the_new_one_is_down(mesh: Mesh) -> None:
     old_machine(mesh)
     write(mesh, b"since then")
@@ -92,6 +93,7 @@ def test_two_machines_of_one_node_start_at_the_same_moment(mesh: Mesh) -> None:
     assert any(TWO in text for text in mesh.alerts("n1")) and any(TOLD in text for text in mesh.alerts("old"))
 
 
+@pytest.mark.slow
 def test_a_restart_is_not_a_duplicate_node(mesh: Mesh) -> None:
     for _ in range(3):
         mesh.kill_gossip("n2")

@@ -48,6 +48,7 @@ def mesh() -> Mesh:
 # --- nonsense ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -91,6 +92,7 @@ def refusal(mesh: Mesh, **wrong: Any) -> str:
     return str(host.notes[-1].facts["reason"])
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     ("wrong", "words"),
     [
@@ -112,6 +114,7 @@ def test_impossible_records_are_refused(mesh: Mesh, wrong: dict[str, Any], words
     assert words in refusal(mesh, **wrong)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     ("wrong", "words"),
     [
@@ -192,6 +195,7 @@ def test_an_introduction_with_a_wrong_name_is_ignored(mesh: Mesh) -> None:
     assert mesh.route_states("n1") == ["ready"] * 4
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     ("identity", "message"),
     [

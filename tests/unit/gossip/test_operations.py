@@ -98,6 +98,7 @@ def test_a_blocked_port_holds_up_the_split_and_every_node_says_so(monkeypatch: p
     mesh.until(lambda: mesh.firsts and mesh.is_idle and not mesh.alerts("n3"))
 
 
+@pytest.mark.slow
 def test_a_split_that_fails_is_retried_at_growing_intervals() -> None:
     mesh = OperationsMesh()
     mesh.reserved, mesh.split_error = HALVES, "a gateway has not confirmed"
@@ -240,6 +241,7 @@ def test_the_steps_of_new_settings_count_only_the_nodes_that_run() -> None:
     )
 
 
+@pytest.mark.slow
 def test_no_node_restarts_with_new_settings_while_another_is_upgraded() -> None:
     mesh = OperationsMesh()
     mesh.tasks["n3"] = OperationRecord("upgrade", "n3", 2, UPGRADE_STEPS, "handing off")

@@ -172,6 +172,7 @@ FAILURES = [
 ]
 
 
+@pytest.mark.slow(after=6)
 @pytest.mark.parametrize(("path", "step", "kind"), FAILURES)
 def test_a_payment_counts_once_whichever_step_fails(shop: Shop, path: str, step: str, kind: str) -> None:
     shop.faults[step] = kind
@@ -184,6 +185,7 @@ def test_a_payment_counts_once_whichever_step_fails(shop: Shop, path: str, step:
     assert not shop.parked()
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("gateway", [False, True])
 @pytest.mark.parametrize("step", ["call", "then"])
 def test_a_crash_in_the_failing_attempt_or_the_retry_changes_nothing(

@@ -149,6 +149,7 @@ class Primary:
         return log.entries
 
 
+@pytest.mark.slow
 def test_a_crash_after_any_log_entry_of_a_reload_loses_no_value(tmp_path: Path) -> None:
     primary = Primary(tmp_path)
     logs = [list(primary.group.store.images())]
@@ -166,6 +167,7 @@ def test_a_crash_after_any_log_entry_of_a_reload_loses_no_value(tmp_path: Path) 
         assert list(rinks.values()) == [{"discs" if entries else "pucks": {"first": 7}}] * len(RINKS)
 
 
+@pytest.mark.slow
 def test_the_next_primary_splits_the_rest_of_a_reload_over_log_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -203,6 +205,7 @@ def test_the_dry_run_reports_a_field_whose_values_do_not_fit(tmp_path: Path) -> 
     assert [(reset["kind"], reset["field"]) for reset in reply.result["resets"]] == [("rink", "pucks")]
 
 
+@pytest.mark.slow
 def test_an_index_that_exceeds_the_memory_limit_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -188,6 +188,7 @@ def test_a_failed_join_changes_nothing_and_only_that_machine_can_repeat_it(
     assert cluster.join(token, "second").name == "n2"
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("step", ["join.download", "join._wait_for_admission", "join.save", "start"])
 def test_an_interrupted_join_says_so_and_finishes_when_it_is_repeated(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, step: str

@@ -74,6 +74,7 @@ def test_another_name_is_noted_as_it_begins_a_new_world(config: ClusterConfig) -
     assert not fault and "`name` was 'world'" in note
 
 
+@pytest.mark.slow
 def test_plugins_are_loaded_as_workers_do(config: ClusterConfig, tmp_path: Path) -> None:
     folder = tmp_path / "ring"
     folder.mkdir()

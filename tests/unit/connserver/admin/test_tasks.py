@@ -75,6 +75,7 @@ def pipe(admin: Admin, tmp_path: Path) -> Iterator[tuple[int, int]]:
         os.waitpid(pid, 0)
 
 
+@pytest.mark.slow
 def test_a_task_finishes_although_its_commands_are_interrupted_at_every_step(
     admin: Admin, pipe: tuple[int, int]
 ) -> None:
@@ -93,6 +94,7 @@ def test_a_task_finishes_although_its_commands_are_interrupted_at_every_step(
     assert output.lines[1:] == ["step 1", "step 2", "step 3"] and running_task(folder) is None
 
 
+@pytest.mark.slow
 def test_a_failure_that_nobody_watched_is_reported_until_the_next_start(
     admin: Admin, pipe: tuple[int, int]
 ) -> None:
@@ -108,6 +110,7 @@ def test_a_failure_that_nobody_watched_is_reported_until_the_next_start(
     assert read_task(folder) is None
 
 
+@pytest.mark.slow
 def test_down_ends_an_upgrade_which_would_start_the_host_again(
     admin: Admin, pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:

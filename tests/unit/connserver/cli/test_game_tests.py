@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     ("directory", "arguments", "status", "summary"),
     [(".", "-k good", 0, "1 passed, 1 deselected"), ("web", "", 1, "1 failed, 1 passed")],

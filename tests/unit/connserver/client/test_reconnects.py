@@ -197,6 +197,7 @@ def test_a_join_answered_late_misses_no_event(group: int) -> None:
         saw_from(line, line.seq_of(ticket) + 1)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("group", [0, 1])
 def test_after_leaving_and_joining_at_once_events_begin_at_the_second_join(group: int) -> None:
     for line in every_cut(group):
@@ -212,6 +213,7 @@ def test_after_leaving_and_joining_at_once_events_begin_at_the_second_join(group
         saw_from(line, line.seq_of(ticket) + 1)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("group", [0, 1])
 def test_rooms_missing_in_a_resume_are_replayed_since_the_join(
     group: int, monkeypatch: pytest.MonkeyPatch

@@ -41,6 +41,7 @@ def test_the_ports_of_a_node_are_one_range_if_possible(made: ClusterConfig, expe
     assert [ranges(node_ports(made, node.name)) for node in made.nodes] == expected
 
 
+@pytest.mark.slow
 @given(
     st.integers(1, 1_024),
     st.lists(st.integers(1, 32_767).map(lambda half: 2 * half), min_size=1, max_size=8, unique=True),

@@ -17,6 +17,7 @@ def handlers_since(world: TestWorld, step: int) -> list[str]:
     return [cause for step in world.steps[step:] for cause in step.causes]
 
 
+@pytest.mark.slow
 def test_deleted_players_leave_no_name_and_the_others_keep_their_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -187,6 +187,7 @@ def test_running_matches_are_listed_in_pages() -> None:
     world.check()
 
 
+@pytest.mark.slow
 def test_large_entries_neither_empty_nor_overfill_the_list() -> None:
     world = TestWorld([listed()[0]])
     for number in range(90):

@@ -149,6 +149,7 @@ def json_maps(draw: Any, levels: int = 3) -> str:
     return "{" + ",".join(members) + "}"
 
 
+@pytest.mark.slow
 @given(inner=json_maps())
 @settings(max_examples=200)
 def test_json_is_refused_if_and_only_if_it_has_duplicate_names(inner: str) -> None:
@@ -251,6 +252,7 @@ def mutated(data: bytes, chance: random.Random) -> bytes:
     return bytes(out)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("encoding", list(Encoding))
 def test_mutated_bytes_are_refused_or_are_messages(encoding: Encoding) -> None:
     chance = random.Random(f"fuzz {encoding.name}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ from gateway.connection.delivery import Broadcast
 from gateway.connection.earlier_clients import NAMES_ONLY, with_names
 
 
+@pytest.mark.slow
 @given(st.lists(st.text(max_size=256) | st.from_regex(r"\A[a-z_][a-z.]{0,40}\Z"), unique=True))
 def test_each_key_gets_a_name_of_its_own(keys: list[str]) -> None:
     found: Any = with_names({"msg": "a", "list": [{key: key for key in keys}]})["list"]

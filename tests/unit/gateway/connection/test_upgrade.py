@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from websockets.http11 import Request
@@ -39,6 +40,7 @@ def test_the_usual_request_takes_the_fast_path() -> None:
     assert chosen_subprotocol(headers, SUBPROTOCOLS) == "connserver.v1.json"
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @example(at=HEAD.index(b"Host"), gone=0, new=b"Upgrade: h2c\r\n")
 @example(at=HEAD.index(b"Host"), gone=0, new=b"Sec-WebSocket-Version: 13\r\n")

@@ -12,6 +12,7 @@ from connserver.protocol.model import unpack_trusted
 from gateway.connection.window import LAST, MIN_WINDOW_BYTES, MORE, READ, Window, numbered
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("is_text", [True, False])
 def test_a_small_buffer_gets_every_message_and_never_overflows(is_text: bool) -> None:
     chance = random.Random(7)

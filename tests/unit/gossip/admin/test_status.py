@@ -247,6 +247,7 @@ def test_plugins_are_listed_per_worker(mesh: Mesh) -> None:
     assert sum(row["primary"] for row in rows) == 4
 
 
+@pytest.mark.slow
 def test_alerts_say_since_when_by_the_wall_clock() -> None:
     mesh = Mesh()
     mesh.start()

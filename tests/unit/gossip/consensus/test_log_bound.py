@@ -15,6 +15,7 @@ from gossip.consensus.replica_state import ReplicaTiming
 from tests.simulation.stage import GROUP, NAMES, Stage
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(("log_bytes", "entry"), [(1 << 30, 256 << 10), (16 << 20, 5_000)])
 def test_an_archived_log_never_refuses_entries(log_bytes: int, entry: int) -> None:
     """With the default limit and the smallest; everything is archived as soon as it has committed."""

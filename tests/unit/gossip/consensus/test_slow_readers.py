@@ -54,6 +54,7 @@ def reads_a_part(stage: Stage, source: str, slow: str) -> bool:
     return False
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("start", [is_new, was_away, missed_a_view, lost_its_disk])
 def test_one_late_answer_does_not_double_the_later_ones(start: Callable[[Stage], str]) -> None:
     stage = serving((*HELD, "n4"), chunk_bytes=len(PAYLOAD))

@@ -42,6 +42,7 @@ def settle(groups: list[ReplicaNodes], nodes: tuple[str, ...], away: frozenset[s
     return copies
 
 
+@pytest.mark.slow(after=56)
 @pytest.mark.parametrize("seed", range(200))
 def test_rebalancing_converges_after_any_change_of_nodes(seed: int) -> None:
     random = Random(seed)

@@ -34,6 +34,7 @@ def reports_to(mesh: Mesh, name: str) -> list[AdminRequest]:
     return found
 
 
+@pytest.mark.slow
 def test_a_crash_is_reported_to_the_primary_and_its_note_kept_until_it_answers(mesh: Mesh) -> None:
     primary = mesh.route("n1", GROUP).node
     mesh.start("n3")

@@ -323,6 +323,7 @@ def test_a_replica_on_a_lost_disk_is_shown_as_recovering(mesh: Mesh) -> None:
     assert row.status == "normal" and mesh.payloads("n2", 1) == [b"a", b"b"]
 
 
+@pytest.mark.slow
 def test_two_lost_disks_are_an_alert(mesh: Mesh) -> None:
     mesh.submit("n2", 1, b"a")
     mesh.run(0.1)

@@ -248,6 +248,7 @@ def test_a_worker_with_uncommitted_changes_is_replaced_after_a_restart_of_gossip
     assert mesh.route("n1", 1).node == "n3"
 
 
+@pytest.mark.slow
 def test_a_restarted_primary_gives_no_grant_in_its_old_view(mesh: Mesh) -> None:
     before = mesh.route("n1", 1)
     for name, pid in (("n1", 10001), ("n3", 30001)):

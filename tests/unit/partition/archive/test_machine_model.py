@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from random import Random
 
 import msgpack
+import pytest
 
 from connserver.cluster.messages import Image
 from connserver.limits import ARCHIVE_ROW_BYTES
@@ -225,6 +226,7 @@ REACHED = (
 FATES = ("ok", "ok", "ok", "fail", "lost", "stall")
 
 
+@pytest.mark.slow
 def test_the_archive_is_always_a_committed_state_and_nothing_is_lost() -> None:
     seen: Counter[str] = Counter()
     for seed in range(SEEDS):

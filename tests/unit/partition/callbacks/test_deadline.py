@@ -104,6 +104,7 @@ watchdog.close()
 """
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     ("hangs", "status"),
     [

@@ -424,6 +424,7 @@ def test_a_session_ended_at_the_limit_runs_on_expire() -> None:
     assert ended == [first.oid] and group.sessions.get(first.oid) is None
 
 
+@pytest.mark.slow
 def test_an_expired_session_leaves_its_rooms() -> None:
     shards, alice, bob = two_in_a_room()
     shards.send(1, RequestKind.GONE, None)

@@ -158,6 +158,7 @@ class Scenario:
                 self.deliver(number)
 
 
+@pytest.mark.slow(after=5)
 @pytest.mark.parametrize("seed", range(20))
 def test_the_full_state_comes_first_in_any_order_of_events(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -135,6 +135,7 @@ def test_transient_fields_with_defaults_are_not_stored(world: TestWorld) -> None
     assert snapshots(world) == 0
 
 
+@pytest.mark.slow
 def test_thousands_of_changed_objects_are_saved_within_half_a_second(world: TestWorld) -> None:
     boats = [world.login(f"user{number}") for number in range(3)]
     for boat in boats:

@@ -286,6 +286,7 @@ ITEM_TYPES += [int | str, float | bool, Ref | None, Ref | str, Options | list[st
 CONTAINER_TYPES = [(field_type(list[item]), field_type(dict[str, item])) for item in ITEM_TYPES]
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(VALUES)
 def test_a_schema_accepts_only_valid_values(value: Any) -> None:
@@ -386,6 +387,7 @@ def count_calls(table: Table, change: Callable[[Any], Any]) -> int:
     return calls
 
 
+@pytest.mark.slow(after=12)
 @pytest.mark.parametrize("size", [*SIZES, 1_000])
 def test_the_number_of_calls_does_not_grow_with_a_map(size: int) -> None:
     table = Table(size)

@@ -133,6 +133,7 @@ def add(me: Any, chest: Any) -> None:
     me.bag.insert(0, {"name": "sword"})
 
 
+@pytest.mark.slow(after=7)
 @pytest.mark.parametrize(
     ("change", "bag"),
     [

@@ -382,6 +382,7 @@ class World:
         return set(map(id, dict.values(value) if isinstance(value, dict) else value))
 
 
+@pytest.mark.slow
 def test_only_changed_blocks_of_a_list_are_copied() -> None:
     """This also holds after insertions and removals, and while a list grows."""
     world = World(20 * LARGE_LIST_ITEMS)
@@ -399,6 +400,7 @@ def test_only_changed_blocks_of_a_list_are_copied() -> None:
         assert len(world.ids("board") - known) <= 4 * BLOCK_ITEMS
 
 
+@pytest.mark.slow
 def test_only_used_entries_of_a_map_are_copied() -> None:
     world = World(5_000)
     for change, count in (

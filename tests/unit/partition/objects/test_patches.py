@@ -18,6 +18,7 @@ def image(data: bytes | None) -> Image:
     return Image(7, "board", 1, data)
 
 
+@pytest.mark.slow
 @given(PIECES, PIECES, PIECES, PIECES, PIECES)
 def test_a_patch_gives_the_new_image(
     first: list[bytes], was: list[bytes], same: list[bytes], now: list[bytes], last: list[bytes]

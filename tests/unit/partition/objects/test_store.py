@@ -205,6 +205,7 @@ CHANGES = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(CHANGES)
 def test_lists_and_indexes_agree_after_random_changes(changes: Any) -> None:
     store = Store()
@@ -283,6 +284,7 @@ def test_indexes_and_snapshots_survive_changes_and_splits(seed: int, monkeypatch
     assert snapshots and all(sorted(taken, key=str) == sorted(images, key=str) for taken, images in snapshots)
 
 
+@pytest.mark.slow
 def test_a_small_indexed_object_takes_less_than_250_bytes() -> None:
     store = Store()
     tracemalloc.start()

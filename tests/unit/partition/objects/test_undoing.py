@@ -37,6 +37,7 @@ def test_an_unchanged_object_is_restored_exactly_in_two_phases(present: Any, tar
     assert Step(common, present, frozenset(), None).apply(taken, frozenset()) == present
 
 
+@pytest.mark.slow
 @given(MAPS, MAPS, MAPS)
 def test_only_the_difference_is_reversed(before: Any, after: Any, present: Any) -> None:
     try:

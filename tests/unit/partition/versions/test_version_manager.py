@@ -133,6 +133,7 @@ def test_time_limits_of_cluster_toml_apply_after_a_split(world: World, tmp_path:
     assert after_split.current.time_limits.of("pets") == 0.9
 
 
+@pytest.mark.slow
 def test_attach_and_detach(world: World, tmp_path: Path) -> None:
     code = '@plugin.method("toy.play")\ndef play(ctx: Context, me: Object) -> str: return "squeak"\n'
     toys = plugin_folder(tmp_path / "toys", "toys", code, needs="pets")
@@ -243,6 +244,7 @@ def test_a_stored_object_that_cannot_be_migrated_refuses_the_change(world: World
     assert "failed on 0000000000100000: KeyError: 'noise'" in world.refused("reload", "pets", newer)
 
 
+@pytest.mark.slow
 def test_a_backup_loads_a_new_plugin_set_or_reports_why_not(world: World, tmp_path: Path) -> None:
     backup = new_version_manager(world.config, tmp_path / "n2", 0)
     backup.load_configured()
@@ -269,6 +271,7 @@ def test_a_backup_loads_a_new_plugin_set_or_reports_why_not(world: World, tmp_pa
     assert backup.describe_plugins()[0]["state"] == "attached"
 
 
+@pytest.mark.slow
 def test_an_unloadable_plugin_set_is_reloaded_from_its_folders(world: World, tmp_path: Path) -> None:
     needed = tmp_path / "needed"
     needed.touch()

@@ -47,6 +47,7 @@ def test_deletion_needs_confirmation_and_any_password(world: TestWorld) -> None:
     assert list(world.all("player")) == [ann.oid]
 
 
+@pytest.mark.slow
 def test_a_deleted_account_leaves_nothing_whenever_a_worker_crashes() -> None:
     world = TestWorld([new_game()], partitions=3)  # an erasure takes steps in every group
     ann = register(world, "annika")

@@ -27,6 +27,7 @@ def test_all_client_ids_and_issuer_spellings_lead_to_the_first_player(world: Tes
     assert len(world.all("account-identity")) == len(world.all("account-record")) == 1
 
 
+@pytest.mark.slow
 def test_identities_survive_a_change_of_the_accepted_spellings(world: TestWorld) -> None:
     def accept(*issuers: str | list[str]) -> None:
         providers = [

@@ -84,6 +84,7 @@ def test_the_reset_method_accepts_the_players_spelling(world: TestWorld) -> None
     assert enter(world, "phone", "mira", password) == mira.user
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("keep_identities", [False, True])
 def test_a_reset_signs_everyone_out_whenever_a_worker_crashes(
     world: TestWorld, keep_identities: bool

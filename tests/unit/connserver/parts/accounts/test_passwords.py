@@ -89,6 +89,7 @@ def test_bad_input_is_refused_before_any_work(world: TestWorld) -> None:
         assert outcome(ask(world, ann, "delete", confirm=True, password=ACCENTS)) == "wrong"
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize(
     "password",
     [

@@ -414,6 +414,7 @@ def test_the_typed_decoder_agrees_with_the_checks_of_a_call(race: Setup) -> None
     assert accepted > 50
 
 
+@pytest.mark.slow(after=5)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_batch_has_the_result_of_running_its_inputs_one_by_one(seed: int) -> None:
     race, rng = Setup(partitions=1 + seed % 3), random.Random(seed)

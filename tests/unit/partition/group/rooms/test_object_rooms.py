@@ -258,6 +258,7 @@ def test_a_large_room_is_closed_in_batches(
     world.check()
 
 
+@pytest.mark.slow
 def test_hooks_tell_when_a_member_is_lost_and_back() -> None:
     world = TestWorld([game()], partitions=1)
     ann, second = world.login("ann"), world.login("ann")

@@ -174,6 +174,7 @@ class Game:
                 assert exactly(state) == exactly(self.visible(client)), client.user
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("seed", range(6))
 def test_the_state_of_every_client_is_what_it_may_see(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With odd seeds all maps are large: of these, only the entries that were used are compared."""

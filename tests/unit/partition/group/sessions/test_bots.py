@@ -125,6 +125,7 @@ def test_a_callback_with_wrong_arguments_is_refused_at_the_join(world: TestWorld
     assert "colour" in next(iter(world.incidents.values()))
 
 
+@pytest.mark.slow(after=3)
 @pytest.mark.parametrize("step", range(1, 14))
 def test_a_bot_survives_any_crash_and_sends_each_message_once(
     world: TestWorld, ann: Client, step: int

@@ -161,6 +161,7 @@ def test_values_of_the_room_are_stored_by_sender() -> None:
     assert [change["from"] for change in changes(room.snapshot(9, 1.0))] == ["ann", "bob"]  # type: ignore[index]
 
 
+@pytest.mark.slow(after=4)
 @pytest.mark.parametrize("seed", range(20))
 def test_every_client_has_the_values_in_its_view_after_random_changes(seed: int) -> None:
     chance = random.Random(seed)
