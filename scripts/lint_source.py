@@ -9,8 +9,9 @@ import sys
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 
+from connserver.console.operations import OPERATIONS
 from tests.compatibility.external_names import COLLECTORS, missing, recorded
-from tests.support.source_tree import source_files, syntax_tree
+from tests.support.source_tree import ROOT, source_files, syntax_tree
 
 NOT_PORTABLE = re.compile(
     r"""["']/(proc|sys)/|CLOCK_BOOTTIME|RLIMIT_(DATA|NOFILE)|SOCK_NONBLOCK|TCP_(USER_TIMEOUT|NOTSENT|KEEP)"""
@@ -75,6 +76,15 @@ def removed_names() -> Iterator[str]:
             yield f"tests/compatibility/names/{list_name}.txt: `{name}` was released and is gone; restore it"
 
 
+def unknown_operations() -> Iterator[str]:
+    """Find misspelt operations in the console's pages, which would silently hide their buttons."""
+    for page in (ROOT / "connserver/console/page").glob("*.js"):
+        for name in re.findall(r'operation="([^"]+)"', page.read_text(encoding="utf-8")):
+            if name not in OPERATIONS:
+                yield f"{page.relative_to(ROOT)}: no @operation is named `{name}`"
+
+
 if __name__ == "__main__":
     gc.disable()  # the syntax trees live until the end, and scanning them would take most of the time
-    sys.exit("\n".join([*import_cycles(), *imported_tests(), *unportable_code(), *removed_names()]) or None)
+    checks = (import_cycles, imported_tests, unportable_code, removed_names, unknown_operations)
+    sys.exit("\n".join(problem for check in checks for problem in check()) or None)
