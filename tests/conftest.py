@@ -85,7 +85,10 @@ def pytest_collection() -> Generator[None, object, object]:
 def pytest_make_collect_report(
     collector: pytest.Collector,
 ) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    """Let one worker collect backwards, so that in a fresh clone each compiles only half of the files."""
+    """Let one worker collect backwards, so that in a fresh clone each compiles only half of the files.
+
+    All workers must end up with the same list, so sort parameters whose order depends on imports.
+    """
     report = yield
     if isinstance(collector, pytest.Directory) and os.environ.get("PYTEST_XDIST_WORKER") == "gw1":
         report.result.reverse()

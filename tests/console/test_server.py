@@ -95,7 +95,7 @@ def logged_in(server: ConsoleServer, role: str) -> Browser:
     return browser
 
 
-@pytest.mark.parametrize("name", OPERATIONS)
+@pytest.mark.parametrize("name", sorted(OPERATIONS))
 def test_each_operation_needs_its_role(server: ConsoleServer, name: str) -> None:
     needed = ROLES.index(OPERATIONS[name].role)
     for number, role in enumerate(ROLES):
