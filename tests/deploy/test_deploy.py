@@ -30,6 +30,7 @@ def checked(folder: Path, text: str, *, node: str = "") -> ClusterConfig:
     secret.chmod(0o600)
     (folder / "dsn").write_text("host=postgres user=connserver dbname=connserver password=secret")
     files = {"CS_CLUSTER_SECRET_FILE": secret, "CS_AUTH_SECRET_FILE": secret, "CS_DSN_FILE": folder / "dsn"}
+    files["CS_STATE_DIR"] = folder / "state"  # outside the image, its directory may hold a real cluster
     environ = {**IMAGE.environment, "CS_NODE": node, **{name: str(path) for name, path in files.items()}}
     config = load_cluster(folder / "cluster.toml", environ=environ)
     assert not config.rooms.open, "strangers could speak in the rooms of plugins"
