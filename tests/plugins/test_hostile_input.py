@@ -32,9 +32,9 @@ from gateway.authentication import Anonymous, ByPlugin
 from gateway.connection.before_login import FirstRequests, Rules, handle_before_login
 from partition.callbacks.arguments import Parameter
 from partition.callbacks.deadline import Deadline
-from partition.group.group import Group
 from partition.group.sessions.builtins import BUILTINS
 from partition.testing import Client
+from partition.testing.invariants import TrackingStore
 from tests.plugins.hostile_games import STAGES, Stage, every_part
 from tests.plugins.hostile_values import ANYTHING, LIMITS, SPACE, TEXTS, accents, hostile_values
 from tests.support.identity_provider import IdentityProvider
@@ -322,7 +322,7 @@ def provider() -> Iterator[IdentityProvider]:
 def _measurable(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Leave out costs that do not depend on the input: Argon2's work factor, the checks of a `TestWorld`,
     and garbage collection of other tests' objects."""
-    monkeypatch.setattr(Group, "check_invariants", lambda group: None)
+    monkeypatch.setattr(TrackingStore, "check_event", lambda store, group: None)
     cheap = {"iterations": 1, "lanes": 1, "memory_cost": 8}
     monkeypatch.setattr(argon2, "Argon2id", lambda real=argon2.Argon2id, **options: real(**options | cheap))
     alarm = signal.getsignal(signal.SIGALRM)
