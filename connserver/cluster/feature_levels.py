@@ -44,6 +44,8 @@ class FeatureLevel(IntEnum):
     these need."""
     INPUTS = 6
     """The input stream, compact updates made by workers, and snapshots of large transient fields."""
+    CLUSTER_TIME = 7
+    """One clock for the movement in all partition groups."""
 
 
 KNOWN: Final = max(FeatureLevel)
