@@ -2,7 +2,7 @@
 
 Such a module becomes an ordinary plugin with one method. What it sends are effects of that callback, so
 nothing is sent if it raises, or before it has committed. It has the original's interface: text fields,
-sockets, and rooms by name; docs/classic.md compares it with that of other plugins.
+sockets, and rooms by name; docs/reference/classic.md compares it with that of other plugins.
 """
 
 from __future__ import annotations
@@ -228,7 +228,9 @@ class Server:
 
     def __getattr__(self, name: str) -> NoReturn:
         known = ", ".join(sorted(name for name in vars(Server) if not name.startswith("_")))
-        raise AttributeError(f"server has no {name!r}; a classic module can use {known}; see docs/classic.md")
+        raise AttributeError(
+            f"server has no {name!r}; a classic module can use {known}; see docs/reference/classic.md"
+        )
 
 
 def _require_socket(socket: Any, method: str) -> None:

@@ -11,6 +11,7 @@ from graphlib import CycleError, TopologicalSorter
 
 from connserver.console.operations import OPERATIONS
 from tests.compatibility.external_names import COLLECTORS, missing, recorded
+from tests.support.docs import DOCS, anchor_of, anchors
 from tests.support.source_tree import ROOT, source_files, syntax_tree
 
 NOT_PORTABLE = re.compile(
@@ -22,6 +23,13 @@ SYSTEM_MODULES = {
     "connserver.cli",  # refuses Windows, where connserver.system cannot be imported
     "partition.native.dependencies",  # plugins in C++ need Linux
 }
+SHIPPED = ("clients", "connserver", "deploy", "gateway", "gossip", "partition", "plugins", "scripts")
+NOT_SOURCE = {"__pycache__", "node_modules", ".godot", "secrets"}
+MANUAL_REFERENCE = re.compile(
+    r'(?:"(?P<before>[A-Z][^"]*)" in (?:<c>)?)?(?:the manual|(?<![\w/])(?P<page>docs/[\w/-]+\.md)'
+    r'(?P<anchor>#[\w-]+)?(?:, "(?P<after>[^"]+)"(?: and "(?P<second>[^"]+)")?)?)'
+)
+"""A page, with an anchor or with quoted headings before or after it; or a heading anywhere in the manual."""
 
 
 def runtime_imports(node: ast.AST) -> Iterator[ast.Import | ast.ImportFrom]:
@@ -84,7 +92,29 @@ def unknown_operations() -> Iterator[str]:
                 yield f"{page.relative_to(ROOT)}: no @operation is named `{name}`"
 
 
+def dead_manual_references() -> Iterator[str]:
+    """Check the pages and headings that messages, comments, templates and deployment files refer to."""
+    for path in (ROOT / "cluster.toml", *(path for top in SHIPPED for path in (ROOT / top).rglob("*"))):
+        name = path.relative_to(ROOT)
+        if not path.is_file() or NOT_SOURCE.intersection(name.parts):
+            continue
+        unwrapped = re.sub(r"\n[ \t#/]*", " ", path.read_text(encoding="utf-8", errors="replace"))
+        for match in MANUAL_REFERENCE.finditer(unwrapped):
+            pages = ROOT.glob(match["page"]) if match["page"] else DOCS.rglob("*.md")
+            headings = filter(None, match.group("before", "anchor", "after", "second"))
+            wanted = set(map(anchor_of, headings))
+            if not any(wanted <= anchors(page) for page in pages):
+                yield f"{name}: the manual has no such page or heading: {match[0]}"
+
+
 if __name__ == "__main__":
     gc.disable()  # the syntax trees live until the end, and scanning them would take most of the time
-    checks = (import_cycles, imported_tests, unportable_code, removed_names, unknown_operations)
+    checks = (
+        import_cycles,
+        imported_tests,
+        unportable_code,
+        removed_names,
+        unknown_operations,
+        dead_manual_references,
+    )
     sys.exit("\n".join(problem for check in checks for problem in check()) or None)

@@ -1,4 +1,4 @@
-"""Generate the client libraries' constants and the tables in docs/protocol.md from connserver/protocol.json.
+"""Generate the clients' constants and the tables in docs/reference/protocol.md from connserver/protocol.json.
 
     .venv/bin/python scripts/protocol_tables.py && scripts/minify
 
@@ -107,7 +107,7 @@ def replace_between(text: str, begin: str, end: str, content: str) -> str:
 
 def generated_files() -> dict[Path, str]:
     """What each wholly or partly generated file must contain."""
-    manual, header = ROOT / "docs/protocol.md", ROOT / "clients/cpp/connserver.hpp"
+    manual, header = ROOT / "docs/reference/protocol.md", ROOT / "clients/cpp/connserver.hpp"
     return {
         manual: page(manual.read_text(encoding="utf-8")),
         header: cpp(header.read_text(encoding="utf-8")),

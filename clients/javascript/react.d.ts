@@ -1,4 +1,4 @@
-// Types of react.js. Guide: docs/clients.md. Reference: docs/javascript-api.md.
+// Types of react.js. Guide: docs/clients.md. Reference: docs/reference/javascript-api.md.
 import type { AnyGame, Client, GameTypes, PredictOptions, Prediction, Room, RoomEvent, RoomOf, RoomTypes } from "connserver";
 
 /**

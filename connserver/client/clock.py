@@ -1,4 +1,4 @@
-"""The estimate of the server's clock; see docs/netcode.md, "Clock". Times are in seconds."""
+"""The estimate of the server's clock; see docs/reference/netcode.md, "Clock". Times are in seconds."""
 
 from __future__ import annotations
 

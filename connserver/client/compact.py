@@ -1,4 +1,4 @@
-"""Expands compact state updates, which docs/protocol.md specifies, into `room.shared` messages."""
+"""Expands compact state updates, which docs/reference/protocol.md specifies, into `room.shared` messages."""
 
 from __future__ import annotations
 

@@ -95,7 +95,7 @@ const localTime = () => performance.now() / 1000;
 
 const clamp = (value, low, high) => max(low, min(high, value));
 
-// The estimate of the server's clock: docs/netcode.md, "Clock". Times are in seconds.
+// The estimate of the server's clock: docs/reference/netcode.md, "Clock". Times are in seconds.
 
 class Clock {
   #samples = []; #offset; #target; #advancedAt; #polledAt = -Infinity; #pollInterval = CLOCK_FIRST_POLL_S;
@@ -139,7 +139,7 @@ class Clock {
   }
 }
 
-// Compact state updates (docs/protocol.md), with a decoder for the part of MessagePack that they use.
+// Compact state updates (docs/reference/protocol.md), with a decoder for the part of MessagePack that they use.
 
 const utf8 = new TextDecoder();
 let frame, view, position;  // the frame that is being decoded
@@ -280,7 +280,7 @@ export class SessionOver extends Error {
 const errorOf = reply => new (reply.error === "refused" ? Refused : CallError)(reply);
 const forCall = (error, sent) => error instanceof SessionOver ? new SessionOver(error.why, error.reason, sent) : error;
 
-// The numbered inputs of one room: docs/netcode.md, "Inputs". Times are in seconds.
+// The numbered inputs of one room: docs/reference/netcode.md, "Inputs". Times are in seconds.
 
 function checkInputArguments(method, args) {
   if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);
@@ -370,7 +370,7 @@ class Inputs {
   }
 }
 
-// Warns when the client's step function and the server's disagree: docs/netcode.md, "Drift warning".
+// Warns when the client's step function and the server's disagree: docs/reference/netcode.md, "Drift warning".
 
 class DriftDetector {
   #field; #method; #scores = empty(); #wraps = empty(); #hasWarned = false;
@@ -403,7 +403,7 @@ class DriftDetector {
   }
 }
 
-// Arithmetic on the entries of a field: docs/netcode.md, "Mixing values".
+// Arithmetic on the entries of a field: docs/reference/netcode.md, "Mixing values".
 
 /** The distance of a step at full speed, after a step of `distance`. */
 const usualDistance = (usual, distance) => distance ? max(distance, usual + FORGET * (distance - usual)) : usual;
@@ -476,7 +476,7 @@ class Mixer {
   }
 }
 
-// Client-side prediction with reconciliation: docs/netcode.md, "Prediction". Times are in seconds.
+// Client-side prediction with reconciliation: docs/reference/netcode.md, "Prediction". Times are in seconds.
 
 class Prediction {
   #room; #inputs; #field; #options; #mixer; #drift;
@@ -582,7 +582,8 @@ class Prediction {
   }
 }
 
-// The render time of a room and its fields: docs/netcode.md, "Timeline" and "Slow fields". Times are in seconds.
+// The render time of a room and its fields: docs/reference/netcode.md, "Timeline" and "Slow fields". Times are in
+// seconds.
 
 /** Approaches `target` at a rate that is proportional to the distance, up to SLEW. */
 function ease(value, target, elapsed) {
@@ -677,7 +678,7 @@ class Cadence {
   }
 }
 
-// Entity interpolation: docs/netcode.md, "Interpolation". Times are in seconds.
+// Entity interpolation: docs/reference/netcode.md, "Interpolation". Times are in seconds.
 
 /** What the tracks of a field share to recognize teleports. */
 class Pace {
@@ -1122,7 +1123,7 @@ export class Room extends Shares {
   }
 }
 
-// An entity's position as a function of time: docs/netcode.md, "Routes" and "Drawing an entity".
+// An entity's position as a function of time: docs/reference/netcode.md, "Routes" and "Drawing an entity".
 
 /** A polyline that is walked at constant speed. The arithmetic is the server's, in the same order. */
 class Route {
@@ -1238,7 +1239,7 @@ function slide(isFree, x, y, dx, dy, length) {
   }
 }
 
-// The inputs of an avatar and their prediction: docs/netcode.md, "Avatar inputs" and "Predicting the avatar".
+// The inputs of an avatar and their prediction: docs/reference/netcode.md, "Avatar inputs" and "Predicting the avatar".
 
 const STEER = "avatar.steer";
 
@@ -1333,7 +1334,7 @@ class AvatarInputs {
   }
 }
 
-// The map of a world, and the chunks of it that are loaded: docs/netcode.md, "Chunks".
+// The map of a world, and the chunks of it that are loaded: docs/reference/netcode.md, "Chunks".
 
 const chunkKey = (map, cx, cy) => `${map.digest} ${cx} ${cy}`;
 
@@ -1412,7 +1413,7 @@ class ChunkLoader {
   }
 }
 
-// The client's copy of a world: docs/protocol.md and docs/netcode.md, "Worlds".
+// The client's copy of a world: docs/reference/protocol.md and docs/reference/netcode.md, "Worlds".
 
 const WORLD_EVENTS = ["map", "chunk", "enter", "change", "leave", "event", "left"];
 

@@ -1,4 +1,4 @@
-"""Player input: numbering, acknowledgements, and the fallback to calls; see docs/netcode.md, "Inputs".
+"""Player input: numbering, acknowledgements, fallback to calls; see docs/reference/netcode.md, "Inputs".
 
 An input is never queued or resent, so none of this outlives a connection except the numbering.
 """

@@ -1,4 +1,4 @@
-"""Arithmetic on the entries of a field; see docs/netcode.md, "Mixing values"."""
+"""Arithmetic on the entries of a field; see docs/reference/netcode.md, "Mixing values"."""
 
 from __future__ import annotations
 

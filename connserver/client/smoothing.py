@@ -1,4 +1,4 @@
-"""Entity interpolation; see docs/netcode.md, "Interpolation". Times are in seconds."""
+"""Entity interpolation; see docs/reference/netcode.md, "Interpolation". Times are in seconds."""
 
 from __future__ import annotations
 

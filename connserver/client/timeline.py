@@ -1,4 +1,4 @@
-"""The render time of a room and its fields; see docs/netcode.md, "Timeline". Times are in seconds."""
+"""The render time of a room and its fields, in seconds; see docs/reference/netcode.md, "Timeline"."""
 
 from __future__ import annotations
 

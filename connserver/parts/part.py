@@ -74,7 +74,7 @@ class Part:
 
         Counter(plugin, "visits")  # clients call `visits.add`; the stored kind is `visits-total`
 
-    A subclass that overrides a handler inherits its declaration. See [Writing your own parts](parts.md).
+    A subclass that overrides a handler inherits its declaration. See [Writing your own parts](../parts.md).
     """
 
     type_name: ClassVar[str] = ""  # what error messages call the part, if not the name of its class

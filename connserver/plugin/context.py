@@ -247,7 +247,7 @@ class Context(ABC):
 
     @abstractmethod
     def erase_user(self, user: Object) -> None:
-        """Erase a user for good, after this handler succeeds. See [Privacy](privacy.md).
+        """Erase a user for good, after this handler succeeds. See [Privacy](../privacy.md).
 
         The user's sessions end, the user object is deleted, the `@plugin.on_delete` handlers run, and the
         user's data is removed from room histories and from the change history. A crash only delays this.
@@ -257,7 +257,7 @@ class Context(ABC):
     def export_user(self, user: Object) -> dict[str, Any] | Reply:
         """Collect the data of the user `me`, including what the `@plugin.on_export` handlers add.
 
-        Return the result from a client method: `return ctx.export_user(me)`. See [Privacy](privacy.md).
+        Return the result from a client method: `return ctx.export_user(me)`. See [Privacy](../privacy.md).
         """
 
     @abstractmethod

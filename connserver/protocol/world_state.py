@@ -1,6 +1,6 @@
 """A client's copy of a world, built from the frames of whichever zone serves it. No I/O.
 
-"Worlds" in docs/protocol.md specifies the frames.
+"Worlds" in docs/reference/protocol.md specifies the frames.
 """
 
 from __future__ import annotations

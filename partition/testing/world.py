@@ -57,7 +57,7 @@ class TestWorld:
     * `partitions`: the number of partition groups.
     * `seed`: decides `ctx.random`, the delays, and the order of events in `TestWorld.together`.
     * `delay_s`: the longest delay of a message between groups or of a background job, up to 5 seconds.
-      Messages from one group to another keep their order. See [Races](testing-games.md#races).
+      Messages from one group to another keep their order. See [Races](../testing-games.md#races).
     * `now`: the initial time, in Unix seconds.
     * `open_rooms`: the `[rooms] open` setting of `cluster.toml`.
     * `check_logins=False`: lets any name log in, even if a plugin has a `@plugin.login` handler.

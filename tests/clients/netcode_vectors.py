@@ -1,4 +1,4 @@
-"""Loads netcode_vectors.json, which docs/netcode.md describes, and compares a library's results with it."""
+"""Loads netcode_vectors.json (see docs/reference/netcode.md), and compares a library's results with it."""
 
 from __future__ import annotations
 

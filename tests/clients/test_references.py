@@ -55,7 +55,7 @@ def undocumented(names: PublicNames, page: str) -> list[str]:
 
 
 def read_page(name: str) -> str:
-    return (ROOT / "docs" / name).read_text(encoding="utf-8")
+    return (ROOT / "docs/reference" / name).read_text(encoding="utf-8")
 
 
 def test_every_exported_class_has_types(javascript: Any) -> None:

@@ -1,7 +1,7 @@
 """Scenarios for the worlds of the Godot and C# libraries: world_vectors.json, and a membership's life cycle.
 
 A library's runner plays each scenario with a new client on a socket in memory. Besides those of "World test
-vectors" in docs/netcode.md, there are these steps:
+vectors" in docs/reference/netcode.md, there are these steps:
 
 * `connect`: replace the connection.
 * `reply`: answer the unanswered requests for this method with `fields`.

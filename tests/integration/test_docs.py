@@ -58,4 +58,4 @@ def test_documented_cpp_plugin_commands_work(tmp_path: Path) -> None:
     fast = folder() / "without-optimization"
     fast.write_text(f'#!/bin/sh\nexec {shlex.join(compiler())} "$@" -O0\n')
     fast.chmod(0o755)
-    run_pages("docs/native.md", "--tree", tmp_path, CXX=str(fast))
+    run_pages("docs/reference/native.md", "--tree", tmp_path, CXX=str(fast))

@@ -38,7 +38,7 @@ def home_url(tmp_path_factory: pytest.TempPathFactory) -> str:
         ("leaderboard", "docs/seasons.html"),
         ("failover", "docs/operations.html"),
         ("adding nodes", "docs/several-machines.html"),
-        ("ctx.objects.create_named", "docs/api.html"),
+        ("ctx.objects.create_named", "docs/reference/api.html"),
         ("xyzzy", None),
     ],
 )

@@ -3,30 +3,19 @@
 from __future__ import annotations
 
 import re
-from functools import cache
 from pathlib import Path
 
 import pytest
 
+from tests.support.docs import anchors, without_code
+
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("clients/*/README.md")])
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("clients/*/README.md")])
 LINK = re.compile(r"\]\(([^)#\s]*)(#[^)\s]+)?\)")
 SOURCE = re.compile(r"`((?:connserver|gateway|gossip|partition|plugins|scripts|tests)/[\w./-]*)`")
 
 
-def without_code(page: Path) -> str:
-    """The text of a page without its fenced blocks."""
-    return re.sub(r"^ *```.*?^ *```$", "", page.read_text(encoding="utf-8"), flags=re.MULTILINE | re.DOTALL)
-
-
-@cache
-def anchors(page: Path) -> set[str]:
-    """What its headings can be linked as, by GitHub's rule."""
-    headings = re.findall(r"^#+ (.+)$", without_code(page), flags=re.MULTILINE)
-    return {"#" + re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_somewhere(page: Path) -> None:
     for target, anchor in LINK.findall(without_code(page)):
         if "://" in target:
@@ -34,6 +23,14 @@ def test_links_lead_somewhere(page: Path) -> None:
         linked = (page.parent / target).resolve() if target else page
         assert linked.exists(), target
         assert not anchor or anchor in anchors(linked), f"{target}{anchor}"
+
+
+def test_every_page_is_within_two_clicks_of_the_readme() -> None:
+    reached = {ROOT / "README.md"}
+    for _ in range(2):
+        for page in reached.intersection(PAGES):
+            reached |= {(page.parent / target).resolve() for target, _ in LINK.findall(without_code(page))}
+    assert set(PAGES) - reached == set()
 
 
 def test_the_readme_quotes_the_present_figures() -> None:
@@ -63,7 +60,7 @@ def test_the_readme_quotes_the_present_figures() -> None:
         assert quoted in readme
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_paths_of_the_source_exist(page: Path) -> None:
     missing = [path for path in SOURCE.findall(without_code(page)) if not (ROOT / path).exists()]
     assert not missing

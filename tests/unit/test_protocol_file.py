@@ -54,7 +54,7 @@ def test_limits() -> None:
 
 
 def test_the_netcode_page_names_every_constant() -> None:
-    documented = set(re.findall(r"\b[A-Z][A-Z_]{2,}\b", (ROOT / "docs/netcode.md").read_text()))
+    documented = set(re.findall(r"\b[A-Z][A-Z_]{2,}\b", (ROOT / "docs/reference/netcode.md").read_text()))
     constants = SPECIFICATION["netcode"] | SPECIFICATION["world"]
     assert documented - {"CAPITALS"} == {name.upper() for name in constants}
 

@@ -1,4 +1,4 @@
-// The inputs of an avatar and their prediction: docs/netcode.md, "Avatar inputs" and "Predicting the avatar".
+// The inputs of an avatar and their prediction: docs/reference/netcode.md, "Avatar inputs" and "Predicting the avatar".
 import { DIAGONAL_RATIO, PENDING_S, STEER_REPEAT_S, STEER_S } from "./constants.js";
 import { Route } from "./route.js";
 import { slide } from "./slide.js";

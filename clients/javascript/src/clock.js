@@ -1,4 +1,4 @@
-// The estimate of the server's clock: docs/netcode.md, "Clock". Times are in seconds.
+// The estimate of the server's clock: docs/reference/netcode.md, "Clock". Times are in seconds.
 import {
   CLOCK_FIRST_POLL_S, CLOCK_POLL_S, CLOCK_RTT_SAMPLES, CLOCK_SAMPLES, CLOCK_SLEW, CLOCK_STEP_S,
 } from "./constants.js";

@@ -1,4 +1,4 @@
-// Compact state updates (docs/protocol.md), with a decoder for the part of MessagePack that they use.
+// Compact state updates (docs/reference/protocol.md), with a decoder for the part of MessagePack that they use.
 import { empty } from "./values.js";
 
 const utf8 = new TextDecoder();

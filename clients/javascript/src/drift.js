@@ -1,4 +1,4 @@
-// Warns when the client's step function and the server's disagree: docs/netcode.md, "Drift warning".
+// Warns when the client's step function and the server's disagree: docs/reference/netcode.md, "Drift warning".
 import { DRIFT_RECOVERY, DRIFT_S, DRIFT_TOLERANCE } from "./constants.js";
 import { abs, empty, max } from "./values.js";
 

@@ -1,4 +1,4 @@
-// The numbered inputs of one room: docs/netcode.md, "Inputs". Times are in seconds.
+// The numbered inputs of one room: docs/reference/netcode.md, "Inputs". Times are in seconds.
 import { FALLBACK_IN_FLIGHT, PENDING_S, STALL_S } from "./constants.js";
 import { copy, isMap, localTime, max, min } from "./values.js";
 

@@ -1,4 +1,4 @@
-// Arithmetic on the entries of a field: docs/netcode.md, "Mixing values".
+// Arithmetic on the entries of a field: docs/reference/netcode.md, "Mixing values".
 import { FORGET } from "./constants.js";
 import { abs, empty, isMap, max } from "./values.js";
 

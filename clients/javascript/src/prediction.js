@@ -1,4 +1,4 @@
-// Client-side prediction with reconciliation: docs/netcode.md, "Prediction". Times are in seconds.
+// Client-side prediction with reconciliation: docs/reference/netcode.md, "Prediction". Times are in seconds.
 import { BLEND_S, CATCH_UP_S, FAR } from "./constants.js";
 import { DriftDetector } from "./drift.js";
 import { Mixer, usualDistance } from "./mixer.js";

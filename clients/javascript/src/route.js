@@ -1,4 +1,4 @@
-// An entity's position as a function of time: docs/netcode.md, "Routes" and "Drawing an entity".
+// An entity's position as a function of time: docs/reference/netcode.md, "Routes" and "Drawing an entity".
 import { BLEND_S, MAX_BLEND_TILES, TELEPORT_TILES } from "./constants.js";
 import { max, min } from "./values.js";
 

@@ -1,4 +1,4 @@
-// Entity interpolation: docs/netcode.md, "Interpolation". Times are in seconds.
+// Entity interpolation: docs/reference/netcode.md, "Interpolation". Times are in seconds.
 import { FAR, GLIDE_S, LATE_FACTOR, PAUSE_S, TIMELY_STEPS } from "./constants.js";
 import { Mixer, usualDistance } from "./mixer.js";
 import { Cadence } from "./timeline.js";

@@ -1,4 +1,4 @@
-// The map of a world, and the chunks of it that are loaded: docs/netcode.md, "Chunks".
+// The map of a world, and the chunks of it that are loaded: docs/reference/netcode.md, "Chunks".
 import {
   CHUNKS_IN_FLIGHT, CHUNK_REACH_TILES, CHUNK_RETRY_S, CHUNK_TILES, MAX_CHUNKS, MAX_CHUNK_REACH_TILES,
 } from "./constants.js";

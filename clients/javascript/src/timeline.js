@@ -1,4 +1,5 @@
-// The render time of a room and its fields: docs/netcode.md, "Timeline" and "Slow fields". Times are in seconds.
+// The render time of a room and its fields: docs/reference/netcode.md, "Timeline" and "Slow fields". Times are in
+// seconds.
 import {
   BEHIND_STEPS, CADENCE_GAPS, EASE_S, FIRST_STEP_S, JITTER_FACTOR, MAX_JITTER_S, PAUSE_S, RESYNC_S, SLEW, SLOW_STEPS,
   TIMELY_STEPS, WEIGHT,

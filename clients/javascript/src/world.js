@@ -1,4 +1,4 @@
-// The client's copy of a world: docs/protocol.md and docs/netcode.md, "Worlds".
+// The client's copy of a world: docs/reference/protocol.md and docs/reference/netcode.md, "Worlds".
 import { AvatarInputs } from "./avatar.js";
 import { DELAY_TICKS, MAX_STEER_DELAY_S, UPKEEP_S } from "./constants.js";
 import { checkInputArguments } from "./inputs.js";

@@ -6,7 +6,7 @@ namespace ConnServer
 {
     /// <summary>
     /// The inputs of an avatar and their prediction; see "Avatar inputs" and "Predicting the avatar" in
-    /// <c>docs/netcode.md</c>. Times are in seconds.
+    /// <c>docs/reference/netcode.md</c>. Times are in seconds.
     /// </summary>
     internal sealed class AvatarInputs
     {

@@ -5,7 +5,7 @@ namespace ConnServer
 {
     /// <summary>
     /// How often one field changes, and how far behind the room's render time it must therefore be drawn; see "Slow
-    /// fields" in <c>docs/netcode.md</c>. Times are in seconds.
+    /// fields" in <c>docs/reference/netcode.md</c>. Times are in seconds.
     /// </summary>
     internal sealed class Cadence
     {

@@ -40,7 +40,7 @@ namespace ConnServer
 
     /// <summary>
     /// Loads the chunks around the avatar, and keeps the most recently needed ones; see "Chunks" in
-    /// <c>docs/netcode.md</c>.
+    /// <c>docs/reference/netcode.md</c>.
     /// </summary>
     internal sealed class Chunks
     {

@@ -8,7 +8,7 @@ namespace ConnServer
     /// <summary>Decodes the compact state updates of one connection into <c>room.shared</c> messages.</summary>
     /// <remarks>
     /// An update is the MessagePack list <c>[#, room, time, set, gone, names, ack]</c>; see "Compact state updates"
-    /// in <c>docs/protocol.md</c>.
+    /// in <c>docs/reference/protocol.md</c>.
     /// </remarks>
     internal sealed class CompactReader
     {

@@ -6,7 +6,7 @@ namespace ConnServer
 {
     /// <summary>
     /// Warns when the client's step function and the server's disagree; see "Drift warning" in
-    /// <c>docs/netcode.md</c>.
+    /// <c>docs/reference/netcode.md</c>.
     /// </summary>
     internal sealed class DriftDetector
     {

@@ -14,7 +14,7 @@ namespace ConnServer
         }
     }
 
-    /// <summary>A call failed. <c>docs/protocol.md</c> lists the error codes.</summary>
+    /// <summary>A call failed. <c>docs/reference/protocol.md</c> lists the error codes.</summary>
     public class CallError : ConnServerError
     {
         /// <summary>The protocol error code, such as <c>forbidden</c>.</summary>

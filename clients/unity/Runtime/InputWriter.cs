@@ -4,7 +4,7 @@ using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
-    /// <summary>Encodes inputs; see "Inputs" in <c>docs/protocol.md</c>.</summary>
+    /// <summary>Encodes inputs; see "Inputs" in <c>docs/reference/protocol.md</c>.</summary>
     internal sealed class InputWriter
     {
         /// <summary>What a call needs beyond the size of the same input.</summary>

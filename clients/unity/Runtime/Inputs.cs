@@ -17,7 +17,7 @@ namespace ConnServer
     }
 
     /// <summary>
-    /// The numbered inputs of one room; see "Inputs" in <c>docs/netcode.md</c>. Times are in seconds.
+    /// The numbered inputs of one room; see "Inputs" in <c>docs/reference/netcode.md</c>. Times are in seconds.
     /// </summary>
     internal sealed class Inputs
     {

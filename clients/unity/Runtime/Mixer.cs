@@ -4,7 +4,9 @@ using static ConnServer.ProtocolConstants;
 
 namespace ConnServer
 {
-    /// <summary>Arithmetic on the entries of a field; see "Mixing values" in <c>docs/netcode.md</c>.</summary>
+    /// <summary>
+    /// Arithmetic on the entries of a field; see "Mixing values" in <c>docs/reference/netcode.md</c>.
+    /// </summary>
     internal sealed class Mixer
     {
         readonly string field;

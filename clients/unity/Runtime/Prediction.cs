@@ -7,7 +7,7 @@ namespace ConnServer
     /// <summary>
     /// Client-side prediction of one entry, with server reconciliation. Get it from <see cref="Room.Predict"/>.
     /// </summary>
-    /// <remarks>See "Prediction" in <c>docs/netcode.md</c>. Times are in seconds.</remarks>
+    /// <remarks>See "Prediction" in <c>docs/reference/netcode.md</c>. Times are in seconds.</remarks>
     public sealed class Prediction
     {
         readonly Room room;

@@ -23,7 +23,9 @@ namespace ConnServer
         public static Point operator /(Point point, double divisor) => new Point(point.X / divisor, point.Y / divisor);
     }
 
-    /// <summary>A polyline that is walked at constant speed; see "Routes" in <c>docs/netcode.md</c>.</summary>
+    /// <summary>
+    /// A polyline that is walked at constant speed; see "Routes" in <c>docs/reference/netcode.md</c>.
+    /// </summary>
     /// <remarks>The arithmetic is the server's, in the same order.</remarks>
     internal sealed class Route
     {

@@ -6,7 +6,7 @@ using static ConnServer.ProtocolConstants;
 namespace ConnServer
 {
     /// <summary>
-    /// An estimate of the server's clock; see "Clock" in <c>docs/netcode.md</c>. Times are in seconds.
+    /// An estimate of the server's clock; see "Clock" in <c>docs/reference/netcode.md</c>. Times are in seconds.
     /// </summary>
     internal sealed class ServerClock
     {

@@ -23,7 +23,9 @@ namespace ConnServer
         public double Start, End;
     }
 
-    /// <summary>The render time of a room; see "Timeline" in <c>docs/netcode.md</c>. Times are in seconds.</summary>
+    /// <summary>
+    /// The render time of a room; see "Timeline" in <c>docs/reference/netcode.md</c>. Times are in seconds.
+    /// </summary>
     internal sealed class Timeline
     {
         /// <summary>The usual time between updates.</summary>

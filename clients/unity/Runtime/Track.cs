@@ -5,8 +5,8 @@ using static ConnServer.ProtocolConstants;
 namespace ConnServer
 {
     /// <summary>
-    /// The values of one entry on the room's timeline; see "Interpolation" in <c>docs/netcode.md</c>. Times are in
-    /// seconds.
+    /// The values of one entry on the room's timeline; see "Interpolation" in <c>docs/reference/netcode.md</c>. Times
+    /// are in seconds.
     /// </summary>
     internal sealed class Track
     {

@@ -6,7 +6,7 @@ namespace ConnServer
 {
     /// <summary>
     /// The routes of one entity as they are drawn, each from its own time and with an error that fades; see "Drawing
-    /// an entity" in <c>docs/netcode.md</c>.
+    /// an entity" in <c>docs/reference/netcode.md</c>.
     /// </summary>
     internal sealed class Trajectory
     {

@@ -3,7 +3,7 @@ using System.Collections.Generic;
 
 namespace ConnServer
 {
-    // Applies the frames of the avatar's zone; see "Worlds" in docs/protocol.md.
+    // Applies the frames of the avatar's zone; see "Worlds" in docs/reference/protocol.md.
     public sealed partial class WorldView
     {
         readonly List<WorldEntity> changed = new List<WorldEntity>();

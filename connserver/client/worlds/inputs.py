@@ -1,4 +1,4 @@
-"""The inputs of an avatar; see docs/netcode.md, "Avatar inputs"."""
+"""The inputs of an avatar; see docs/reference/netcode.md, "Avatar inputs"."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The map of a world, and the chunks of it that are loaded; see docs/netcode.md, "Chunks"."""
+"""The map of a world, and the chunks of it that are loaded; see docs/reference/netcode.md, "Chunks"."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class WorldMap:
 
     * `name`, `instance`: the names of the map and of its instance, which is "" for the shared copy.
     * `width`, `height`: the size in tiles.
-    * `tile_size`, `layers`, `tilesets`, `digest`: as in [What clients get](maps.md#what-clients-get).
+    * `tile_size`, `layers`, `tilesets`, `digest`: as in [What clients get](../maps.md#what-clients-get).
 
     Example:
 

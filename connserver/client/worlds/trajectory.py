@@ -1,4 +1,4 @@
-"""The routes of one entity as they are drawn; see docs/netcode.md, "Drawing an entity"."""
+"""The routes of one entity as they are drawn; see docs/reference/netcode.md, "Drawing an entity"."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ _END_REASONS: Final = {SessionExpired: "expired", SessionKicked: "kicked", Sessi
 
 
 class World(Generic[S]):
-    """The client's view of a [world](worlds.md), returned by `Client.world`.
+    """The client's view of a [world](../worlds.md), returned by `Client.world`.
 
     It survives border crossings, reconnects, failovers and `login_again`. Movement is not predicted.
 

@@ -12,8 +12,8 @@ from markdown_it.token import Token
 from connserver.devtools.docs.markdown import Page
 from connserver.devtools.docs.sources import page_url, relative_url
 
-PLUGIN_API: Final = "docs/api.md"
-CLIENT_API: Final = "docs/client-api.md"
+PLUGIN_API: Final = "docs/reference/api.md"
+CLIENT_API: Final = "docs/reference/client-api.md"
 VARIABLES: Final = {
     "ctx.objects": "Objects",
     "ctx.log": "Log",
@@ -25,7 +25,7 @@ VARIABLES: Final = {
 
 _NAME: Final = re.compile(r"(@?)([A-Za-z_]\w*(?:\.\w+)*)(\(.*\))?")
 """Code that may be a public name: `Room.update`, `@plugin.room`, `shared(…)`."""
-_OTHER_LANGUAGE: Final = re.compile(r"clients/(?!python/)|docs/(?!client-)\w+-api\.md|docs/native\.md")
+_OTHER_LANGUAGE: Final = re.compile(r"clients/(?!python/)|docs/reference/((?!client-)\w+-api|native)\.md")
 """Pages on which names such as `Client` and `Room` are not the Python classes."""
 
 

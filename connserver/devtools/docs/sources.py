@@ -43,7 +43,8 @@ class Sources:
 
     def main_pages(self) -> list[str]:
         """Return the pages that are rendered even if nothing links to them."""
-        return [HOME_PAGE, *sorted(f"docs/{page.name}" for page in self.manual.glob("docs/[!.]*.md"))]
+        pages = self.manual.glob("docs/**/[!.]*.md")
+        return [HOME_PAGE, *sorted(page.relative_to(self.manual).as_posix() for page in pages)]
 
 
 def find_sources(package: Path = PACKAGE_DIRECTORY) -> Sources:

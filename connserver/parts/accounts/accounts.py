@@ -48,7 +48,7 @@ class Accounts(Part):
     Guests who have been inactive for `guest_days` are deleted, unless they have paid, have a role, or a guard
     for the topic `"expiry"` objects, as it does for banned players. Use `@plugin.on_delete` to delete the
     game's other data about them. The stored kinds are `NAME-record`, `NAME-name`, `NAME-identity` and
-    `NAME-decoy`. See [Players and accounts](players.md).
+    `NAME-decoy`. See [Players and accounts](../players.md).
     """
 
     def __init__(

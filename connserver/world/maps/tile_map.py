@@ -27,7 +27,7 @@ class TileMap:
     Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points down. A route is a flat
     list of points, `[x0, y0, x1, y1, ...]`. `tile_size` is in pixels, and `origin` is the position that
     tile (0, 0) has in Tiled, which is negative if an infinite map extends up or to the left. `objects` lists
-    its `MapObject`s, and `properties` are the map's custom properties. See [Maps](maps.md).
+    its `MapObject`s, and `properties` are the map's custom properties. See [Maps](../maps.md).
 
     Example:
 

@@ -4,7 +4,7 @@ A history keeps the newest published entries and, for each update, the previous 
 changed. Memory and time therefore follow what has changed. It is not stored: after a failover or a reload it
 starts over.
 
-`FieldHistory.at` has to agree with the clients' `smooth`, which docs/netcode.md specifies.
+`FieldHistory.at` has to agree with the clients' `smooth`, which docs/reference/netcode.md specifies.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from partition.objects.store import Entries
 
 COORDINATES: Final = frozenset("xyz")
 
-# These are the constants of docs/netcode.md.
+# These are the constants of docs/reference/netcode.md.
 CADENCE_GAPS: Final = 5
 EASE_S: Final = 0.5
 FAR: Final = 6

@@ -1,5 +1,5 @@
-// Prints tests/clients/netcode_vectors.json: what the JavaScript library makes of the scenarios below. docs/netcode.md
-// describes the format. netcode.test.mjs checks independently that this behavior is right.
+// Prints tests/clients/netcode_vectors.json: what the JavaScript library makes of the scenarios below.
+// docs/reference/netcode.md describes the format. netcode.test.mjs checks independently that this behavior is right.
 import { connect, random, time, warnings } from "./harness.mjs";
 import { Clock } from "../../../clients/javascript/src/clock.js";
 

@@ -1,5 +1,5 @@
-// Prints tests/clients/world_vectors.json: what the JavaScript library makes of the scenarios below. docs/netcode.md
-// describes the format. world.test.mjs checks independently that this behavior is right.
+// Prints tests/clients/world_vectors.json: what the JavaScript library makes of the scenarios below.
+// docs/reference/netcode.md describes the format. world.test.mjs checks independently that this behavior is right.
 import { time } from "./harness.mjs";
 import { OFFSET, OTHER_ZONE, chunk, enter, frame, hero, orc, settle, upkeep, whole } from "./world_harness.mjs";
 

@@ -210,7 +210,7 @@ def test_the_entry_is_a_python_file(tmp_path: Path) -> None:
 
 
 def test_the_example_of_the_documentation_runs(tmp_path: Path) -> None:
-    blocks = (Path(__file__).parents[3] / "docs" / "classic.md").read_text().split("```")[1:4:2]
+    blocks = (Path(__file__).parents[3] / "docs/reference/classic.md").read_text().split("```")[1:4:2]
     code, toml = (block.partition("\n")[2] for block in blocks)
     (tmp_path / "say.py").write_text(code)
     (tmp_path / "plugin.toml").write_text(toml)

@@ -1,5 +1,5 @@
 extends RefCounted
-## The inputs of an avatar and their prediction; see docs/netcode.md, "Avatar inputs" and
+## The inputs of an avatar and their prediction; see docs/reference/netcode.md, "Avatar inputs" and
 ## "Predicting the avatar". Times are in seconds.
 
 const Constants := preload("constants.gd")

@@ -1,6 +1,6 @@
 extends RefCounted
 ## How often one field changes, and how far behind the room's render time it must therefore be drawn;
-## see docs/netcode.md, "Slow fields". Times are in seconds.
+## see docs/reference/netcode.md, "Slow fields". Times are in seconds.
 
 const Constants := preload("constants.gd")
 const Timeline := preload("timeline.gd")

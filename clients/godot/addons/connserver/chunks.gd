@@ -1,6 +1,7 @@
 extends RefCounted
-## Loads the chunks around the avatar, and keeps the most recently needed ones; see docs/netcode.md,
-## "Chunks". A chunk's key is its position in chunks, with the version of its map as z.
+## Loads the chunks around the avatar, and keeps the most recently needed ones; see
+## docs/reference/netcode.md, "Chunks". A chunk's key is its position in chunks, with the version of
+## its map as z.
 
 signal loaded(digest: String, area: Rect2i)
 

@@ -1,5 +1,5 @@
 extends RefCounted
-## The estimate of the server's clock; see docs/netcode.md, "Clock". Times are in seconds.
+## The estimate of the server's clock; see docs/reference/netcode.md, "Clock". Times are in seconds.
 
 const Constants := preload("constants.gd")
 

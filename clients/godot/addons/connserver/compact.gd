@@ -1,6 +1,6 @@
 extends RefCounted
 ## Expands the compact state updates of one connection into room.shared messages; see
-## docs/protocol.md, "Compact state updates".
+## docs/reference/protocol.md, "Compact state updates".
 
 const MessagePack := preload("message_pack.gd")
 const TIME_RANGE_MS := 1 << 32  # an update's timestamp is in milliseconds, modulo this

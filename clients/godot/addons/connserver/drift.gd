@@ -1,6 +1,6 @@
 extends RefCounted
-## Warns when the client's step function and the server's disagree; see docs/netcode.md, "Drift
-## warning".
+## Warns when the client's step function and the server's disagree; see docs/reference/netcode.md,
+## "Drift warning".
 
 const Constants := preload("constants.gd")
 const Mixer := preload("mixer.gd")

@@ -1,6 +1,6 @@
 extends RefCounted
 ## The inputs of one client to one room: numbering, acknowledgements, and the fallback to calls; see
-## docs/netcode.md, "Inputs". An input is never queued or resent. Times are in seconds.
+## docs/reference/netcode.md, "Inputs". An input is never queued or resent. Times are in seconds.
 
 ## An input was sent that predictions of its method should apply.
 signal predicted(input: Pending)

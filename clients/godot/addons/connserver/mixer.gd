@@ -1,5 +1,5 @@
 extends RefCounted
-## Arithmetic on the entries of a field; see docs/netcode.md, "Mixing values".
+## Arithmetic on the entries of a field; see docs/reference/netcode.md, "Mixing values".
 
 const Constants := preload("constants.gd")
 

@@ -20,7 +20,7 @@ extends RefCounted
 ##         position.x = ship.x
 ## [/codeblock]
 
-# docs/netcode.md, "Prediction", specifies the algorithm. Times are in seconds.
+# docs/reference/netcode.md, "Prediction", specifies the algorithm. Times are in seconds.
 
 const Constants := preload("constants.gd")
 const Drift := preload("drift.gd")

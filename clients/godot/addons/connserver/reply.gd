@@ -10,9 +10,9 @@ extends RefCounted
 ##     lamp.visible = reply.result.lit
 ## [/codeblock]
 
-## An error code from docs/protocol.md, such as [code]refused[/code], or the reason why the session
-## ended: [code]session_expired[/code], [code]session_replaced[/code], [code]session_kicked[/code],
-## [code]session_closed[/code] or [code]unreachable[/code].
+## An error code from docs/reference/protocol.md, such as [code]refused[/code], or the reason why
+## the session ended: [code]session_expired[/code], [code]session_replaced[/code],
+## [code]session_kicked[/code], [code]session_closed[/code] or [code]unreachable[/code].
 var error := ""
 ## A human-readable explanation.
 var reason := ""

@@ -1,6 +1,7 @@
 extends RefCounted
-## A polyline that is walked at constant speed; see docs/netcode.md, "Routes". The arithmetic is the
-## server's, in the same order and with 64-bit floats, which a Vector2 does not have.
+## A polyline that is walked at constant speed; see docs/reference/netcode.md, "Routes". The
+## arithmetic is the server's, in the same order and with 64-bit floats, which a Vector2 does not
+## have.
 
 const Constants := preload("constants.gd")
 

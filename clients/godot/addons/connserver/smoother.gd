@@ -1,5 +1,6 @@
 extends RefCounted
-## Interpolates the entries of one field; see docs/netcode.md, "Interpolation". Times are in seconds.
+## Interpolates the entries of one field; see docs/reference/netcode.md, "Interpolation". Times are
+## in seconds.
 
 const Cadence := preload("cadence.gd")
 const Constants := preload("constants.gd")

@@ -1,5 +1,5 @@
 extends RefCounted
-## The render time of a room; see docs/netcode.md, "Timeline". Times are in seconds.
+## The render time of a room; see docs/reference/netcode.md, "Timeline". Times are in seconds.
 
 const Constants := preload("constants.gd")
 

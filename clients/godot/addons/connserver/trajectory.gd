@@ -1,6 +1,6 @@
 extends RefCounted
 ## The routes of one entity as they are drawn, each from its own time and with an error that fades;
-## see docs/netcode.md, "Drawing an entity".
+## see docs/reference/netcode.md, "Drawing an entity".
 
 const Constants := preload("constants.gd")
 const Route := preload("route.gd")

@@ -1,6 +1,6 @@
 extends RefCounted
-## The server times at which a world is drawn; see docs/netcode.md, "Worlds". They advance once per
-## frame, so that the camera and the sprites agree about where an entity is.
+## The server times at which a world is drawn; see docs/reference/netcode.md, "Worlds". They advance
+## once per frame, so that the camera and the sprites agree about where an entity is.
 
 const Constants := preload("constants.gd")
 const Timeline := preload("timeline.gd")

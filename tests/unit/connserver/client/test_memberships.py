@@ -52,7 +52,7 @@ class Place:
 
 @dataclass
 class Cluster:
-    """Serves one session as docs/protocol.md specifies.
+    """Serves one session as docs/reference/protocol.md specifies.
 
     With `repeats`, it replays history to a member that joins again, as earlier releases do.
     """

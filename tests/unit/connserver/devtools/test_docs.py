@@ -76,7 +76,7 @@ def test_every_link_and_anchor_resolves(manual: dict[str, bytes], pages: dict[st
     assert [name for name, page in pages.items() if len(page.ids) != len(set(page.ids))] == []
 
 
-def test_the_sidebar_lists_every_page_in_groups(manual: dict[str, bytes]) -> None:
+def test_the_sidebar_lists_every_guide_in_groups(manual: dict[str, bytes]) -> None:
     sidebar = manual["index.html"].partition(b'<nav aria-label="Pages">')[2].partition(b"</nav>")[0]
     assert re.findall(r"<h2>(.+?)</h2>", sidebar.decode()) == GROUPS
     sources = [*ROOT.glob("docs/*.md"), *ROOT.glob("clients/*/README.md")]
@@ -93,29 +93,29 @@ def test_nothing_is_loaded_from_other_hosts(manual: dict[str, bytes], pages: dic
 
 
 def test_types_in_signatures_link_to_the_reference(manual: dict[str, bytes]) -> None:
-    signature = manual["docs/api.html"].partition(b'id="resultof"')[2].partition(b"</pre>")[0]
+    signature = manual["docs/reference/api.html"].partition(b'id="resultof"')[2].partition(b"</pre>")[0]
     assert Html(signature).links == ["#resultof", "client-api.html#value", "#clienterror", "#result"]
 
 
 @pytest.mark.parametrize(
     ("path", "code", "url"),
     [
-        ("docs/guide.md", "ctx.call", "api.html#contextcall"),
-        ("docs/guide.md", "ctx.objects.where(Tree)", "api.html#objectswhere"),
-        ("docs/guide.md", "@plugin.room", "api.html#pluginroom"),
-        ("docs/guide.md", "shared(…)", "api.html#shared"),
+        ("docs/guide.md", "ctx.call", "reference/api.html#contextcall"),
+        ("docs/guide.md", "ctx.objects.where(Tree)", "reference/api.html#objectswhere"),
+        ("docs/guide.md", "@plugin.room", "reference/api.html#pluginroom"),
+        ("docs/guide.md", "shared(…)", "reference/api.html#shared"),
         ("docs/guide.md", "shared", None),
         ("docs/guide.md", "plugin.toml", None),
-        ("docs/guide.md", "Room", "api.html#room"),
-        ("docs/guide.md", "Client", "client-api.html#client"),
-        ("docs/clients.md", "Room", "client-api.html#room"),
-        ("docs/javascript-api.md", "Room", None),
-        ("docs/javascript-api.md", "ctx.tell", "api.html#contexttell"),
+        ("docs/guide.md", "Room", "reference/api.html#room"),
+        ("docs/guide.md", "Client", "reference/client-api.html#client"),
+        ("docs/clients.md", "Room", "reference/client-api.html#room"),
+        ("docs/reference/javascript-api.md", "Room", None),
+        ("docs/reference/javascript-api.md", "ctx.tell", "api.html#contexttell"),
     ],
 )
 def test_public_names_link_to_the_reference(tmp_path: Path, path: str, code: str, url: str | None) -> None:
     files = {path: f"`{code}`"}
-    for name in ("docs/api.md", "docs/client-api.md"):
+    for name in ("docs/reference/api.md", "docs/reference/client-api.md"):
         headings = re.findall(r"^###.*\n", (ROOT / name).read_text(encoding="utf-8"), re.MULTILINE)
         files[name] = "".join(headings)
     html = article(install(tmp_path, files), path.replace(".md", ".html"))
@@ -186,7 +186,9 @@ def test_code_is_highlighted_whatever_the_fence_options(tmp_path: Path) -> None:
     assert "&lt;b&gt;" in html and "plain" in html
 
 
-@pytest.mark.parametrize("changed", ["docs/page.md", "docs/new.md", "docs/image.png", "cluster.toml"])
+@pytest.mark.parametrize(
+    "changed", ["docs/page.md", "docs/reference/new.md", "docs/image.png", "cluster.toml"]
+)
 def test_the_fingerprint_follows_the_content(tmp_path: Path, changed: str) -> None:
     files = {
         "docs/page.md": "![](image.png) [file](../cluster.toml)",

@@ -75,7 +75,7 @@ class Gateway:
 
 
 class Reader:
-    """A WebSocket client that follows docs/protocol.md."""
+    """A WebSocket client that follows docs/reference/protocol.md."""
 
     def __init__(self, gateway: Gateway, *, is_json: bool = True, **hello: Any) -> None:
         self.gateway, self.wire, self.is_json = gateway, Wire(), is_json
