@@ -3,27 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from math import hypot, isfinite
+from math import dist, hypot, isfinite
 from typing import Any, ClassVar, Final, Self, TypeVar, cast
 
 from connserver.plugin.context import Callback, Context, Target
 from connserver.protocol.ids import ObjectId
 from connserver.protocol.objects import Object, transient
 from connserver.protocol.references import Ref
-from connserver.protocol.routes import pack_route, read_route
+from connserver.protocol.routes import PRECISION, pack_route, read_route
 from connserver.world.context import running
 from connserver.world.declarations import EntityDeclaration
 from connserver.world.fields import own, resolve_markers
 from connserver.world.maps import MapObject, TileMap
-from connserver.world.places import (
-    Point,
-    Position,
-    area_ids,
-    checked_place,
-    landing_point,
-    objects_by_id,
-    split_place,
-)
+from connserver.world.places import Point, Position, area_ids, checked_place, landing_point, split_place
+from connserver.world.speed import CLASS_SPEED, speed_fields
 
 E = TypeVar("E", bound="Entity")
 
@@ -41,7 +34,8 @@ class Entity(Object):
     `ctx.call`. Game code is therefore the same whether or not they are on the same server.
 
     Any method with the signature `(self, ctx, …)` can be the target of a timer, `ctx.call`, `then` or
-    `Entity.send`. The field `speed` is the default for movement, in tiles per second.
+    `Entity.send`. The field `speed` is the default for movement, in tiles per second. It follows the value in
+    the class, also after a reload, until the entity is assigned its own; `del self.speed` undoes that.
 
     Example:
 
@@ -79,6 +73,7 @@ class Entity(Object):
     area_ids: str = transient("")
 
     speed: float = own(4.0, fast=True)
+    cs_class_speed: float | None = transient(None)
 
     def __init_subclass__(cls) -> None:
         resolve_markers(cls)
@@ -245,9 +240,10 @@ class Entity(Object):
         if self.distance_to(goal) <= distance and self.can_see(goal):
             self.stop()
             return True
-        end_x, end_y = read_route(self.route).destination
-        is_on_course = self.is_moving and hypot(end_x - x, end_y - y) <= distance / 2
-        return is_on_course or self.walk_to(x, y, speed=speed)
+        route = read_route(self.route)
+        is_on_course = self.is_moving and dist(route.destination, goal) <= distance / 2
+        has_speed = route.speed == round(self._checked_speed(speed) * PRECISION) / PRECISION
+        return (is_on_course and has_speed) or self.walk_to(x, y, speed=speed)
 
     def wander(self, radius: float, *, speed: float | None = None) -> None:
         """Unless already walking, walk to a random point within `radius` of the spawn position, per axis."""
@@ -302,33 +298,36 @@ class Entity(Object):
         """Run the handlers of the areas that the entity has left and entered."""
         place, position = self.place, self.position
         areas = self.tiles.objects_at(*position)
-        self._exit_areas(ctx, [str(area.id) for area in areas])
+        self._exit_areas(ctx, areas)
         for area in areas:
             if self.place != place or self.distance_to(position) > 1:
                 return  # a handler has teleported it
-            if str(area.id) not in self.area_ids.split():
-                self.area_ids += f" {area.id}"
+            if area not in (current := self._areas()):
+                self.area_ids = self.tiles.area_keys.pack([*current, area])
                 self.on_enter_area(ctx, area)
         if self.place == place and self.distance_to(position) <= 1:
             self.area_ids = area_ids(self.tiles, *position)
 
-    def _exit_areas(self, ctx: Context, kept: Collection[str]) -> None:
-        """Run `on_exit_area` for the entity's areas, except those with these IDs."""
-        current = self.area_ids.split()
+    def _areas(self) -> list[MapObject]:
+        """Return the areas that the entity has entered and not left. A removed map has none."""
+        tiles = self.DECLARATION.world.maps.get(self.map)
+        return [] if tiles is None else tiles.area_keys.unpack(self.area_ids, *self.position)
+
+    def _exit_areas(self, ctx: Context, kept: Collection[MapObject]) -> None:
+        """Run `on_exit_area` for the entity's areas, except the `kept` ones."""
+        current = self._areas()
         # First, so that a handler that teleports does not leave them again.
-        self.area_ids = " ".join(number for number in current if number in kept)
-        maps = self.DECLARATION.world.maps
-        objects = objects_by_id(maps[self.map]) if self.map in maps else {}
-        for number in current:
-            if number not in kept and number in objects:
-                self.on_exit_area(ctx, objects[number])
+        self.area_ids = self.tiles.area_keys.pack(area for area in current if area in kept) if current else ""
+        for area in current:
+            if area not in kept:
+                self.on_exit_area(ctx, area)
 
 
 resolve_markers(Entity)
 
 SERVER_FIELDS: Final = frozenset(
     {"entity_id", "zone", "epoch", "spawn_point", "spawn_x", "spawn_y", "place", "route", "area_ids"}
-    | {"user", "input_ack", "input_source", "teleported_at"}
+    | {CLASS_SPEED, "user", "input_ack", "input_source", "teleported_at"}
 )
 """The fields of `Entity` and `Avatar` that only the server sets."""
 
@@ -348,7 +347,8 @@ def create_entity(
     x, y = landing_point(tiles, at)
     route = pack_route(handler.now, 0, (x, y))
     located = {"place": place, "route": route, "spawn_x": x, "spawn_y": y, "area_ids": area_ids(tiles, x, y)}
-    return handler.entities.create(kind, {**fields, **located, **server_fields})
+    speed = speed_fields(kind, is_own="speed" in fields)
+    return handler.entities.create(kind, {**fields, **speed, **located, **server_fields})
 
 
 def _point_of(position: Position) -> Point:

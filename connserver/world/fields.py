@@ -7,6 +7,7 @@ from inspect import getattr_static
 from typing import Any, Final, TypeVar, cast
 
 from connserver.protocol.objects import Sensitive, Transient
+from connserver.world.speed import SpeedField
 
 T = TypeVar("T")
 
@@ -66,6 +67,8 @@ def resolve_markers(cls: type) -> None:
         elif not isinstance(value, property):
             default = value.default if isinstance(value, Visible) else value
             setattr(cls, name, Transient(default) if marker.fast else default)
+    if type(speed := getattr_static(cls, "speed")) is Transient:
+        cast(Any, cls).speed = SpeedField(speed.default)
     setattr(cls, _TABLE, table)
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
 from math import isfinite
 from typing import Final, Protocol, TypeAlias
+from weakref import WeakKeyDictionary
 
 from connserver.protocol.names import composed
 from connserver.world.context import running
@@ -19,7 +19,8 @@ MAX_INSTANCE_CHARS: Final = 64
 LANDING_RANGE: Final = 32
 """How far from the middle of a map a free tile is looked for."""
 
-CACHED_MAPS: Final = 64
+_destinations: Final = WeakKeyDictionary[TileMap, dict[str | None, list[MapObject]]]()
+"""Each map's objects by name, and its start objects under None."""
 
 
 class Located(Protocol):
@@ -58,7 +59,7 @@ def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
         if not (isfinite(x + y) and 0 <= x < tiles.width and 0 <= y < tiles.height):
             raise ValueError(f"({x}, {y}) is outside the map, which has {tiles.width} × {tiles.height} tiles")
     else:
-        objects = start_objects(tiles) if to is None else _objects_by_name(tiles).get(to, [])
+        objects = _objects_named(tiles, to)
         if to is not None and not objects:
             raise ValueError(f"the map has no object with the name {to!r:.80}")
         x, y = running.get().random.choice(objects).center if objects else (tiles.width / 2, tiles.height / 2)
@@ -68,27 +69,22 @@ def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
     return float(point[0]), float(point[1])
 
 
-@lru_cache(maxsize=CACHED_MAPS)
 def start_objects(tiles: TileMap) -> list[MapObject]:
     """Return the objects at which avatars start."""
-    return [shape for shape in tiles.objects if shape.type == START]
+    return _objects_named(tiles, None)
 
 
-@lru_cache(maxsize=CACHED_MAPS)
-def objects_by_id(tiles: TileMap) -> dict[str, MapObject]:
-    """Return a map's objects by their IDs, in the form that `area_ids` has."""
-    return {str(shape.id): shape for shape in tiles.objects}
-
-
-@lru_cache(maxsize=CACHED_MAPS)
-def _objects_by_name(tiles: TileMap) -> dict[str, list[MapObject]]:
-    by_name: dict[str, list[MapObject]] = {}
-    for shape in tiles.objects:
-        by_name.setdefault(shape.name, []).append(shape)
-    return by_name
+def _objects_named(tiles: TileMap, name: str | None) -> list[MapObject]:
+    by_name = _destinations.get(tiles)
+    if by_name is None:
+        by_name = {None: [shape for shape in tiles.objects if shape.type == START]}
+        for shape in tiles.objects:
+            by_name.setdefault(shape.name, []).append(shape)
+        _destinations[tiles] = by_name
+    return by_name.get(name, [])
 
 
 def area_ids(tiles: TileMap, x: float, y: float) -> str:
-    """Return the IDs of the map objects that contain a point, separated by spaces."""
+    """Return the stored form of the areas that contain a point."""
     areas = tiles.objects_at(x, y)
-    return " ".join([str(area.id) for area in areas]) if areas else ""
+    return tiles.area_keys.pack(areas) if areas else ""

@@ -26,6 +26,7 @@ from connserver.limits import ID_RANGE
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, LOCALS, local_of, object_id, partition_of
 from connserver.protocol.objects import Object, copied
 from connserver.world import Entity
+from connserver.world.speed import refresh_speed
 from partition.objects.conversion import Conversion, TransientValues, convert
 from partition.objects.image_tables import ImageSnapshot, ImageTables
 from partition.objects.indexes import KindIndex
@@ -430,6 +431,8 @@ class Store:
                     misfits[name] = str(error)
                 # Otherwise the snapshot would bring the lost values back after a rollback and a crash.
                 self.transients_changed(oid, {name: None})
+        if isinstance(live, Entity):
+            refresh_speed(live)
         return misfits
 
     def live(self, oid: int) -> Object | None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final, Self
 
+from connserver.world.maps.area_keys import AreaKeys
 from connserver.world.maps.areas import AreaIndex
 from connserver.world.maps.contents import Chunk, Contents, MapDescription, check_size
 from connserver.world.maps.extra import import_libraries
@@ -50,6 +51,7 @@ class TileMap:
         self.origin: Final = contents.origin
         self.objects: Final[Sequence[MapObject]] = tuple(contents.objects)
         self.properties: Final[Properties] = MappingProxyType(contents.properties)
+        self.area_keys: Final = AreaKeys(self.objects)
         self._solid = Grid(self.width, self.height, contents.solid)
         self._opaque = Grid(self.width, self.height, contents.opaque)
         self._pathfinder = Pathfinder(self._solid)
