@@ -80,6 +80,9 @@ def boot_id() -> str:
 
 # --- files --------------------------------------------------------------------------------------
 
+SEARCH_DIRECTORY: Final[int] = os.O_DIRECTORY | getattr(os, "O_PATH", os.O_RDONLY)
+"""The flags that open a directory for use as a `dir_fd`. On Linux, that needs no permission to list it."""
+
 
 def fsync(descriptor: int) -> None:
     """Make a file or directory survive a power failure."""

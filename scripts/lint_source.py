@@ -30,6 +30,27 @@ MANUAL_REFERENCE = re.compile(
     r'(?P<anchor>#[\w-]+)?(?:, "(?P<after>[^"]+)"(?: and "(?P<second>[^"]+)")?)?)'
 )
 """A page, with an anchor or with quoted headings before or after it; or a heading anywhere in the manual."""
+RENAMING_MODULES = {
+    "connserver.util.files",
+    # These move a directory into place.
+    "connserver.admin.backup.extract",
+    "connserver.devtools.docs.cache",
+    "connserver.storage.embedded",
+    "connserver.storage.fetch",
+    "partition.versions.staging",
+    # These give a file another name, without writing it.
+    "connserver.admin.joining.invitations",
+    "connserver.runtime.web_files.published",
+    "gossip.wal.files",
+    "gossip.workers.crash_notes",
+    "partition.callbacks.incident_file",
+}
+CHOWNING_MODULES = {
+    "connserver.util.files",
+    "connserver.admin.host.service",  # hands existing files to the service's account
+    "connserver.runtime.web_files.published",
+    "connserver.storage.embedded",  # in root's own state directory
+}
 
 
 def runtime_imports(node: ast.AST) -> Iterator[ast.Import | ast.ImportFrom]:
@@ -78,6 +99,22 @@ def unportable_code() -> Iterator[str]:
             yield f"{module}: {match[0]} depends on the operating system; move it to connserver.system"
 
 
+def own_file_handling() -> Iterator[str]:
+    """Find code that replaces files or changes their owners by itself, which is easy to get wrong as root."""
+    for module, path in source_files().items():
+        for call in ast.walk(syntax_tree(path)):
+            if not isinstance(call, ast.Call) or not isinstance(call.func, ast.Attribute):
+                continue
+            name, receiver = call.func.attr, getattr(call.func.value, "id", "")
+            # Path.replace has one argument, which distinguishes it from str.replace and datetime.replace.
+            is_of_path = name in ("replace", "rename") and len(call.args) == 1 and not call.keywords
+            is_of_module = receiver in ("os", "shutil") and name in ("replace", "rename", "renames", "move")
+            if ((is_of_path or is_of_module) and module not in RENAMING_MODULES) or (
+                name.endswith("chown") and module not in CHOWNING_MODULES
+            ):
+                yield f"{module}:{call.lineno}: use connserver.util.files instead of `{name}`"
+
+
 def removed_names() -> Iterator[str]:
     for list_name, collect in COLLECTORS.items():
         for name in missing(recorded(list_name), collect()):
@@ -113,6 +150,7 @@ if __name__ == "__main__":
         import_cycles,
         imported_tests,
         unportable_code,
+        own_file_handling,
         removed_names,
         unknown_operations,
         dead_manual_references,

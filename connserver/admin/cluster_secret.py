@@ -12,6 +12,7 @@ from connserver import system
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ClusterError
 from connserver.transport.security import RETIRED, read_secrets, retired_keys, storage_key
+from connserver.util.files import Owner, open_file, replacing, resolve
 
 SECRET_BYTES: Final = 32
 HEADER: Final = """\
@@ -29,9 +30,9 @@ class SecretFile(AdminRecord):
     secrets: int
 
 
-def generate_secret(path: Path) -> SecretFile:
+def generate_secret(path: Path, owner: Owner | None = None) -> SecretFile:
     """Create a secret file with a random secret."""
-    create_secret_file(path, [token_urlsafe(SECRET_BYTES)])
+    create_secret_file(path, [token_urlsafe(SECRET_BYTES)], owner=owner)
     return SecretFile(file=str(path), secrets=1)
 
 
@@ -51,36 +52,39 @@ def finish_rotation(path: Path) -> SecretFile:
     return SecretFile(file=str(path), secrets=1)
 
 
-def create_secret_file(path: Path, secrets: Sequence[str], retired: Sequence[bytes] = ()) -> None:
-    """Write a new secret file that only this user can read. Raises ClusterError if it exists.
+def create_secret_file(
+    path: Path, secrets: Sequence[str], retired: Sequence[bytes] = (), *, owner: Owner | None = None
+) -> None:
+    """Write a new secret file that only its owner can read. Raises ClusterError if it exists.
 
     `retired`: see `connserver.transport.security.retired_keys`.
     """
     try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        descriptor = open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, owner=owner)
     except FileExistsError:
         raise ClusterError(
             f"{path} exists already. Copy it to the other machines, or change the secret with --rotate"
         ) from None
     except OSError as error:
         raise ClusterError(f"{path} cannot be created: {error.strerror}") from None
-    with os.fdopen(descriptor, "w", encoding="ascii") as stream:
-        stream.write(HEADER + "".join(f"{secret}\n" for secret in secrets))
-        stream.writelines(f"{RETIRED}{key.hex()}\n" for key in retired)
+    with os.fdopen(descriptor, "wb") as stream:
+        stream.write(_content(secrets, retired))
         stream.flush()
         system.fsync(stream.fileno())
 
 
 def replace_secret_file(path: Path, secrets: Sequence[str], retired: Sequence[bytes] = ()) -> None:
     """Replace a secret file atomically, so that a running process never reads a partial one."""
-    path = path.resolve()
-    new = path.with_name(f".{path.name}.{os.getpid()}")
-    create_secret_file(new, secrets, retired)
     try:
+        path = resolve(path)
         original = path.stat()
-        os.chown(new, original.st_uid, original.st_gid)
-        new.chmod(original.st_mode & 0o777)
-        new.replace(path)
+        with replacing(path, owner=Owner(original.st_uid, original.st_gid)) as stream:
+            os.fchmod(stream.fileno(), original.st_mode & 0o777)
+            stream.write(_content(secrets, retired))
     except OSError as error:
-        new.unlink()
         raise ClusterError(f"{path} cannot be replaced: {error.strerror}") from None
+
+
+def _content(secrets: Sequence[str], retired: Sequence[bytes]) -> bytes:
+    lines = [*secrets, *(f"{RETIRED}{key.hex()}" for key in retired)]
+    return (HEADER + "".join(f"{line}\n" for line in lines)).encode("ascii")

@@ -6,7 +6,6 @@ and the console show it.
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -14,6 +13,7 @@ from typing import Any, Final
 
 from connserver.runtime.log_files import LogFile, parse
 from connserver.telemetry.lines import json_line, prepare, timestamp
+from connserver.util.files import open_appending
 
 EVENT: Final = "operator.did"
 SHOWN: Final = ("time", "operator", "role", "operation", "arguments", "error")
@@ -36,11 +36,7 @@ class OperatorLog:
         head = {"time": now, "level": "info", "node": self._node, "process": process, "event": EVENT}
         who = {"operator": operator, "role": role}
         fields = prepare({**who, "operation": operation, "arguments": logged, "error": error})
-        descriptor = os.open(self._file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-        with os.fdopen(descriptor, "wb") as stream:
-            if os.geteuid() == 0:  # the account of the cluster must still be able to append
-                folder = self._file.parent.stat()
-                os.fchown(descriptor, folder.st_uid, folder.st_gid)
+        with open_appending(self._file) as stream:
             stream.write(json_line(head, fields).encode() + b"\n")
 
     def newest(self, limit: int) -> list[dict[str, Any]]:

@@ -6,22 +6,16 @@ that the user has typed is replaced only if the same command wrote that file.
 
 from __future__ import annotations
 
-import fcntl
-import glob
 import os
 import stat
-import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
-from connserver import system
 from connserver.errors import ClusterError
+from connserver.util.files import Owner, open_file, replacing, resolve
 
-TEMPORARY_SUFFIX: Final = ".unfinished"
-MAX_PREFIX_CHARS: Final = 50
-"""How much of a file's name its temporary file repeats, so that it fits the limit of 255 bytes."""
 MARKER_SEARCH_BYTES: Final = 8_192
 
 
@@ -36,51 +30,23 @@ def write_errors(path: Path) -> Iterator[None]:
         raise ClusterError(f"{path} cannot be written: {error.strerror}") from None
 
 
-@contextmanager
-def replacing(path: Path) -> Iterator[IO[bytes]]:
-    """A temporary file with mode 600, which replaces `path` unless the block raises."""
-    prefix = f".{path.name[:MAX_PREFIX_CHARS]}."
-    with write_errors(path):
-        _remove_abandoned(path.parent, prefix)
-        descriptor, name = tempfile.mkstemp(TEMPORARY_SUFFIX, prefix, path.parent)
-        try:
-            with os.fdopen(descriptor, "wb") as stream:
-                with suppress(OSError):  # some network file systems have no locks
-                    fcntl.flock(stream, fcntl.LOCK_EX)
-                yield stream
-                stream.flush()
-                system.fsync(descriptor)
-                Path(name).replace(path)
-        finally:
-            Path(name).unlink(missing_ok=True)
-
-
-def _remove_abandoned(folder: Path, prefix: str) -> None:
-    """Remove the temporary files of commands that were killed. A running command holds a lock on its file."""
-    for path in folder.glob(f"{glob.escape(prefix)}*{TEMPORARY_SUFFIX}"):
-        with suppress(OSError):
-            # An empty file may belong to a concurrent command that has not locked it yet.
-            if path.stat().st_size:
-                with path.open("rb") as stream:
-                    fcntl.flock(stream, fcntl.LOCK_SH | fcntl.LOCK_NB)
-                    path.unlink()
-
-
 def save(path: Path, content: bytes) -> None:
     """Write a file as an editor does: follow a link, and keep the owner and mode of an existing file."""
-    target = Path(os.path.realpath(path))
     with write_errors(path):
-        if not target.exists():
-            target.write_bytes(content)
-            return
-        previous, attributes = target.read_bytes(), target.stat()
-        target.open("r+b").close()  # renaming would also replace a read-only file
+        target = resolve(path)
         try:
-            with replacing(target) as stream:
-                os.fchown(stream.fileno(), attributes.st_uid, attributes.st_gid)
+            # Opened for writing, because renaming would also replace a read-only file.
+            with open(target, "r+b", opener=open_file) as old:
+                previous, attributes = old.read(), os.fstat(old.fileno())
+        except FileNotFoundError:
+            with replacing(target, mode=0o666) as stream:
+                stream.write(content)
+            return
+        try:
+            with replacing(target, owner=Owner(attributes.st_uid, attributes.st_gid)) as stream:
                 os.fchmod(stream.fileno(), stat.S_IMODE(attributes.st_mode))
                 stream.write(content)
-        except ClusterError:
+        except OSError:
             # A file that is mounted into a container, or that another account owns, can only be rewritten.
             _rewrite(target, content, previous)
 
@@ -89,7 +55,7 @@ def _rewrite(path: Path, content: bytes, previous: bytes) -> None:
     """Overwrite a file without freeing its blocks first, so that a full disk has room for `previous`."""
 
     def write(data: bytes) -> None:
-        with path.open("r+b") as stream:
+        with open(path, "r+b", opener=open_file) as stream:
             stream.write(data)
             stream.truncate()
 

@@ -6,7 +6,6 @@ group stores a copy. All requests are idempotent, so an interrupted operation ca
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -106,10 +105,7 @@ def _ensure_key_file(config: ClusterConfig, warn: Callable[[str], None]) -> Path
             "plugin secrets are encrypted with the cluster secret, and this cluster runs without one. Run "
             "`cs-cluster keygen`, stop all nodes, copy cluster.secret to every machine and start them again"
         )
-    generate_secret(file)
-    if os.geteuid() == 0:  # the account that runs the cluster must be able to read it
-        owner = Locations(config).cluster_dir.stat()
-        os.chown(file, owner.st_uid, owner.st_gid)
+    generate_secret(file, Locations(config).owner)
     warn(f"Created {file}, the key for secrets. Keep a copy: backups do not contain it.")
     return file
 

@@ -12,17 +12,16 @@ Invariant: a file changes only the settings that were edited in it (`merge`), so
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
-from connserver import system
 from connserver.config.merge import merge
 from connserver.config.schema import ClusterConfig
 from connserver.config.shared import digest_of, with_shared
+from connserver.util.files import replace_file
 
 FILE: Final = "settings"
 """The file in a node's directory: JSON with `format` 1 and the fields of NodeSettings."""
@@ -143,13 +142,4 @@ def active_config(config: ClusterConfig) -> ClusterConfig:
 def store_settings(folder: Path, settings: NodeSettings) -> None:
     """Replace the node's settings file atomically. Raises OSError."""
     document: dict[str, Any] = {"format": FORMAT, **asdict(settings)}
-    new = folder / f"{FILE}.new"
-    descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    with os.fdopen(descriptor, "w") as file:
-        file.write(json.dumps(document, indent=1) + "\n")
-        file.flush()
-        system.fsync(file.fileno())
-    if os.geteuid() == 0:
-        owner = folder.stat()
-        os.chown(new, owner.st_uid, owner.st_gid)
-    new.replace(folder / FILE)
+    replace_file(folder / FILE, json.dumps(document, indent=1) + "\n")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import stat
+from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,7 @@ from connserver.config.checks import is_one_machine
 from connserver.config.ports import worker_ports
 from connserver.config.schema import ClusterConfig
 from connserver.errors import ConfigError, Fault
+from connserver.util.files import Owner, make_directory, resolve
 
 SOCKET_PATH_BYTES: Final = 100
 """Below the kernel's 108, because ZeroMQ and PostgreSQL append to the path."""
@@ -31,6 +33,16 @@ class Locations:
         self._fallback_dir = fallback_dir
         self._cluster_dir = config.local.state_dir / config.cluster.name
         self._run_dir: Path | None = None
+
+    @property
+    def owner(self) -> Owner:
+        """The account that runs the cluster: this process's or, for root, the owner of the state."""
+        for folder in (self._cluster_dir, self._config.local.state_dir):
+            with suppress(OSError):
+                # The link's owner counts first: a link to root's directory must not lend root's permissions.
+                link = folder.lstat()
+                return Owner.inherited(link if link.st_uid else folder.stat())
+        return Owner.current()
 
     @property
     def cluster_dir(self) -> Path:
@@ -130,11 +142,8 @@ def _ensure_folder(path: Path, mode: int) -> Path:
     """Create a folder with this mode; an existing one keeps its mode."""
     try:
         if not path.is_dir():
-            path.mkdir(parents=True, exist_ok=True)
-            path.chmod(mode)  # the umask would reduce a mode given to mkdir
-            if os.geteuid() == 0:  # a command run as root must not lock out the cluster's account
-                parent = path.parent.stat()
-                os.chown(path, parent.st_uid, parent.st_gid)
+            resolve(path.parent).mkdir(parents=True, exist_ok=True)
+            make_directory(path, mode)
     except OSError as error:
         fault = Fault(
             str(path), 0, f"this folder cannot be created: {error.strerror}; choose another with --state-dir"

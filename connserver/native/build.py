@@ -27,6 +27,7 @@ from msgspec import Struct
 from connserver import system
 from connserver.errors import PluginLoadError
 from connserver.limits import COMPILER_OUTPUT_CHARS, COMPILER_TIMEOUT_S
+from connserver.util.files import replacing
 
 HERE: Final = Path(__file__).parent
 """The folder of connserver.h and connserver.hpp, which plugins include."""
@@ -227,7 +228,8 @@ def _compile(command: list[str], library: Path) -> str:
         with tempfile.TemporaryDirectory(prefix=".build-", dir=library.parent) as folder:
             built = Path(folder) / f"{library.name}.part"
             output = _run([*command, "-o", os.fspath(built)], library)
-            built.replace(library)
+            with replacing(library, mode=0o777) as stream:
+                stream.write(built.read_bytes())
     except OSError as error:
         raise PluginLoadError(f"{library} cannot be built: {error.strerror or error}") from None
     return output

@@ -6,20 +6,18 @@ Invariant: a file appears under its name only when it is complete and verified.
 from __future__ import annotations
 
 import hashlib
-import os
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from connserver import system
 from connserver.errors import ClusterError
+from connserver.util.files import replacing, resolve
 from connserver.util.quantities import megabytes
 
 CHUNK_BYTES: Final = 256 * 1024
 """Small enough that the heartbeats which share a link with a transfer are not delayed."""
-PARTIAL_FILE: Final = ".download"
 
 Offset = Annotated[int, Meta(ge=0, le=1 << 40)]
 
@@ -78,7 +76,7 @@ def download(
     total, done = sum(entry.size for entry in targets.values()), 0
     for target, entry in targets.items():
         if not is_copy(target, entry):
-            target.parent.mkdir(parents=True, exist_ok=True)
+            resolve(target.parent).mkdir(parents=True, exist_ok=True)
             for size in _write(entry, target, fetch):
                 show(f"Copying files: {100 * (done + size) // total}% of {megabytes(total)}")
         done += entry.size
@@ -87,19 +85,11 @@ def download(
 
 def _write(entry: FileEntry, target: Path, fetch: Callable[[FileEntry, int], bytes]) -> Iterator[int]:
     """Write one file, and yield its size after each chunk."""
-    partial, digest = target.with_name(PARTIAL_FILE), hashlib.sha256()
-    partial.unlink(missing_ok=True)
-    descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if entry.is_secret else 0o644)
-    try:
-        with os.fdopen(descriptor, "wb") as stream:
-            while stream.tell() < entry.size and (chunk := fetch(entry, stream.tell())):
-                stream.write(chunk)
-                digest.update(chunk)
-                yield stream.tell()
-            stream.flush()
-            system.fsync(descriptor)
+    digest = hashlib.sha256()
+    with replacing(target, mode=0o600 if entry.is_secret else 0o644) as stream:
+        while stream.tell() < entry.size and (chunk := fetch(entry, stream.tell())):
+            stream.write(chunk)
+            digest.update(chunk)
+            yield stream.tell()
         if digest.hexdigest() != entry.digest:
             raise ClusterError(f"{entry.path} changed while it was copied; run the command again")
-        partial.replace(target)
-    finally:
-        partial.unlink(missing_ok=True)

@@ -28,6 +28,7 @@ from connserver.runtime.process import ProcessOptions
 from connserver.transport import sockets
 from connserver.transport.security import Keyring
 from connserver.transport.sockets import Peer, PeerMonitor, SendResult
+from connserver.util.files import replacing
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
 JOIN_TIMEOUT_S: Final = 5.0
@@ -101,10 +102,8 @@ def update_files(config: ClusterConfig, configuration: Configuration) -> None:
     for name, content in configuration.files.items():
         file = config.local.state_dir / name
         if file.exists() and file.read_bytes() != content:  # absent if this machine supplies its own file
-            new = file.with_suffix(".new")
-            new.touch(mode=0o600)
-            new.write_bytes(content)
-            new.replace(file)
+            with replacing(file, sync=False) as stream:
+                stream.write(content)
 
 
 @contextmanager

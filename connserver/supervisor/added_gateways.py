@@ -17,7 +17,8 @@ from msgspec.structs import asdict
 from connserver import telemetry
 from connserver.config.schema import Endpoint
 from connserver.errors import ClusterError
-from connserver.supervisor.control_file import ControlFile, replace_file
+from connserver.supervisor.control_file import ControlFile
+from connserver.util.files import replace_file
 
 log = telemetry.get_logger(__name__)
 

@@ -19,7 +19,7 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from connserver.config.schema import Endpoint
-from connserver.supervisor.control_file import replace_file
+from connserver.util.files import replace_file
 
 FILE: Final = "console.json"
 IDLE_S: Final = 3_600.0
@@ -49,7 +49,7 @@ def want(folder: Path, listen: str) -> ConsoleRequest:
     request = read_console_request(folder)
     if request is None or request.listen != listen:
         request = ConsoleRequest(listen, secrets.token_hex(32))
-    replace_file(folder / FILE, json.dumps(asdict(request)) + "\n")
+    replace_file(folder / FILE, json.dumps(asdict(request)) + "\n", sync=False)
     return request
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 
@@ -25,14 +24,3 @@ class ControlFile:
         except OSError:
             return None
         return status.st_mtime_ns, status.st_ino
-
-
-def replace_file(file: Path, text: str) -> None:
-    """Replace a file atomically. Only the cluster's account can read it, even if root is the caller."""
-    new = file.with_suffix(f".{os.getpid()}")
-    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as stream:
-        stream.write(text)
-    if os.geteuid() == 0:
-        folder = file.parent.stat()
-        os.chown(new, folder.st_uid, folder.st_gid)
-    new.replace(file)

@@ -24,7 +24,8 @@ from connserver.config.machine import has_moved
 from connserver.config.serialization import from_text, to_text, without_secrets
 from connserver.config.shared import nodes_in, shared_text, with_shared
 from connserver.errors import ClusterError
-from connserver.supervisor.control_file import ControlFile, replace_file
+from connserver.supervisor.control_file import ControlFile
+from connserver.util.files import replace_file
 from connserver.util.text_file import parse_dsn
 
 if TYPE_CHECKING:
@@ -215,7 +216,7 @@ def write_settings(folder: Path, nodes: Mapping[str, ClusterConfig]) -> None:
     """Replace the settings file atomically."""
     texts = {node: to_text(without_secrets(config)) for node, config in nodes.items()}
     document = {"version": release(), "level": KNOWN, "nodes": texts}
-    replace_file(folder / FILE, json.dumps(document, indent=1) + "\n")
+    replace_file(folder / FILE, json.dumps(document, indent=1) + "\n", sync=False)
 
 
 def with_dsn(config: ClusterConfig) -> ClusterConfig:

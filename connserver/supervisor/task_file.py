@@ -18,7 +18,7 @@ from msgspec import Struct, convert, field, to_builtins
 
 from connserver.cluster.messages import OperationRecord
 from connserver.storage.lock import is_locked
-from connserver.supervisor.control_file import replace_file
+from connserver.util.files import replace_file
 
 FILE: Final = "task.json"
 LOCK_FILE: Final = "task.lock"
@@ -43,7 +43,7 @@ class TaskState(Struct):
 def write_task(folder: Path, state: TaskState) -> None:
     """Replace the file. A full disk must not stop a task halfway, so failures are ignored."""
     with contextlib.suppress(OSError):
-        replace_file(folder / FILE, json.dumps(to_builtins(state)) + "\n")
+        replace_file(folder / FILE, json.dumps(to_builtins(state)) + "\n", sync=False)
 
 
 def read_task(folder: Path) -> TaskState | None:

@@ -10,7 +10,6 @@ also cached in files that the processes of this machine share.
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 import threading
 import time
@@ -22,6 +21,7 @@ from msgspec import Struct, field
 
 from connserver.util.addresses import is_host, packed_address
 from connserver.util.backoff import Backoff
+from connserver.util.files import replace_file
 
 CACHED_TIMEOUT_S: Final = 1.0
 """How long a caller waits for a lookup if it can fall back on cached addresses."""
@@ -159,9 +159,7 @@ class Resolver:
     def _write_cache(self, name: str, addresses: Addresses) -> None:
         file = self._file(name)
         if file is not None:
-            new = file.with_name(f".{os.getpid()}-{file.name}"[:255])
-            new.write_text("\n".join(addresses))
-            new.replace(file)
+            replace_file(file, "\n".join(addresses), sync=False)
 
 
 RESOLVER = Resolver()

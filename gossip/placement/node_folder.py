@@ -8,20 +8,18 @@ data.
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import json
 import os
-import shutil
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any
 
-from connserver import system
 from connserver.cluster.feature_levels import KNOWN, LEVEL_FILE, FeatureLevel
 from connserver.cluster.release import release
 from connserver.errors import ClusterError
 from connserver.limits import INCARNATION_LIMIT
+from connserver.util.files import open_file, replacing
 from gossip.placement.placement import Placement, from_rows, id_without_one
 
 INCARNATION_FILE = "incarnation"
@@ -40,7 +38,7 @@ class NodeFolder:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._lock = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._lock = open_file(path / LOCK_FILE, os.O_RDWR | os.O_CREAT)
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -135,26 +133,8 @@ def _write(path: Path, document: dict[str, Any]) -> None:
     """Replace a file atomically. The old one is reused for the next write, which then works on a full
     disk."""
     line = json.dumps(document, separators=(",", ":")).encode()
-    new, old = (path.with_name(path.name + end) for end in (".new", ".old"))
-    descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
+    with replacing(path, spare=True) as file:
         file.write(line + b"\n" + _checksum(line) + b"\n")
-        file.truncate()
-        system.fsync(file.fileno())
-    with contextlib.suppress(OSError):  # no spare file if hard links or space are lacking
-        old.unlink(missing_ok=True)
-        if path.exists():
-            old.hardlink_to(path)
-        else:
-            shutil.copy(new, old)
-    new.replace(path)
-    with contextlib.suppress(FileNotFoundError):
-        old.rename(new)
-    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        system.fsync(folder)
-    finally:
-        os.close(folder)
 
 
 def _read(path: Path) -> dict[str, Any] | None:

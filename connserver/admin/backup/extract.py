@@ -23,10 +23,11 @@ from connserver.admin.backup.attachments import Attachments, open_attachments
 from connserver.admin.backup.restore import open_backup
 from connserver.admin.backup.settings import for_one_machine
 from connserver.admin.operations import Progress
-from connserver.admin.output_files import TEMPORARY_SUFFIX, replacing, write_errors
+from connserver.admin.output_files import write_errors
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config.reading import InvalidValue, absolute
 from connserver.errors import ClusterError
+from connserver.util.files import TEMPORARY_SUFFIX, replacing
 from connserver.util.text_file import decode_text
 
 if TYPE_CHECKING:
@@ -127,7 +128,7 @@ def _create(file: Path, cluster_file: Path, progress: Progress, *, adapt: bool) 
             document["gateway"]["files"] = web
         written = _write_folders(by_folder, base / web, attachments, progress)
     base.mkdir(parents=True, exist_ok=True)
-    with replacing(cluster_file) as stream:
+    with write_errors(cluster_file), replacing(cluster_file) as stream:
         stream.write(tomlkit.dumps(document).encode())
         os.fchmod(stream.fileno(), 0o644)
     progress.say(f"Wrote the settings to {cluster_file}.")

@@ -30,6 +30,7 @@ from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.messages import OperationRecord
 from connserver.errors import ClusterError
+from connserver.util.files import replace_file
 
 if TYPE_CHECKING:
     from connserver.admin.host.supervision import Companion
@@ -154,7 +155,7 @@ def load_new_world(
 
         marker = locations.cluster_dir / MARKER_FILE
         previous_marker = marker.read_text() if marked_file else ""
-        marker.write_text(f"{cluster_id}\n{file}")
+        replace_file(marker, f"{cluster_id}\n{file}")
         try:
             load_as(
                 dsn,
@@ -166,7 +167,7 @@ def load_new_world(
             )
         except BaseException:
             if previous_marker:  # it has the id of a world that may be loaded already
-                marker.write_text(previous_marker)
+                replace_file(marker, previous_marker)
             else:
                 marker.unlink()
             raise

@@ -15,12 +15,13 @@ from typing import IO, TYPE_CHECKING, Final
 from connserver.admin.client import Admin
 from connserver.admin.host.database import database_of_stopped, is_running
 from connserver.admin.operations import Effect, Name, Progress, operation
-from connserver.admin.output_files import has_content, replacing
+from connserver.admin.output_files import has_content, write_errors
 from connserver.admin.polling import until
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.errors import ClusterError
+from connserver.util.files import Owner, replacing
 from connserver.util.quantities import megabytes
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ def write_backup(
     def show_size(written: int) -> None:
         progress.show(f"writing {path.name}: {megabytes(written)}")
 
-    with replacing(path) as stream, ExitStack() as stack:
+    with write_errors(path), replacing(path, owner=Owner.current()) as stream, ExitStack() as stack:
         if is_online:
             dsn = config.storage.dsn or embedded_dsn(locations.storage_dir)
         else:

@@ -28,9 +28,9 @@ from connserver.errors import ClusterError
 from connserver.storage.connection import Bounds, connect, describe_dsn
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.relocation import relocate
-from connserver.supervisor.control_file import replace_file
 from connserver.supervisor.node_settings import read_settings, with_dsn
 from connserver.supervisor.task_file import running_task
+from connserver.util.files import replace_file
 from connserver.util.text_file import decode_text, encode_like
 
 KIND: Final = "relocate"
@@ -81,7 +81,7 @@ def move_archive(admin: Admin, *, dsn: str, dsn_file: Path | None, progress: Pro
                 f"the archive is moving to {describe_dsn(admin.config.storage.dsn)}; name that database"
             )
         with write_errors(dsn_file):
-            replace_file(dsn_file, f"{dsn}\n")
+            replace_file(dsn_file, f"{dsn}\n", owner=admin.locations.owner)
     first = OperationRecord(KIND, "archive", 1, 2, COPYING)
     run_detached(admin, first, move_task, [str(dsn_file.absolute())], progress=progress)
 

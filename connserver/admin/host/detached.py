@@ -20,6 +20,7 @@ from connserver.cluster.admin_api.base import AdminRecord, to_document
 from connserver.cluster.messages import ProcessRecord
 from connserver.errors import ClusterError
 from connserver.runtime import hangup
+from connserver.util.files import open_appending
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
@@ -97,7 +98,7 @@ def _launch(
     command = [sys.executable, "-P", "-m", PROGRAM, "up", str(config.file)]
     command += ["--state-dir", str(config.local.state_dir), "--report-fd", str(write_end)]
     command += ["--node", config.local.node] if config.local.node else []
-    with log.open("ab") as stream, hangup.held():
+    with open_appending(log) as stream, hangup.held():
         process = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,

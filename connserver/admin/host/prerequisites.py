@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, ConfigError, Fault, StorageError
 from connserver.runtime.free_space import device_of, disk_full_problem
+from connserver.util.files import replace_file
 
 SPARE_CONNECTIONS: Final = 4
 """Connections for workers that load their groups, and for operators."""
@@ -166,7 +167,7 @@ def full_disks(config: ClusterConfig) -> str:
 def remember_file(config: ClusterConfig, folder: Path) -> None:
     """Record which cluster.toml runs the world in this folder, for `other_game`."""
     with suppress(OSError):  # the disk can be full; this is only for a message
-        (folder / LAST_FILE).write_text(str(config.file.absolute()))
+        replace_file(folder / LAST_FILE, str(config.file.absolute()), sync=False)
 
 
 def storage_problem(config: ClusterConfig) -> Finding:

@@ -34,6 +34,7 @@ from connserver.supervisor.task_file import (
     running_task,
     write_task,
 )
+from connserver.util.files import open_appending, open_file
 
 LOCK_TIMEOUT_S: Final = 0.5
 """Readers hold the lock for an instant to test it, which must not count as another task."""
@@ -98,10 +99,7 @@ class HostTask:
 
 
 def _take_lock(folder: Path) -> int:
-    descriptor = os.open(folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
-    if os.geteuid() == 0:  # the supervisor of a service runs as the folder's owner, and must test the lock
-        owner = folder.stat()
-        os.fchown(descriptor, owner.st_uid, owner.st_gid)
+    descriptor = open_file(folder / LOCK_FILE, os.O_RDWR | os.O_CREAT)
 
     def try_lock() -> bool:
         try:
@@ -122,7 +120,7 @@ def _take_lock(folder: Path) -> int:
 def cancel_task(folder: Path, timeout_s: float) -> None:
     """End the running task at its next checkpoint. Raises ClusterError if it has not ended in time."""
     try:
-        os.close(os.open(folder / CANCEL_FILE, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600))
+        open_appending(folder / CANCEL_FILE).close()
     except OSError as error:
         raise ClusterError(
             f"cannot create {folder / CANCEL_FILE} ({error.strerror}); run this command again when the "
@@ -147,7 +145,7 @@ def run_detached(
     lock = HostTask(folder, first).lock
     words = [str(lock), work.__module__, work.__name__, str(admin.config.file), str(local.state_dir)]
     try:
-        with admin.locations.log_file("supervisor").open("ab") as log:
+        with open_appending(admin.locations.log_file("supervisor")) as log:
             process = subprocess.Popen(
                 [
                     sys.executable,

@@ -6,11 +6,9 @@ machine fails, repeating the command finishes it.
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from connserver.admin.client import Admin
@@ -75,8 +73,7 @@ def open_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
     task.step(2, f"restarting {first.name} to listen on {host}")
     secret_file = find_secret_file(file)
     if not secret_file.exists() and not active.cluster.insecure_network:
-        generate_secret(secret_file)
-        _give_to_cluster(admin, secret_file)
+        generate_secret(secret_file, admin.locations.owner)
     with admin.on_node(first.name) as own:  # the others are about to stop
         nodes = NodeList(own, load_config)
         nodes.apply(nodes.plan_address(host), task.say)
@@ -94,12 +91,6 @@ def _drain_others(admin: Admin, load_config: ConfigLoader, progress: Progress) -
 
     with admin.on_node(first.name) as own:
         follow(own, lambda operation: operation.kind == "move", progress.say, is_done=is_drained)
-
-
-def _give_to_cluster(admin: Admin, file: Path) -> None:
-    if os.geteuid() == 0:
-        owner = admin.locations.cluster_dir.stat()
-        os.chown(file, owner.st_uid, owner.st_gid)
 
 
 def _only_address() -> str:

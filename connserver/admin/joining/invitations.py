@@ -6,7 +6,6 @@ hash of its own random claim, which is atomic, and only that claim finds the fil
 
 from __future__ import annotations
 
-import os
 import secrets
 import time
 from contextlib import suppress
@@ -19,8 +18,8 @@ import msgspec
 from connserver.admin.cluster_secret import generate_secret
 from connserver.admin.joining.token import SECRET_BYTES, Token
 from connserver.errors import ClusterError
-from connserver.supervisor.control_file import replace_file
 from connserver.transport.security import KeyPair, key_pair, read_secrets
+from connserver.util.files import make_directory, replace_file
 
 FOLDER: Final = "invitations.d"
 """In the cluster's state directory. The dot keeps it apart from the names of nodes."""
@@ -45,12 +44,8 @@ class Invitations:
         """Return the server's keys, which are created at the first call."""
         file = self.folder / KEY_FILE
         if not file.exists():
-            self.folder.mkdir(mode=0o700, exist_ok=True)
+            make_directory(self.folder, 0o700)
             generate_secret(file)
-            if os.geteuid() == 0:  # the account that runs the cluster must be able to invite, too
-                owner = self.folder.parent.stat()
-                for path in (self.folder, file):
-                    os.chown(path, owner.st_uid, owner.st_gid)
         return key_pair(read_secrets(file)[0])
 
     def create(self, invitation: Invitation) -> Token:

@@ -45,9 +45,9 @@ from connserver.config.load import host_state_dir
 from connserver.errors import ClusterError, ConfigError, StorageError
 from connserver.protocol.records import pack_record
 from connserver.runtime.file_transfer import Chunk, FileEntry, download, is_copy, target_of
-from connserver.supervisor.control_file import replace_file
 from connserver.transport import sockets
 from connserver.transport.requests import NoReply, Requester
+from connserver.util.files import replace_file
 from connserver.util.quantities import counted
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 from connserver.util.text_file import decode_text

@@ -23,6 +23,7 @@ from connserver.config import ClusterConfig, Endpoint, Locations, Overrides, loa
 from connserver.errors import ClusterError
 from connserver.transport import sockets
 from connserver.transport.requests import reply_to
+from connserver.util.files import open_appending
 
 POLL_MS: Final = 1_000
 READY: Final = "ready"
@@ -33,7 +34,7 @@ def start_server(config: ClusterConfig, node: str, endpoint: Endpoint) -> None:
     """Make sure that a server listens on this endpoint. Raises ClusterError."""
     log = Locations(config).log_file(PROCESS)
     arguments = [str(config.file), str(config.local.state_dir), node, str(endpoint)]
-    with log.open("ab") as stream:
+    with open_appending(log) as stream:
         process = subprocess.Popen(
             [sys.executable, "-P", "-m", "connserver.admin.joining.server", *arguments],
             stdin=subprocess.DEVNULL,
@@ -64,7 +65,7 @@ def main(file: str, state_dir: str, node: str, address: str) -> None:
     # Counted again after the lock is released: an invitation may have been created while this server was
     # closing, and the server that was started for it has found the lock taken.
     while not is_reported or invitations.count():
-        with (invitations.folder / f"{endpoint.port}.lock").open("a") as lock:
+        with open_appending(invitations.folder / f"{endpoint.port}.lock") as lock:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:

@@ -12,13 +12,14 @@ import pytest
 from click.testing import CliRunner
 
 from connserver.admin.host import service
-from connserver.admin.output_files import replacing, save
+from connserver.admin.output_files import save, write_errors
 from connserver.cli import gateway, group
 from connserver.cli.find import load
 from connserver.cli.new import write_folder
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.native.build import build_plugin
 from connserver.supervisor.added_gateways import read_added
+from connserver.util.files import replacing
 from tests.support.admin import FakeAdmin
 from tests.support.status import cluster_status, process_status
 
@@ -26,7 +27,11 @@ from tests.support.status import cluster_status, process_status
 def test_a_replacement_is_private_while_it_is_written_and_gone_if_that_fails(tmp_path: Path) -> None:
     file = tmp_path / "world.backup"
     file.write_text("old")
-    with pytest.raises(ClusterError, match=r"world\.backup cannot be written"), replacing(file) as stream:
+    with (
+        pytest.raises(ClusterError, match=r"world\.backup cannot be written"),
+        write_errors(file),
+        replacing(file) as stream,
+    ):
         stream.write(b"new")
         assert os.fstat(stream.fileno()).st_mode & 0o777 == 0o600
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -35,7 +40,7 @@ def test_a_replacement_is_private_while_it_is_written_and_gone_if_that_fails(tmp
 
 def test_temporary_files_of_killed_commands_are_removed_and_those_in_use_are_not(tmp_path: Path) -> None:
     file = tmp_path / "[a].backup"
-    (tmp_path / ".[a].backup.x1y2z3.unfinished").write_text("abandoned")
+    (tmp_path / ".[a].backup.0.unfinished").write_text("abandoned")
     with replacing(file) as slow:
         slow.write(b"slow")
         slow.flush()
@@ -53,7 +58,7 @@ def test_saving_keeps_links_and_the_mode(
     file.chmod(0o640)
     link.symlink_to(file)
     if is_mounted:
-        monkeypatch.setattr(Path, "replace", Mock(side_effect=OSError(errno.EBUSY, "Device busy")))
+        monkeypatch.setattr(os, "replace", Mock(side_effect=OSError(errno.EBUSY, "Device busy")))
     save(link, b"new")
     assert link.is_symlink() and file.read_text() == "new" and file.stat().st_mode & 0o777 == 0o640
     assert {*tmp_path.iterdir()} == {file, link}

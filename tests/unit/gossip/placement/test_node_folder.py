@@ -94,18 +94,19 @@ def test_everything_is_synced_before_and_after_the_rename(
     folder: NodeFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     done: list[str] = []
-    sync, rename = os.fsync, Path.replace
+    sync, rename = os.fsync, os.replace
 
     def note_sync(descriptor: int) -> None:
         done.append("sync " + Path(f"/proc/self/fd/{descriptor}").readlink().name)
         sync(descriptor)
 
-    def note_rename(path: Path, target: Path) -> Path:
-        done.append(f"rename {path.name}")
-        return rename(path, target)
+    def note_rename(name: str, target: str, **directories: int) -> None:
+        if target == "incarnation":
+            done.append(f"rename {name}")
+        rename(name, target, **directories)
 
     monkeypatch.setattr(os, "fsync", note_sync)
-    monkeypatch.setattr(Path, "replace", note_rename)
+    monkeypatch.setattr(os, "replace", note_rename)
     folder.keep_incarnation(3)
     assert done == ["sync incarnation.new", "rename incarnation.new", f"sync {folder.path.name}"]
 
