@@ -79,10 +79,10 @@ def driver(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """One node with two gateways, one of which can be killed, and with the world of the README."""
-    world = tmp_path_factory.mktemp("game") / "world"
-    scaffold(Game(name="world", gateway_port=9000), world, "plain")
-    plugins = [HERE / "counter", world / "plugin"]
+    """One node with two gateways, one of which can be killed, and with the game of the README."""
+    game = tmp_path_factory.mktemp("game") / "park"
+    scaffold(Game(name="park", gateway_port=9000), game, "plain")
+    plugins = [HERE / "counter", game / "plugin"]
     with new_cluster(nodes=1, gateways=2, groups=GROUPS, plugins=plugins) as made:
         made.up()
         wait_for("a call to be carried out", made.serves)

@@ -60,10 +60,10 @@ in_chromium = [
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """For the scenarios, and for the world of the README."""
-    world = tmp_path_factory.mktemp("game") / "world"
-    scaffold(Game(name="world", gateway_port=9000), world, "plain")
-    plugins = [HERE / "counter", world / "plugin"]
+    """For the scenarios, and for the game of the README."""
+    game = tmp_path_factory.mktemp("game") / "park"
+    scaffold(Game(name="park", gateway_port=9000), game, "plain")
+    plugins = [HERE / "counter", game / "plugin"]
     with new_cluster(nodes=1, gateways=2, groups=GROUPS, plugins=plugins) as started:
         started.up()
         wait_for("a call to succeed", started.serves)

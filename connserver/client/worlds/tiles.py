@@ -39,7 +39,7 @@ class WorldMap:
 
     * `name`, `instance`: the names of the map and of its instance, which is "" for the shared copy.
     * `width`, `height`: the size in tiles.
-    * `tile_size`, `layers`, `tilesets`, `digest`: as in [What clients get](../maps.md#what-clients-get).
+    * `tile_size`, `layers`, `tilesets`, `digest`: as in [Map data](protocol.md#map-data).
 
     Example:
 

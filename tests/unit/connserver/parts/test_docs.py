@@ -113,7 +113,7 @@ def test_guild_members_return_to_their_channel_and_its_lines() -> None:
 def test_the_examples_for_seasons() -> None:
     names: dict[str, Any] = {}
     exec(GAME, names)
-    for code in python_blocks("seasons.md"):
+    for code in python_blocks("seasons.md") + python_blocks("reference/seasons.md"):
         exec(code, names)
     world = TestWorld([names["plugin"]], now=MONDAY)
     ann, bob = world.login("ann"), world.login("bob")
@@ -126,6 +126,8 @@ def test_the_examples_for_seasons() -> None:
     assert ann.events()[-1]["text"] == "Happy hour!"
     world.advance(3 * 86_400)
     assert [world.fields(client)["gold"] for client in (ann, bob)] == [10 + 50, 10 + 100]
+    ann.call("gold.boast")
+    assert ann.call("best.top")["rows"] == [{"place": 1, "name": "ann", "score": 60}]
     assert world.login("ann").call("week.top", previous=True)["players"] == 2
     assert world.fields(ann)["gold"] == 10 + 50 + 10, "she has missed six days"
     admin = world.login("dot", roles=["admin"])

@@ -144,7 +144,7 @@ def test_random_text_is_cleaned_and_masked_consistently() -> None:
 
 
 def test_the_table_in_the_documentation_is_true() -> None:
-    page = (DOCS / "chat.md").read_text(encoding="utf-8")
+    page = (DOCS / "reference/chat.md").read_text(encoding="utf-8")
     rows = re.findall(r"^\| `(\*?dolt\*?|bilge rat)` \|(.*)\|(.*)\|$", page, flags=re.MULTILINE)
     assert len(rows) == 4
     for entry, matching, others in rows:

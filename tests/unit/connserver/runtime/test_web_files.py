@@ -28,6 +28,7 @@ from connserver.runtime.web_files.content import CHUNK_BYTES, SMALL_BYTES
 from connserver.runtime.web_files.problems import files_problem
 from connserver.runtime.web_files.site import FileRequest, FileResponse, Site
 from connserver.runtime.web_files.variants import SlowWork
+from tests.support.docs import DOCS
 
 BROWSER = "gzip, deflate, br, zstd"
 CODE = b"let gems = 0;\n" * 30_000
@@ -379,8 +380,8 @@ def test_invalid_settings_are_refused(tmp_path: Path, lines: str, message: str) 
 
 
 def test_the_documented_settings_are_shared_but_do_not_outdate_joined_gateways(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[4] / "docs/web-files.md").read_text()
-    blocks = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
+    pages = (DOCS / "web-files.md").read_text() + (DOCS / "reference/web-files.md").read_text()
+    blocks = re.findall(r"```toml\n(.*?)```", pages, re.DOTALL)
     plain = configure(tmp_path, "")
     assert blocks and "gateway" not in json.loads(shared_text(plain))
     for block in blocks:

@@ -17,7 +17,7 @@ from connserver.world.maps import TileMap
 from partition.callbacks.loader import load_manifest
 from partition.versions.staging import StagingFolder
 from tests.clients import slide_vectors
-from tests.support.docs import DOCS
+from tests.support.docs import python_blocks
 
 
 def test_the_libraries_are_imported_with_the_first_map() -> None:
@@ -78,7 +78,8 @@ def test_a_map_is_deployed_with_its_plugin(tmp_path: Path) -> None:
 
 
 def test_the_manual_is_right_and_specifies_sliding() -> None:
-    example, _, specification = re.findall(r"```python\n(.*?)```", (DOCS / "maps.md").read_text(), re.DOTALL)
+    example, _ = python_blocks("maps.md")
+    (specification,) = python_blocks("reference/netcode.md")
     names: dict = {}
     exec(example + specification, names)
     vectors = json.loads(slide_vectors.FILE.read_text())
