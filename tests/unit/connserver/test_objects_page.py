@@ -1,0 +1,41 @@
+"""docs/objects.md: its Python code does what the page says."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from connserver.testing import TestWorld
+from tests.support.docs import python_blocks
+
+
+@pytest.fixture
+def world() -> TestWorld:
+    names: dict[str, Any] = {"__name__": __name__}
+    exec(compile("\n".join(python_blocks("objects.md")), "objects.md", "exec", dont_inherit=True), names)
+    return TestWorld([names["plugin"]])
+
+
+def test_the_shop_sells_what_a_player_can_afford(world: TestWorld) -> None:
+    ann = world.login("ann")
+    codes = [ann.call("shop.buy", item=item).get("code") for item in ("sword", "sword", "moon")]
+    assert codes == [None, "too_poor", "no_item"]
+    assert ann.shared() == {"gold": 20, "bag": {"sword": 1}}
+
+
+def test_a_crop_is_harvested_once_it_is_ripe(world: TestWorld) -> None:
+    ann = world.login("ann")
+    ann.call("shop.buy", item="seed")
+    assert [ann.call("farm.sow").get("code") for _ in range(2)] == [None, "no_seed"]
+    for seconds, gold in ((3599, 90), (2, 115), (1, 115)):
+        world.advance(seconds)
+        ann.call("farm.harvest")
+        assert ann.shared()["gold"] == gold
+
+
+def test_players_donate_to_one_guild(world: TestWorld) -> None:
+    ann = world.login("ann")
+    bob = world.login("bob", apart_from=ann)
+    assert [client.call("guild.donate", guild="red", gold=60)["result"] for client in (ann, bob)] == [60, 120]
+    assert ann.call("guild.donate", guild="red", gold=60)["code"] == "bad_amount"
