@@ -1,8 +1,8 @@
 """Messages between two processes on one machine, over Unix stream sockets.
 
 Used between gossip processes, workers and gateways. ZeroMQ would wake three more threads per message and cost
-two to three times as much (`scripts/bench/hops.py`). Messages arrive whole and in order until the connection
-ends. How much a peer can leave unread is limited.
+two to three times as much. Messages arrive whole and in order until the connection ends. How much a peer can
+leave unread is limited.
 
 Format: the length of a message in four bytes, little-endian, then the message. The first message is the name
 of the process that has connected.

@@ -4,7 +4,7 @@ Fields are plain instance attributes, and a draft has a shallow copy of them fro
 is enough for values that cannot change in place. Lists and maps are reached through a `ContainerField`, which
 tells the draft that they are used; they are compared with their baselines (`partition.objects.baselines`).
 
-`scripts/bench/objects.py` compares the costs of this and other ways to detect changes.
+Invariant: the cost of an update is proportional to the change, not to the size of the object.
 """
 
 from __future__ import annotations

@@ -97,12 +97,12 @@ class Counts:
     to_self: list[float] = field(default_factory=list)
     reports: set[str] = field(default_factory=set)
 
-    def thoughts_per_s(self, since: float) -> float:
+    def think_calls_per_s(self, since: float) -> float:
         """Return how often all monsters have thought, from the replies to `Bots.count` since a Unix time."""
         by_worker: dict[float, list[tuple[float, float]]] = {}
-        for worker, at, thoughts in (map(float, report.split()) for report in self.reports if report):
+        for worker, at, think_calls in (map(float, report.split()) for report in self.reports if report):
             if at >= since:
-                by_worker.setdefault(worker, []).append((at, thoughts))
+                by_worker.setdefault(worker, []).append((at, think_calls))
         spans = [(min(reports), max(reports)) for reports in by_worker.values()]
         return sum((last[1] - first[1]) / (last[0] - first[0]) for first, last in spans if last[0] > first[0])
 

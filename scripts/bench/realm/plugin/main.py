@@ -51,7 +51,7 @@ class Hero(Avatar):
     @method("realm.count", fast=True)
     def count(self, ctx: Context) -> None:
         """Report how often this worker's monsters have thought, which shows whether they keep up."""
-        self.report = f"{os.getpid()} {ctx.now} {in_this_worker['thoughts']}"
+        self.report = f"{os.getpid()} {ctx.now} {in_this_worker['think_calls']}"
 
     @method("realm.act", fast=True, rate_hz=5)
     def act(self, ctx: Context) -> None:
@@ -79,7 +79,7 @@ class Monster(Entity):
 
     def think(self, ctx: Context) -> float:
         """Wander, chase or hit, once a second."""
-        in_this_worker["thoughts"] += 1
+        in_this_worker["think_calls"] += 1
         hero = self.nearest(Hero, REACH)
         if hero is None:
             self.wander(4, speed=1)
