@@ -3,6 +3,8 @@
 The guard watches the process rather than the source of its state, so it covers the archive, the primary, the
 plugins' indexes and the replay of the log alike. It acts before an allocation fails: libpq would report that
 as a database error, other C libraries abort, and the OOM killer may choose a worker that is serving.
+
+Invariant: it gives up on a measurement or a lower bound, never on an estimate alone.
 """
 
 from __future__ import annotations

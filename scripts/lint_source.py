@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 
 from connserver.console.operations import OPERATIONS
+from scripts.reference_tables import generated_pages
 from tests.compatibility.external_names import COLLECTORS, missing, recorded
 from tests.support.docs import DOCS, anchor_of, anchors
 from tests.support.source_tree import ROOT, source_files, syntax_tree
@@ -144,6 +145,12 @@ def dead_manual_references() -> Iterator[str]:
                 yield f"{name}: the manual has no such page or heading: {match[0]}"
 
 
+def outdated_tables() -> Iterator[str]:
+    for page, text in generated_pages():
+        if page.read_text(encoding="utf-8") != text:
+            yield f"{page.relative_to(ROOT)} is out of date; run .venv/bin/python scripts/reference_tables.py"
+
+
 if __name__ == "__main__":
     gc.disable()  # the syntax trees live until the end, and scanning them would take most of the time
     checks = (
@@ -154,5 +161,6 @@ if __name__ == "__main__":
         removed_names,
         unknown_operations,
         dead_manual_references,
+        outdated_tables,
     )
     sys.exit("\n".join(problem for check in checks for problem in check()) or None)

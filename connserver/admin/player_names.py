@@ -2,6 +2,8 @@
 
 Display names are not unique, and a player can take any name that another one is known by. A chosen name
 therefore identifies a player only if nobody else has it, as a name of either sort.
+
+Invariant: operations that change a user accept no display names; the command line resolves them first.
 """
 
 from __future__ import annotations

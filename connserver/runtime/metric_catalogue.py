@@ -92,7 +92,7 @@ METRICS: Final[dict[str, Metric]] = {
         "gauge", "Committed entries that the replica of this node does not have.", ("group",)
     ),
     "connserver_takeovers_total": Metric("counter", "Times that this node became primary of a group."),
-    "connserver_handoffs_total": Metric("counter", "Times that this node handed a group over in order."),
+    "connserver_handoffs_total": Metric("counter", "Times that this node handed a group over gracefully."),
     "connserver_log_bytes": Metric("gauge", "Size of the entries in the node's log."),
     "connserver_log_limit_bytes": Metric("gauge", "Size at which the log accepts no more (`wal_max_bytes`)."),
     "connserver_alerts": Metric(

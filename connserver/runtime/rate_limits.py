@@ -2,6 +2,8 @@
 
 They are leaky buckets in their virtual scheduling form (ITU-T I.371): for each key one number is kept, the
 time at which its bucket is empty again. They are kept only in memory. Times are in seconds.
+
+Invariant: only empty buckets are dropped, so a flood of keys resets no limit.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ that file, while the shared settings are in each node's directory (`connserver.c
 node restarts with both when its gossip process reports that its turn in the rolling restart has come.
 
 Invariant: the file never contains a DSN read from `dsn_file`, which may include a password.
+
+A node never leaves the loopback address without a cluster secret, unless `insecure_network` is set.
 """
 
 from __future__ import annotations

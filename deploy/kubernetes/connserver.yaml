@@ -98,7 +98,7 @@ spec:
   replicas: 3                    # must equal the number of [[nodes]]
   podManagementPolicy: Parallel  # a new cluster starts only when all its nodes are running
   updateStrategy:
-    type: OnDelete               # to upgrade, delete one pod at a time; see docs/servers.md
+    type: OnDelete               # to upgrade, delete one pod at a time; see docs/upgrades.md
   selector:
     matchLabels:
       app: connserver

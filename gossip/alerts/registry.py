@@ -67,7 +67,7 @@ SEVERITIES: Final[dict[AlertName, str]] = {
     **dict.fromkeys(get_args(CriticalAlertName), CRITICAL),
     **dict.fromkeys(get_args(WarningAlertName), WARNING),
 }
-"""All alerts by name. The table in docs/operations.md says what to do about each."""
+"""All alerts by name. docs/reference/alerts.md says what to do about each."""
 
 AFTER_S: Final[dict[AlertName, float]] = {
     "node-stopped": 600.0,

@@ -1,4 +1,7 @@
-"""The input and the output of the functions that describe operations. No I/O."""
+"""The input and the output of the functions that describe operations. No I/O.
+
+Invariant: a step follows from replicated state and its action is idempotent, so any node can continue it.
+"""
 
 from __future__ import annotations
 

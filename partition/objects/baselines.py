@@ -5,6 +5,8 @@ what differs is checked. A rollback unpacks the baseline, so nothing has to be c
 
 Invariant: after `compare` and after `restore`, only the object refers to the lists and maps in the field.
 Whatever a plugin may still hold has been replaced by a copy.
+
+Code that replaces a field outside a transaction must drop that field's baseline.
 """
 
 from __future__ import annotations

@@ -6,4 +6,7 @@ the plugins' code. Workers and archivers take no part, so they are neither slowe
 
 Start with `refresh`. `declared_kinds` loads the plugins, `definitions` maps their kinds to columns and their
 objects to rows, `names` chooses identifiers, and `in_flight` finds the calls that are between two groups.
+
+Invariant: a snapshot is decoded by the plugins stored in it. Nothing that writes the archive knows of the
+views.
 """

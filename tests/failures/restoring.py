@@ -1,4 +1,4 @@
-"""Backs up a test cluster and starts another one from the file, as described in docs/operations.md."""
+"""Backs up a test cluster and starts another one from the file, as described in docs/backups.md."""
 
 from __future__ import annotations
 

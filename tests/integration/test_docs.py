@@ -45,7 +45,8 @@ def test_the_commands_of_the_readme_work() -> None:
 
 def test_the_commands_for_the_demo_cluster_work() -> None:
     """The first page starts the cluster, and the last one stops it."""
-    run_pages("docs/demo-cluster.md", "docs/plugins.md", "docs/undo.md", "docs/operations.md")
+    pages = ("demo-cluster", "plugins", "undo", "monitoring", "backups", "operations")
+    run_pages(*(f"docs/{page}.md" for page in pages))
 
 
 @pytest.mark.parametrize("page", ["tutorial.md", "http.md"])

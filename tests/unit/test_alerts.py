@@ -13,9 +13,8 @@ ROOT = Path(__file__).parents[2]
 
 
 def test_the_table_of_the_docs_has_all_alerts() -> None:
-    page = (ROOT / "docs" / "operations.md").read_text()
-    table = page.partition("| Alert | Condition | What to do |\n")[2].partition("\n\n")[0]
-    assert sorted(re.findall(r"^\| `([a-z-]+)` \|", table, re.MULTILINE)) == sorted(SEVERITIES)
+    page = (ROOT / "docs/reference/alerts.md").read_text()
+    assert sorted(re.findall(r"^\| `([a-z-]+)` \|", page, re.MULTILINE)) == sorted(SEVERITIES)
 
 
 def test_there_is_a_rule_for_whatever_an_alert_can_be_about() -> None:

@@ -34,7 +34,8 @@ def test_every_page_is_within_two_clicks_of_the_readme() -> None:
 
 
 def test_the_readme_quotes_the_present_figures() -> None:
-    rows = [line.split("|")[1:-1] for line in (ROOT / "docs" / "performance.md").read_text().splitlines()]
+    page = (ROOT / "docs" / "performance.md").read_text()
+    rows = [line.split("|")[1:-1] for line in page.splitlines()]
     cells = {row[0].strip(): [cell.strip() for cell in row[1:]] for row in rows if row}
 
     def pause_ms(killed: str) -> str:
@@ -55,6 +56,7 @@ def test_the_readme_quotes_the_present_figures() -> None:
         f"acknowledged in {write_ms} ms (median)",
         f"killed worker is replaced in {pause_ms('worker')} ms",
         f"killed node in {pause_ms('node')} ms (median)",
+        "world resumes after " + re.findall(r"Failover\W+takes (.+? s),", page)[0],
         f"costs {min(ratios)} to {max(ratios)} times the CPU time",
     ):
         assert quoted in readme

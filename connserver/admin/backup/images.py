@@ -1,4 +1,8 @@
-"""Decodes the object images in a backup."""
+"""Decodes the object images in a backup.
+
+Invariant: both formats of `bytea` are read. Our own sessions override the server's format, but `pg_dump` does
+not.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """The cluster.toml in a backup, and its adaptation to the machine that restores it. Pure.
 
 The text is generated from the settings rather than copied, because the comments of a file can hold passwords.
+
+Invariant: a cluster.toml that `up --from` writes names no other machine or database.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Files that the configuration names are recognized by device and inode, so neither a link nor another spelling
 on a case-insensitive file system exposes them. Keys and backups can have any name, and are recognized by
 their first bytes.
+
+Invariant: configuration, secrets, backups, state and plugin source are never served.
 """
 
 from __future__ import annotations

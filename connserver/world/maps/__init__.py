@@ -3,6 +3,9 @@
 Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points down. This package can be
 imported without the `world` extra. Only `pathfinding`, `layers` and `tiled` import its libraries, and
 `TileMap` imports those modules when a map is created.
+
+Invariant: a map is immutable and its queries keep no state, so every worker computes the same routes. A route
+never enters a solid tile.
 """
 
 from connserver.world.maps.contents import CHUNK_TILES, MAX_MAP_TILES, Chunk, MapDescription, MapError

@@ -3,6 +3,8 @@
 A *culprit* is a suspect (`suspects.py`) whose source names a sender, its address and a callback instead of
 one request. Only hangs are counted like this: a worker that is killed from outside would otherwise count
 against the most frequent caller.
+
+Invariant: code that hangs is refused for its user, and later for their address, but never for everybody.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ A gateway does not know which object answers a request, so it asks any group. Th
 `on` and `key` functions and, if the object is elsewhere, redirects the gateway to the right group. Like a
 session's request, an HTTP request therefore stays in the gateway until the answering group has committed its
 changes.
+
+Invariant: a request with a token is authenticated before it gets a stored response.
 """
 
 from __future__ import annotations

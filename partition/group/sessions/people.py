@@ -1,4 +1,7 @@
-"""Answers callbacks' queries about users: who is connected, who is in a room, and what they saw."""
+"""Answers callbacks' queries about users: who is connected, who is in a room, and what they saw.
+
+Invariant: client addresses are kept only in memory; gateways report them again after a failover.
+"""
 
 from __future__ import annotations
 

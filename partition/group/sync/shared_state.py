@@ -2,6 +2,8 @@
 
 Changes and newcomers are buffered until the turn's next output. This coalesces simultaneous changes, and
 keeps them in order with everything else that is sent.
+
+Invariant: a connection gets the full state before any change of it, and never the name of a hidden entry.
 """
 
 from __future__ import annotations

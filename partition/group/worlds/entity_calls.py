@@ -3,6 +3,8 @@
 A call goes home, which forwards it to the zone in the `Locator`. If the entity has left, the zone returns the
 call. The handover was sent first on the same ordered stream, so home then forwards it again, or knows that
 the entity is gone. No forwarding address has to expire.
+
+Invariant: a call runs once, or fails because the entity was removed. A continuation follows its entity.
 """
 
 from __future__ import annotations

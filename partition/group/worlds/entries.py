@@ -1,4 +1,8 @@
-"""What a zone knows about one entity, whether its own or a ghost, and about one of its players."""
+"""What a zone knows about one entity, whether its own or a ghost, and about one of its players.
+
+Invariant: a handler sees a neighbor in its own zone exactly as it would see a ghost, so games cannot depend
+on borders.
+"""
 
 from __future__ import annotations
 

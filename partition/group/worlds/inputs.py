@@ -3,6 +3,8 @@
 A zone ignores an input unless it owns the avatar, and the input's number is above the avatar's
 acknowledgement. Clients repeat unacknowledged inputs in the new zone after a crossing, so none is lost there
 or runs twice.
+
+Invariant: an input's acknowledgement is saved and handed over with its effects.
 """
 
 from __future__ import annotations

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import tomllib
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,6 +15,7 @@ from gateway.admission import ConnectionCounts
 from gateway.connection.forwarded import TrustedProxies
 from gateway.connection.framer import ListenerSettings
 from gateway.connection_problems import ConnectionProblems
+from tests.support.docs import DOCS
 from tests.support.gateway_connection import (
     PING,
     REQUEST_FRAME,
@@ -26,7 +26,7 @@ from tests.support.gateway_connection import (
     fake_gateway,
 )
 
-PAGE = (Path(__file__).parents[4] / "docs" / "proxies.md").read_text()
+PAGE = (DOCS / "proxies.md").read_text() + (DOCS / "reference/proxies.md").read_text()
 LIMITS = Limits(connections_per_address=1)
 
 
