@@ -281,7 +281,7 @@ class Entity(Object):
         there.
         """
         tiles, (x, y) = self.tiles, read_route(self.route).position(time)
-        return (x, y) if tiles.is_free(x, y) else tiles.nearest_free(x, y) or landing_point(tiles, None)
+        return (x, y) if tiles.is_free(x, y) else tiles.way_out(x, y) or landing_point(tiles, None)
 
     def _checked_speed(self, speed: float | None) -> float:
         speed = self.speed if speed is None else speed

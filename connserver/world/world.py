@@ -36,6 +36,7 @@ MAX_ZONES: Final = 4_096
 """Per map. Finding the name of a zone takes as many hashes as the map has zones."""
 
 _is_name = re.compile(r"[a-z][a-z0-9_-]{0,23}\Z").match
+_is_map_name = re.compile(r"[a-z0-9][a-z0-9_-]{0,23}\Z").match
 
 
 class World:
@@ -228,12 +229,16 @@ def avatar_id(world: str, user: int) -> ObjectId:
 
 def _check_options(world: WorldDeclaration) -> None:
     source, label = world.source, f"world {world.name}"
-    for name in (world.name, *world.maps):
-        if not isinstance(name, str) or not _is_name(name) or world.name in RESERVED_PREFIXES:
-            source.refuse(
-                f"{name!r} cannot be the name of a world or a map: use at most 24 of a-z, 0-9, '_' and '-', "
-                f"beginning with a letter, and none of {', '.join(sorted(RESERVED_PREFIXES))}"
-            )
+    if not isinstance(world.name, str) or not _is_name(world.name) or world.name in RESERVED_PREFIXES:
+        source.refuse(
+            f"{world.name!r} cannot be the name of a world: use at most 24 of a-z, 0-9, '_' and '-', "
+            f"beginning with a letter, and none of {', '.join(sorted(RESERVED_PREFIXES))}"
+        )
+    if invalid := [repr(name) for name in world.maps if not (isinstance(name, str) and _is_map_name(name))]:
+        source.refuse(
+            f"{label}: {', '.join(invalid)} cannot be the name of a map: use at most 24 of a-z, 0-9, '_' and "
+            "'-', beginning with a letter or a digit"
+        )
     if not world.maps or not all(isinstance(tiles, TileMap) for tiles in world.maps.values()):
         source.refuse(f"{label}: `maps` must be a TileMap, or a dict of them; use TileMap.load(path)")
     _check_range(source, label, "sight", world.sight, 2, 128)

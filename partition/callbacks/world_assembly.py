@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 from zlib import crc32
@@ -16,16 +15,16 @@ from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RoomMethod
 from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.objects import Object
-from connserver.world import Avatar, Entity, MapObject
-from connserver.world.declarations import WorldDeclaration
+from connserver.world import Avatar, Entity
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from partition.callbacks.arguments import read_room_signature
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.room_assembly import refuse_taken
-from partition.callbacks.world_table import EntityKind, SpawnPoint, WorldKind
-from partition.objects.kinds import MISFIT_ERRORS, Kind
+from partition.callbacks.spawn_points import read_spawn_points
+from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.objects.kinds import Kind
 
 HOOKS: Final = ("on_spawn", "think", "on_join", "on_leave", "on_delete")
 """The handlers with the parameters `(self, ctx)` that the server calls."""
@@ -70,7 +69,7 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
         kinds=tuple(kinds),
         avatar=avatar,
         methods=methods,
-        spawn_points={map_name: _spawn_points(declared, map_name, kinds) for map_name in declared.maps},
+        spawn_points=read_spawn_points(declared, kinds),
         row_format=crc32(repr((schema, declared.sight)).encode()),
     )
     table.entities.update({kind.cls: kind for kind in kinds})
@@ -220,33 +219,3 @@ def _read_only_class(cls: type[Entity], kind: Kind, public: tuple[str, ...]) -> 
     return type(
         cls.__name__, (cls,), {**attributes, "__setattr__": refuse_change, "__module__": cls.__module__}
     )
-
-
-def _spawn_points(world: WorldDeclaration, map_name: str, kinds: list[EntityKind]) -> tuple[SpawnPoint, ...]:
-    by_name, tiles = {kind.kind.name: kind for kind in kinds if not kind.is_avatar}, world.maps[map_name]
-    points, counts = [], Counter[str]()
-    for shape in tiles.objects:
-        kind = by_name.get(shape.type)
-        if kind is not None:
-            label = f"world {world.name}, map {map_name}, object {shape.id} ({shape.type})"
-            x, y = shape.center
-            if not (0 <= x < tiles.width and 0 <= y < tiles.height) or tiles.nearest_free(x, y) is None:
-                world.source.refuse(f"{label}: it is outside the map or deep inside a wall; move it")
-            name = f"{shape.type}@{int(x)},{int(y)}"
-            counts[name] += 1
-            name += f"+{counts[name]}" if counts[name] > 1 else ""
-            points.append(SpawnPoint(name, x, y, kind, _spawn_fields(shape, kind, label)))
-    return tuple(sorted(points, key=lambda point: point.x))
-
-
-def _spawn_fields(shape: MapObject, kind: EntityKind, label: str) -> dict[str, Any]:
-    """Return the values that a map object gives to its entity."""
-    offered = {"name": shape.name, **shape.properties} if shape.name else shape.properties
-    fields, source = {}, kind.declared.world.source
-    for name in sorted(offered.keys() & kind.kind.fields.keys() - SERVER_FIELDS):
-        try:
-            fields[name] = kind.kind.fields[name].from_stored(offered[name])
-        except MISFIT_ERRORS as error:
-            source.refuse(f"{label}: its property {name!r} does not fit the field: {error}")
-    require_defaults(kind.kind, source, f"{label} lacks a property", {*fields, *SERVER_FIELDS})
-    return fields

@@ -48,6 +48,8 @@ class SpawnPoint(Struct, frozen=True, eq=False):
     y: float
     kind: EntityKind
     fields: Mapping[str, Any]
+    is_buried: bool
+    """Whether it is deep inside a wall. It then keeps the entity that it has, but spawns no other."""
 
 
 class WorldKind(Struct, frozen=True, kw_only=True, eq=False):

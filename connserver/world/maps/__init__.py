@@ -8,8 +8,24 @@ Invariant: a map is immutable and its queries keep no state, so every worker com
 never enters a solid tile.
 """
 
-from connserver.world.maps.contents import CHUNK_TILES, MAX_MAP_TILES, Chunk, MapDescription, MapError
+from connserver.world.maps.contents import (
+    CHUNK_TILES,
+    MAX_MAP_TILES,
+    Chunk,
+    MapDescription,
+    MapError,
+    MapWarning,
+)
 from connserver.world.maps.objects import MapObject
 from connserver.world.maps.tile_map import TileMap
 
-__all__ = ["CHUNK_TILES", "MAX_MAP_TILES", "Chunk", "MapDescription", "MapError", "MapObject", "TileMap"]
+__all__ = [
+    "CHUNK_TILES",
+    "MAX_MAP_TILES",
+    "Chunk",
+    "MapDescription",
+    "MapError",
+    "MapObject",
+    "MapWarning",
+    "TileMap",
+]

@@ -22,6 +22,10 @@ class MapError(ValueError):
     """A map cannot be created. The message names the file, the problem and the remedy."""
 
 
+class MapWarning(UserWarning):
+    """A map loads, but probably not as its author meant. The message names the remedy."""
+
+
 class Chunk(TypedDict):
     """A square of tiles: a bitmask of solid tiles per row, and the run-length encoded IDs per layer."""
 

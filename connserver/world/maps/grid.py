@@ -11,6 +11,9 @@ WALL_DISTANCE: Final = 0.25
 """How far from a wall the positions that the map chooses are."""
 MAX_SEARCH_TILES: Final = 256
 """The largest `max_distance` of a search."""
+POCKET_TILES: Final = 8
+"""Enclosed free tiles up to this number are a gap between obstacles, and not a room."""
+MAX_POCKETS: Final = 32
 
 
 class Grid:
@@ -18,7 +21,7 @@ class Grid:
 
     __slots__ = ("cells", "height", "width")
 
-    def __init__(self, width: int, height: int, cells: bytes) -> None:
+    def __init__(self, width: int, height: int, cells: bytes | bytearray) -> None:
         self.width = width
         self.height = height
         self.cells = cells
@@ -75,6 +78,29 @@ class Grid:
                     distance = hypot(point[0] - x, point[1] - y)
                     if distance < shortest:
                         nearest, shortest = point, distance
+        return nearest
+
+    def way_out(self, x: float, y: float, max_distance: int) -> tuple[float, float] | None:
+        """Like `nearest_free`, but pass over pockets in which an entity would be trapped, if possible."""
+        nearest = self.nearest_free(x, y, max_distance)
+        if nearest is None or nearest == (x, y):
+            return nearest
+        # Pockets are filled in a copy of the rows within reach.
+        reach = max_distance + POCKET_TILES
+        top, bottom = max(0, floor(y) - reach), min(self.height, floor(y) + reach + 1)
+        cells = bytearray(self.cells[top * self.width : bottom * self.width])
+        rows = Grid(self.width, bottom - top, cells)
+        for _ in range(MAX_POCKETS):
+            if (point := rows.nearest_free(x, y - top, max_distance)) is None:
+                break
+            frontier, size = [(int(point[0]), int(point[1]))], 0
+            while frontier:
+                i, j = frontier.pop()
+                if rows.is_free(i, j):
+                    if (size := size + 1) > POCKET_TILES:
+                        return point[0], point[1] + top
+                    cells[j * self.width + i] = 1
+                    frontier += (i - 1, j), (i + 1, j), (i, j - 1), (i, j + 1)
         return nearest
 
 

@@ -25,7 +25,10 @@ class _Search:
 
     def __init__(self, height: int, width: int) -> None:
         self.is_free = np.zeros((height, width), np.bool_)
-        self.get_path = AStar(self.is_free, diagonal=0).get_path
+        astar = AStar(self.is_free, diagonal=0)
+        if not astar._path_c:  # tcod does not check this allocation, and every search would find nothing
+            raise MemoryError(f"not enough memory to search {width} × {height} tiles for a path")
+        self.get_path = astar.get_path
 
 
 class _Reusable(threading.local):

@@ -11,6 +11,7 @@ import numpy as np
 from connserver.world.maps.contents import MAX_OBJECTS, Contents, MapError, check_size
 from connserver.world.maps.layers import Layer
 from connserver.world.maps.objects import MapObject
+from connserver.world.maps.problems import Problems
 
 
 def read_text(text: str, solid: str, transparent: str, types: Mapping[str, str]) -> Contents:
@@ -18,15 +19,18 @@ def read_text(text: str, solid: str, transparent: str, types: Mapping[str, str])
     rows = textwrap.dedent(text.replace("\r\n", "\n")).strip("\n").split("\n")
     width, height = len(rows[0]), len(rows)
     check_size(width, height)
+    problems = Problems()
     for number, row in enumerate(rows, 1):
         if len(row) != width:
-            raise MapError(
+            problems.add(
                 f"row {number} of the map has {len(row)} characters, but row 1 has {width}; "
                 "make all rows equally long"
             )
     for character in types:
         if len(character) != 1:
-            raise MapError(f"objects has the key {character!r}; use single characters of the map as keys")
+            problems.add(f"objects has the key {character!r}; use single characters of the map as keys")
+    if problems:
+        raise MapError(str(problems))
     ids = np.frombuffer("".join(rows).encode("utf-32-le"), np.dtype("<u4"))
     marked = np.flatnonzero(np.isin(ids, [*map(ord, types)]))
     if marked.size > MAX_OBJECTS:

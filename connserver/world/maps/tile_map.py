@@ -20,6 +20,7 @@ from connserver.world.maps.objects import MapObject, Properties
 from connserver.world.maps.sliding import slide
 
 CACHED_CHUNKS: Final = 256
+WAY_OUT_TILES: Final = 32
 
 
 class TileMap:
@@ -110,6 +111,10 @@ class TileMap:
         """Return the point if it is free, else the nearest one at least 0.25 inside a free tile, or None."""
         return self._solid.nearest_free(x, y, max_distance)
 
+    def way_out(self, x: float, y: float) -> tuple[float, float] | None:
+        """Like `nearest_free` within 32 tiles, but avoid enclosed gaps of up to eight tiles."""
+        return self._solid.way_out(x, y, WAY_OUT_TILES)
+
     def is_clear(self, x0: float, y0: float, x1: float, y1: float) -> bool:
         """Whether the straight line is walkable. Touching the corner of a solid tile blocks it."""
         return self._solid.is_clear(x0, y0, x1, y1)
@@ -124,7 +129,8 @@ class TileMap:
         """Return a smoothed route from start to goal, with all coordinates rounded to 1/100.
 
         Returns None if an end is solid, if the goal is more than `max_distance` (at most 256) away, or if
-        no path exists within that many tiles of the start along each axis.
+        no path exists within that many tiles of the start along each axis. Raises `MemoryError` if the search
+        does not fit in memory.
         """
         return self._pathfinder.find(x0, y0, x1, y1, max_distance)
 

@@ -13,7 +13,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from functools import partial
 from heapq import heapify, heappop, heappush
-from math import inf
+from itertools import islice
+from math import dist, inf
 from typing import Final
 
 from connserver.protocol.ids import partition_of
@@ -27,11 +28,14 @@ from partition.group.messaging.operations import CallObject, ClearZone
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.worlds.layout import is_instance, region_named, world_of, zone_address
 from partition.group.worlds.records import Locator, StoredInstance, Vacancy, record_id
-from partition.group.worlds.zone import Zone
+from partition.group.worlds.zone import COLUMN, Zone
 from partition.group.worlds.zones import ZoneRegistry
 
 SPAWNS_PER_TICK: Final = 64
 """Per zone, so that a player who enters a new zone does not stall the others."""
+
+MAX_RANKED_CELLS: Final = 256
+"""How many cells that no player sees are compared per tick. A zone of the default size has no more."""
 
 RETRY_S: Final = 5.0
 """The pause after a failed spawn, for example because the worker is out of memory."""
@@ -43,12 +47,41 @@ class Population:
     def __init__(self, points: dict[str, SpawnPoint]) -> None:
         self.points = points
         self.due: list[tuple[float, str]] = []
+        self._waiting: dict[int, set[str]] = {}
+        """The points that are due and have not had their turn, by cell."""
 
     def schedule(self, vacancy: Vacancy) -> None:
         """Schedule the respawn of a vacant point, if its kind respawns."""
         point = self.points.get(vacancy.spawn_point)
         if point is not None and point.kind.declared.respawn_s is not None:
             heappush(self.due, (vacancy.since + point.kind.declared.respawn_s, vacancy.spawn_point))
+
+    def take_due(self, zone: Zone, now: float) -> list[str]:
+        """Remove and return the points to fill in this tick: those due that are nearest to an avatar."""
+        points, waiting = self.points, self._waiting
+        while self.due and self.due[0][0] <= now:
+            point = points[name := heappop(self.due)[1]]
+            if not point.is_buried:
+                waiting.setdefault(zone.cell_at(point.x, point.y), set()).add(name)
+        if not waiting:
+            return []
+        avatars = zone.avatar_positions(now) or [(0.0, 0.0)]
+        cells = []
+        for cell in {*(waiting.keys() & zone.watchers.keys()), *islice(waiting, MAX_RANKED_CELLS)}:
+            center = [(index + 0.5) * zone.cell_size for index in divmod(cell, COLUMN)]
+            avatar = min(avatars, key=partial(dist, center))
+            cells.append((dist(center, avatar) - zone.cell_size, cell, avatar))
+        nearest: list[tuple[float, str, int]] = []
+        for min_distance, cell, avatar in sorted(cells):
+            if len(nearest) == SPAWNS_PER_TICK and nearest[-1][0] < min_distance:
+                break
+            ranked = [(dist(avatar, (points[name].x, points[name].y)), name, cell) for name in waiting[cell]]
+            nearest = sorted(nearest + ranked)[:SPAWNS_PER_TICK]
+        for _, name, cell in nearest:
+            waiting[cell].remove(name)
+            if not waiting[cell]:
+                del waiting[cell]
+        return [name for _, name, _ in nearest]
 
 
 class Spawner:
@@ -77,9 +110,8 @@ class Spawner:
     def spawn_due(self, zone: Zone) -> None:
         """Spawn the entities of an awake zone that are due."""
         population = zone.population = zone.population or self._take_census(zone)
-        due, now, names = population.due, self._turn.now, list[str]()
-        while due and due[0][0] <= now and len(names) < SPAWNS_PER_TICK:
-            names.append(heappop(due)[1])
+        now = self._turn.now
+        names = population.take_due(zone, now)
         if not names:
             return
         spawn = partial(_spawn, zone, [(name, population.points[name]) for name in names])
@@ -87,7 +119,7 @@ class Spawner:
         outcome = self._dispatcher.run_for_world(zone.world, "spawn", spawn, partition, SYSTEM_CALLER, now)
         for name in names:
             if outcome.error is not None:
-                heappush(due, (now + RETRY_S, name))
+                heappush(population.due, (now + RETRY_S, name))
             elif (vacancy := _vacancy_id(name)) in self._store:
                 self._objects.delete(vacancy, Vacancy.KIND)
         self._outcomes.apply(outcome, SYSTEM_CALLER)

@@ -298,6 +298,11 @@ class Zone:
         found.sort(key=_first)
         return [entry.read_only_copy(self.region.place) for _, entry in found[:limit]]
 
+    def avatar_positions(self, now: float) -> list[tuple[float, float]]:
+        """Return the position of one avatar, which may be a ghost, in each cell that has any."""
+        cells = self._grid_of_class[self.world.avatar.cls].values()
+        return [next(iter(entries.values())).route.position(now) for entries in cells]
+
     def entries_in(self, cells: Iterable[int]) -> list[Entry]:
         """Return the entries in some cells."""
         return [entry for entries in filter(None, map(self.cells.get, cells)) for entry in entries.values()]

@@ -11,14 +11,20 @@ from numpy.typing import NDArray
 
 from connserver.world.maps.contents import MapError
 from connserver.world.maps.objects import MapObject, Point, Properties, row_crossings
+from connserver.world.maps.tiled.pictures import Picture
 from connserver.world.maps.tiled.references import ID_MASK, Tilesets
-from connserver.world.maps.tiled.shapes import rounded_rectangle
+from connserver.world.maps.tiled.schema import Object, Tile
+from connserver.world.maps.tiled.shapes import Outline, rounded_rectangle, tile_box
 
 SOLID_LAYER_NAMES: Final = frozenset({"collision", "collisions", "walls"})
 SOLID_PROPERTIES: Final = ("solid", "collides")
 MAX_DRAWING_STEPS: Final = 5_000_000
 """Bounds the time spent on solid objects to a few seconds. A step is one edge in one row of tiles."""
+CELLS_PER_STEP: Final = 100
 INSET: Final = 1e-6
+
+Cells = NDArray[np.intp]
+"""An array of (row, column)."""
 
 
 def flag(properties: Properties, *names: str) -> bool | None:
@@ -38,11 +44,21 @@ def first_set(*flags: bool | None) -> bool | None:
 class Collision:
     """Collects the solid and opaque tiles. Without `use_properties`, only a layer makes something solid."""
 
-    def __init__(self, width: int, height: int, tilesets: Tilesets, *, use_properties: bool) -> None:
+    def __init__(
+        self, width: int, height: int, tile_size: tuple[int, int], tilesets: Tilesets, *, use_properties: bool
+    ) -> None:
         self.solid: Final = np.zeros((height, width), np.bool_)
         self.opaque: Final = np.zeros((height, width), np.bool_)
         self._use_properties = use_properties
         self._steps = 0
+        self._tile_size = tile_size
+        self._tilesets = tilesets
+        self._fits_grid = all(
+            Picture(tileset, tile, 0, tile_size).on_tile_layer() is None
+            for tileset in tilesets
+            for tile in (Tile(id=0), *tileset.tiles)
+        )
+        self._footprints: dict[tuple[int, Point], Cells] = {}
         self._tiles = {
             gid: (*self._flags(tile.values()), bool(tile.objectgroup and tile.objectgroup.objects))
             for gid, tile in tilesets.tiles.items()
@@ -53,10 +69,15 @@ class Collision:
             properties, "opaque"
         )
 
-    def add_tiles(self, gids: NDArray[np.uint32], solid: bool | None, opaque: bool | None) -> None:
-        """Add a tile layer with its own flags. A tile's flags override them, unless `solid` is False."""
+    def add_tiles(
+        self, gids: NDArray[np.uint32], offset: Point, solid: bool | None, opaque: bool | None
+    ) -> bool:
+        """Add a tile layer with its own flags, and return whether any of it is solid.
+
+        A tile's flags override the layer's, unless `solid` is False. `offset` is in pixels.
+        """
         if solid is False and not opaque:
-            return
+            return False
         default = (bool(solid), bool(first_set(opaque, solid)))
         exceptions: tuple[list[int], list[int]] = [], []
         for gid, (tile_solid, tile_opaque, has_shapes) in self._tiles.items():
@@ -64,30 +85,91 @@ class Collision:
             for index, value in enumerate((is_solid, first_set(tile_opaque, opaque, is_solid))):
                 if value != default[index]:
                     exceptions[index].append(gid)
+        has_solid = False
         for mask, is_default, listed in zip((self.solid, self.opaque), default, exceptions, strict=True):
             if is_default or listed:
                 for top in range(0, len(gids), 256):  # in bands, to keep temporary arrays small
-                    ids = gids[top : top + 256] & ID_MASK
-                    mask[top : top + 256] |= (ids != 0) & np.isin(ids, listed, invert=is_default)
+                    band = gids[top : top + 256]
+                    ids = band & ID_MASK
+                    blocking = (ids != 0) & np.isin(ids, listed, invert=is_default)
+                    has_solid |= mask is self.solid and bool(blocking.any())
+                    if self._fits_grid:
+                        mask[top : top + 256] |= blocking
+                    else:
+                        self._stamp(mask, np.argwhere(blocking) + np.array((top, 0)), band[blocking], offset)
+        return has_solid
 
-    def add_object(self, item: MapObject, solid: bool | None, opaque: bool | None) -> None:
-        """Add an object of a layer with these flags, which the object's properties override."""
+    def _stamp(self, mask: NDArray[np.bool_], cells: Cells, gids: NDArray[np.uint32], offset: Point) -> None:
+        """Mark the footprint of the tile in each of these cells."""
+        order = np.argsort(gids)
+        distinct, starts = np.unique(gids[order], return_index=True)
+        for gid, positions in zip(distinct.tolist(), np.split(cells[order], starts)[1:], strict=True):
+            if (gid, offset) not in self._footprints:
+                self._footprints[gid, offset] = self._footprint(gid, offset)
+            shorter, longer = sorted((self._footprints[gid, offset], positions), key=len)
+            self._spend(len(shorter) * (1 + len(longer) // CELLS_PER_STEP))
+            for row, column in shorter:
+                rows, columns = longer[:, 0] + row, longer[:, 1] + column
+                inside = (rows >= 0) & (rows < mask.shape[0]) & (columns >= 0) & (columns < mask.shape[1])
+                mask[rows[inside], columns[inside]] = True
+
+    def _footprint(self, gid: int, offset: Point) -> Cells:
+        """Return the cells that a tile blocks, relative to the one in which it is painted."""
+        outlines = Picture(*self._tilesets.find(gid), gid, self._tile_size).on_tile_layer()
+        if outlines is None:
+            return np.zeros((1, 2), np.intp)
+        height, width = self.solid.shape
+        cells = [np.zeros((0, 2), np.intp)]
+        for item in self._place(outlines, Object(), offset):
+            for rows, columns in self._cover(item, -height, -width):
+                self._spend((rows.stop - rows.start) * (columns.stop - columns.start))
+                cells.append(np.mgrid[rows, columns].reshape(2, -1).T)
+        return np.concatenate(cells)
+
+    def add_object(
+        self,
+        item: MapObject,
+        source: Object,
+        tilesets: Tilesets,
+        offset: Point,
+        solid: bool | None,
+        opaque: bool | None,
+    ) -> bool:
+        """Add an object that was converted from `source`, and return whether it is solid.
+
+        Its properties override the flags of its layer.
+        """
         own_solid, own_opaque = self._flags(item.properties)
-        solid = solid is not False and bool(first_set(own_solid, solid))
+        solid = solid is not False and first_set(own_solid, solid)
+        picture = Picture(*tilesets.find(source.gid), source.gid, self._tile_size) if source.gid else None
+        # With a class or a name it is a spawn point or an area, and its shapes are a hitbox and not a wall.
+        use_shapes = solid is None and not (item.type or item.name) and bool(picture and picture.shapes())
+        solid = solid or use_shapes
         opaque = first_set(own_opaque, opaque, solid)
         masks = [mask for mask, is_set in ((self.solid, solid), (self.opaque, opaque)) if is_set]
         if not masks or item.shape == "point":
-            return
-        for rows, columns in self._cover(item):
-            for mask in masks:
-                mask[rows, columns] = True
+            return False
+        parts = [item]
+        if picture is not None:
+            box = tile_box(source, picture.tileset, picture.tile)
+            parts = self._place(picture.outlines(box, use_shapes=use_shapes), source, offset)
+        for part in parts:
+            for rows, columns in self._cover(part):
+                for mask in masks:
+                    mask[rows, columns] = True
+        return solid
 
-    def _cover(self, item: MapObject) -> list[tuple[slice, slice]]:
-        """Return the rectangles of tiles that an object blocks."""
+    def _place(self, outlines: list[Outline], source: Object, offset: Point) -> list[MapObject]:
+        self._spend(sum(len(outline.points) for outline in outlines))
+        return [outline.placed_as(source, offset).in_tiles(self._tile_size) for outline in outlines]
+
+    def _cover(self, item: MapObject, first_row: int = 0, first_column: int = 0) -> list[tuple[slice, slice]]:
+        """Return the rectangles of tiles that an object blocks, from this row and column to the map's end."""
+        height, width = self.solid.shape
         if item.shape == "rectangle":
-            rows = _snap(item.y, item.height)
-            self._spend(min(rows.stop - rows.start, len(self.solid)))
-            return [(rows, _snap(item.x, item.width))]
+            rows = _tiles(*_snap(item.y, item.height), first_row, height)
+            self._spend(rows.stop - rows.start)
+            return [(rows, _tiles(*_snap(item.x, item.width), first_column, width))]
         points = item.points
         if item.shape == "ellipse":
             outline = rounded_rectangle(item.width, item.height, item.width / 2, item.height / 2)
@@ -97,14 +179,17 @@ class Collision:
         # A polygon that only touches a tile leaves it free, but a line along a tile border must block.
         inset = INSET if is_closed else 0
         covered = []
-        for row in range(max(0, floor(item.y)), min(len(self.solid), floor(item.y + item.height) + 1)):
+        for row in range(max(first_row, floor(item.y)), min(height, floor(item.y + item.height) + 1)):
             self._spend(len(edges))
             spans = [span for a, b in edges if (span := _clip(a, b, row + inset, row + 1 - INSET))]
             if is_closed:
                 crossings = sorted(row_crossings(points, row + 0.5))
                 spans += zip(crossings[::2], crossings[1::2], strict=True)
             covered += [
-                (slice(row, row + 1), _tiles(floor(left + inset), floor(right - inset) + 1))
+                (
+                    slice(row, row + 1),
+                    _tiles(floor(left + inset), floor(right - inset) + 1, first_column, width),
+                )
                 for left, right in spans
             ]
         return covered
@@ -113,7 +198,7 @@ class Collision:
         self._steps += steps
         if self._steps > MAX_DRAWING_STEPS:
             raise MapError(
-                "its solid objects are too many or too complex; paint them on a tile layer instead"
+                "its solid shapes are too many or too complex; paint them with tiles of the grid's size"
             )
 
 
@@ -128,14 +213,15 @@ def _clip(a: Point, b: Point, top: float, bottom: float) -> tuple[float, float] 
     return min(ax, bx), max(ax, bx)
 
 
-def _snap(start: float, length: float) -> slice:
+def _snap(start: float, length: float) -> tuple[int, int]:
     """Return the tiles whose centers are in a range, or else the tile at the range's center."""
     first, end = ceil(start - 0.5), ceil(start + length - 0.5)
     if first == end:
         first = floor(start + length / 2)
         end = first + 1
-    return _tiles(first, end)
+    return first, end
 
 
-def _tiles(first: int, end: int) -> slice:
-    return slice(max(0, first), max(0, end))
+def _tiles(first: int, end: int, low: int, high: int) -> slice:
+    first = max(first, low)
+    return slice(first, max(first, min(end, high)))

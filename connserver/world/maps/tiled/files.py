@@ -9,11 +9,12 @@ from xml.parsers.expat import ExpatError
 
 import msgspec
 
-from connserver.limits import PLUGIN_BYTES
 from connserver.world.maps.contents import MapError
+from connserver.world.maps.tiled.legacy_json import modernize
 from connserver.world.maps.tiled.schema import Map, Template, Tileset
 from connserver.world.maps.tiled.tmx import parse_xml, translate
 
+MAX_FILE_BYTES: Final = 32 << 20
 RESAVE: Final = "open it in a current version of Tiled and save it again"
 
 Record = TypeVar("Record", Map, Tileset, Template)
@@ -29,9 +30,9 @@ def read_file(path: Path, kind: type[Record]) -> Record:
                 "copied to the workers, and give its path relative to "
                 + ("the code: Path(__file__).with_name(...)" if kind is Map else "the map")
             )
-        if (size := path.stat().st_size) > PLUGIN_BYTES:
+        if (size := path.stat().st_size) > MAX_FILE_BYTES:
             raise MapError(
-                f"it has {size} bytes, and at most {PLUGIN_BYTES} are allowed; in Tiled's map properties, "
+                f"it has {size} bytes, and at most {MAX_FILE_BYTES} are allowed; in Tiled's map properties, "
                 "choose a compressed tile layer format"
             )
         data = path.read_bytes().removeprefix(BOM_UTF8).lstrip()
@@ -40,6 +41,7 @@ def read_file(path: Path, kind: type[Record]) -> Record:
             actual, document = root.tag, translate(root)
         else:
             document = msgspec.json.decode(data, type=dict[str, object])
+            modernize(document)
             actual = str(document.get("type", name))
         if actual != name:
             raise MapError(f"it contains a {actual[:40]!r} instead of a {name}; give the {name}'s file")

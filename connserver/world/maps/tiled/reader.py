@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+import warnings
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from math import remainder
 from pathlib import Path
 from typing import Final
 
@@ -11,8 +14,16 @@ import numpy as np
 from numpy.typing import NDArray
 
 from connserver.world.maps import layers
-from connserver.world.maps.contents import MAX_MAP_TILES, MAX_OBJECTS, Contents, MapError, check_size
+from connserver.world.maps.contents import (
+    MAX_MAP_TILES,
+    MAX_OBJECTS,
+    Contents,
+    MapError,
+    MapWarning,
+    check_size,
+)
 from connserver.world.maps.objects import Point
+from connserver.world.maps.problems import Problems
 from connserver.world.maps.tiled.collision import (
     SOLID_LAYER_NAMES,
     SOLID_PROPERTIES,
@@ -20,7 +31,7 @@ from connserver.world.maps.tiled.collision import (
     first_set,
     flag,
 )
-from connserver.world.maps.tiled.files import read_file
+from connserver.world.maps.tiled.files import RESAVE, read_file
 from connserver.world.maps.tiled.references import Templates, Tilesets
 from connserver.world.maps.tiled.schema import Block, Layer, Map
 from connserver.world.maps.tiled.shapes import convert_object
@@ -29,6 +40,9 @@ from connserver.world.maps.tiled.tile_data import decode_tiles
 MAX_LAYERS: Final = 256
 MAX_LAYER_TILES: Final = 4 * MAX_MAP_TILES**2
 """The tiles of all layers together."""
+
+_suggests_collision: Final = re.compile(r"(?<!no.)(?<!no[nt].)(?<!no)colli[sd]", re.IGNORECASE).search
+_suggests_walls: Final = re.compile(r"wall|solid|block|obstacle|barrier|impass", re.IGNORECASE).search
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,20 +58,28 @@ class PlacedLayer:
 
 def read_tiled(path: Path, collision: Sequence[str] | None) -> Contents:
     """Read a map. `collision` names its solid layers, or is None for the default rules."""
-    try:
-        return _build(read_file(path, Map), path.parent, collision)
-    except MapError as error:
-        raise MapError(f"{path}: {error}") from None
+    problems = Problems()
+    with problems.caught():
+        contents, doubts = _build(read_file(path, Map), path.parent, collision, problems)
+    if problems:
+        raise MapError(f"{path}: {problems}")
+    for doubt in doubts:
+        warnings.warn(f"{path}: {doubt}", MapWarning, stacklevel=3)
+    return contents
 
 
-def _build(source: Map, folder: Path, solid_names: Sequence[str] | None) -> Contents:
+def _build(
+    source: Map, folder: Path, solid_names: Sequence[str] | None, problems: Problems
+) -> tuple[Contents, list[str]]:
+    """Return the map and its warnings. Raises `MapError` only for a problem that stops the reading."""
     if source.orientation != "orthogonal":
-        raise MapError(
+        problems.add(
             f"the map is {source.orientation[:40]}, and only orthogonal maps are supported; "
             "in Tiled's map properties, set the orientation to Orthogonal"
         )
     placed = list(_place(source.layers, PlacedLayer(Layer()), solid_names))
-    _check_names(placed, solid_names or ())
+    _check_names(placed, solid_names or (), problems)
+    tilesets, tile_size = Tilesets(source.tilesets, folder, problems), (source.tilewidth, source.tileheight)
     tile_layers = [(layer, _blocks(source, layer)) for layer in placed if layer.source.type == "tilelayer"]
     blocks = [block for _, layer_blocks in tile_layers for block in layer_blocks]
     left, top, width, height = _bounds(source, blocks)
@@ -67,23 +89,27 @@ def _build(source: Map, folder: Path, solid_names: Sequence[str] | None) -> Cont
     _check_count("tiles in all layers", max(len(tile_layers) * width * height, stored_tiles), MAX_LAYER_TILES)
     _check_count("objects", sum(len(layer.source.objects) for layer in placed), MAX_OBJECTS)
 
-    tilesets, tile_size = Tilesets(source.tilesets, folder), (source.tilewidth, source.tileheight)
-    collision = Collision(width, height, tilesets, use_properties=solid_names is None)
+    collision = Collision(width, height, tile_size, tilesets, use_properties=solid_names is None)
     visible = []
+    is_solid: dict[int, bool] = {}  # by the id() of each layer that is not empty
     for layer, layer_blocks in tile_layers:
         gids = np.zeros((height, width), np.uint32)
-        for block in layer_blocks:
-            _paste(gids, decode_tiles(layer.source, block), block.x - left, block.y - top)
-        collision.add_tiles(gids, layer.solid, layer.opaque)
+        with problems.caught():
+            for block in layer_blocks:
+                _paste(gids, decode_tiles(layer.source, block), block.x - left, block.y - top)
+        if gids.any():
+            offset = remainder(layer.offset[0], tile_size[0]), remainder(layer.offset[1], tile_size[1])
+            is_solid[id(layer.source)] = collision.add_tiles(gids, offset, layer.solid, layer.opaque)
         if layer.visible:
             visible.append(layers.Layer(layer.source.name, gids))
-    templates, objects = Templates(folder, tilesets), []
+    templates, objects = Templates(folder, tilesets, problems), []
     for layer in placed:
         offset = layer.offset[0] - left * tile_size[0], layer.offset[1] - top * tile_size[1]
-        for instance in layer.source.objects:
-            objects.append(convert_object(*templates.apply(instance), layer.source.name, offset, tile_size))
-            collision.add_object(objects[-1], layer.solid, layer.opaque)
-    return Contents(
+        for instance in map(templates.apply, layer.source.objects):
+            objects.append(convert_object(*instance, layer.source.name, offset, tile_size))
+            is_blocking = collision.add_object(objects[-1], *instance, offset, layer.solid, layer.opaque)
+            is_solid[id(layer.source)] = is_blocking or is_solid.get(id(layer.source), False)
+    contents = Contents(
         width,
         height,
         solid=collision.solid.tobytes(),
@@ -95,6 +121,37 @@ def _build(source: Map, folder: Path, solid_names: Sequence[str] | None) -> Cont
         properties=source.values(),
         origin=(left, top),
     )
+    return contents, [*_doubt_layers(placed, is_solid), *_doubt_tilesets(tilesets)]
+
+
+def _doubt_layers(placed: Sequence[PlacedLayer], is_solid: dict[int, bool]) -> Iterator[str]:
+    """Warn about layers and groups that block nothing although their names suggest it."""
+
+    def states(layer: Layer) -> set[bool | None]:
+        return {is_solid.get(id(layer))}.union(*map(states, layer.layers)) - {None}
+
+    names = [
+        name
+        for layer in placed
+        if _suggests_collision(name := layer.source.name)
+        or (_suggests_walls(name) and not any(is_solid.values()))
+        if layer.solid is None and states(layer.source) == {False}
+    ]
+    if names:
+        yield (
+            f"nothing is solid in {', '.join(map(repr, names))}, although the name suggests it; in Tiled, "
+            "give each such layer the property `solid`, true or false, or list all solid layers in "
+            f"TileMap.load(..., collision={names})"
+        )
+
+
+def _doubt_tilesets(tilesets: Tilesets) -> Iterator[str]:
+    for tileset in tilesets:
+        if any(tile.image and tile.objectgroup and not tile.imageheight for tile in tileset.tiles):
+            yield (
+                f"tileset {tileset.name!r} does not state the sizes of its images, so their collision shapes "
+                f"cannot be placed; {RESAVE}"
+            )
 
 
 def _place(
@@ -118,11 +175,11 @@ def _place(
         yield from _place(layer.layers, placed, solid_names)
 
 
-def _check_names(placed: Sequence[PlacedLayer], solid_names: Sequence[str]) -> None:
+def _check_names(placed: Sequence[PlacedLayer], solid_names: Sequence[str], problems: Problems) -> None:
     names = [layer.source.name for layer in placed]
     for name in solid_names:
         if name.lower() not in map(str.lower, names):
-            raise MapError(
+            problems.add(
                 f"collision names the layer {name!r}, which does not exist; choose from {names[:20]}"
             )
 

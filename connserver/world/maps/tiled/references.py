@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import asdict, replace
 
 from connserver.world.maps.contents import MapError, TilesetDescription
+from connserver.world.maps.problems import Problems
 from connserver.world.maps.tiled.files import Record, read_file
 from connserver.world.maps.tiled.schema import Object, Template, Tile, Tileset
 
@@ -23,18 +24,24 @@ MAX_TILESETS: Final = 256
 class Tilesets:
     """The tilesets of a map or template, whose file is in `directory` below the map's `folder`."""
 
-    def __init__(self, entries: Sequence[Tileset], folder: Path, directory: str = "") -> None:
+    def __init__(
+        self, entries: Sequence[Tileset], folder: Path, problems: Problems, directory: str = ""
+    ) -> None:
         if len(entries) > MAX_TILESETS:
             raise MapError(
                 f"it has {len(entries)} tilesets, and at most {MAX_TILESETS} are allowed; merge some"
             )
-        self._tilesets = sorted(
-            (_load_tileset(entry, folder, directory) for entry in entries), key=lambda entry: entry.firstgid
-        )
+        self._tilesets: list[Tileset] = []
+        for entry in sorted(entries, key=lambda entry: entry.firstgid):
+            with problems.caught():
+                self._tilesets.append(_load_tileset(entry, folder, directory))
         self.tiles: Final = {
             tileset.firstgid + tile.id: tile for tileset in self._tilesets for tile in tileset.tiles
         }
         """The tiles that have properties, shapes or an image of their own, by global ID."""
+
+    def __iter__(self) -> Iterator[Tileset]:
+        return iter(self._tilesets)
 
     def find(self, gid: int) -> tuple[Tileset, Tile]:
         """Return the tileset and the tile of a global ID."""
@@ -89,15 +96,18 @@ def _read_referenced(folder: Path, source: str, kind: type[Record]) -> Record:
 class Templates:
     """The object templates of one map. Each is read once."""
 
-    def __init__(self, folder: Path, tilesets: Tilesets) -> None:
+    def __init__(self, folder: Path, tilesets: Tilesets, problems: Problems) -> None:
+        self._problems = problems
         self._folder = folder
         self._tilesets = tilesets
         self._load = cache(self._read)
 
     def _read(self, source: str) -> tuple[Object, Tilesets]:
-        template = _read_referenced(self._folder, source, Template)
+        template = Template(Object())
+        with self._problems.caught():
+            template = _read_referenced(self._folder, source, Template)
         entries = [template.tileset] if template.tileset else []
-        return template.object, Tilesets(entries, self._folder, posixpath.dirname(source))
+        return template.object, Tilesets(entries, self._folder, self._problems, posixpath.dirname(source))
 
     def apply(self, instance: Object) -> tuple[Object, Tilesets]:
         """Return the object with its template's values, and the tilesets to which its `gid` refers."""

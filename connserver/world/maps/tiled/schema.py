@@ -96,9 +96,17 @@ class Tile(Element):
     id: Count
     type: str = ""
     class_name: str = field(default="", name="class")
+    image: str = ""
     imagewidth: Count = 0
     imageheight: Count = 0
+    width: Count = 0
+    height: Count = 0
     objectgroup: Layer | None = None
+
+
+class Offset(Struct, frozen=True):
+    x: Number = 0
+    y: Number = 0
 
 
 class Tileset(Element):
@@ -115,6 +123,9 @@ class Tileset(Element):
     margin: Count = 0
     spacing: Count = 0
     objectalignment: str = "unspecified"
+    tileoffset: Offset = Offset()
+    tilerendersize: str = "tile"
+    fillmode: str = "stretch"
     tiles: list[Tile] = []
 
 

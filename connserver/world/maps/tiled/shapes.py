@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from math import cos, pi, radians, sin
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 from connserver.world.maps.objects import MapObject, Point, Shape
 from connserver.world.maps.tiled.references import Tilesets
-from connserver.world.maps.tiled.schema import Object, Tile
+from connserver.world.maps.tiled.schema import Object, Tile, Tileset
 
 ARC_SEGMENTS: Final = 8
 """The edges per quarter circle of a polygon that approximates a round shape."""
@@ -26,57 +27,79 @@ ANCHORS: Final = {
 """Where a tile object's position is within its rectangle, by its tileset's object alignment."""
 
 
+class Outline(NamedTuple):
+    """A shape and its corners. A rectangle or an ellipse is upright."""
+
+    shape: Shape
+    points: list[Point]
+
+    def placed_as(self, source: Object, offset: Point = (0, 0)) -> Outline:
+        """Return the outline with an object's rotation and position."""
+        angle, x, y = radians(source.rotation or 0), source.x + offset[0], source.y + offset[1]
+        is_tilted = (source.rotation or 0) % 90 != 0 and self.shape in ("rectangle", "ellipse")
+        cosine, sine = cos(angle), sin(angle)
+        points = [(x + u * cosine - v * sine, y + u * sine + v * cosine) for u, v in self.points]
+        return Outline("polygon" if is_tilted else self.shape, points)
+
+    def in_tiles(self, tile_size: tuple[int, int]) -> MapObject:
+        """Convert an outline in pixels to an anonymous object."""
+        # Rounding removes the error of sine and cosine, so that edges at right angles stay on tile borders.
+        points = tuple((round(x / tile_size[0], 9), round(y / tile_size[1], 9)) for x, y in self.points)
+        xs, ys = zip(*points, strict=True)
+        bounds = min(xs), min(ys), max(xs) - min(xs), max(ys) - min(ys)
+        corners = points if self.shape in ("polygon", "polyline") else ()
+        return MapObject(0, "", "", "", *bounds, shape=self.shape, points=corners)
+
+
 def convert_object(
     source: Object, tilesets: Tilesets, layer: str, offset: Point, tile_size: tuple[int, int]
 ) -> MapObject:
-    """Return an object in tiles. `offset` is that of its layer, in pixels."""
+    """Return an object in tiles. `offset` is that of its layer, in pixels.
+
+    As in Tiled's coordinates, a tileset's drawing offset does not move the object. Stored spawn points are
+    identified by that position.
+    """
     width, height, left, top, tile = source.width or 0, source.height or 0, 0.0, 0.0, Tile(id=0)
     if source.gid:
         tileset, tile = tilesets.find(source.gid)
-        width = width or tile.imagewidth or tileset.tilewidth
-        height = height or tile.imageheight or tileset.tileheight
-        anchor = ANCHORS.get(tileset.objectalignment, ANCHORS["bottomleft"])
-        left, top = -anchor[0] * width, -anchor[1] * height
-    shape, outline = _outline(source, width, height)
-    angle = radians(source.rotation or 0)
-    x, y = source.x + offset[0], source.y + offset[1]
-    # Rounding removes the error of sine and cosine, so that edges at right angles stay on tile borders.
-    points = tuple(
-        (
-            round((x + (left + u) * cos(angle) - (top + v) * sin(angle)) / tile_size[0], 9),
-            round((y + (left + u) * sin(angle) + (top + v) * cos(angle)) / tile_size[1], 9),
-        )
-        for u, v in outline
-    )
-    xs, ys = [point[0] for point in points], [point[1] for point in points]
-    return MapObject(
+        left, top, width, height = tile_box(source, tileset, tile)
+    shape, points = outline_of(source, width, height)
+    outline = Outline(shape, [(left + u, top + v) for u, v in points])
+    return replace(
+        outline.placed_as(source, offset).in_tiles(tile_size),
         id=source.id,
         name=source.name or "",
         type=source.class_name or source.type or tile.class_name or tile.type,
         layer=layer,
-        x=min(xs),
-        y=min(ys),
-        width=max(xs) - min(xs),
-        height=max(ys) - min(ys),
         properties=MappingProxyType(tile.values() | source.values()),
-        shape=shape,
-        points=points if shape in ("polygon", "polyline") else (),
     )
 
 
-def _outline(source: Object, width: float, height: float) -> tuple[Shape, list[Point]]:
-    """Return the object's shape after rotation, and its outline before."""
+def tile_box(source: Object, tileset: Tileset, tile: Tile) -> tuple[float, float, float, float]:
+    """Return the left, top, width and height of a tile object, relative to its position."""
+    width = source.width or tile.imagewidth or tileset.tilewidth
+    height = source.height or tile.imageheight or tileset.tileheight
+    anchor = ANCHORS.get(tileset.objectalignment, ANCHORS["bottomleft"])
+    return -anchor[0] * width, -anchor[1] * height, width, height
+
+
+def outline_of(source: Object, width: float, height: float) -> Outline:
+    """Return an object's outline before it is rotated and moved to its position."""
     if vertices := source.polygon or source.polyline:
-        return "polygon" if source.polygon else "polyline", [(vertex.x, vertex.y) for vertex in vertices]
+        return Outline("polygon" if source.polygon else "polyline", [(each.x, each.y) for each in vertices])
     if source.point or not (width or height):
-        return "point", [(0, 0)]
-    is_upright = (source.rotation or 0) % 90 == 0
+        return Outline("point", [(0, 0)])
     if source.capsule:
         radius = min(width, height) / 2
-        return "polygon", rounded_rectangle(width, height, radius, radius)
+        return Outline("polygon", rounded_rectangle(width, height, radius, radius))
     if source.ellipse:
-        return "ellipse" if is_upright else "polygon", rounded_rectangle(width, height, width / 2, height / 2)
-    return "rectangle" if is_upright else "polygon", [(0, 0), (width, 0), (width, height), (0, height)]
+        return Outline("ellipse", rounded_rectangle(width, height, width / 2, height / 2))
+    return Outline("rectangle", rectangle(width, height))
+
+
+def rectangle(width: float, height: float) -> list[Point]:
+    """Return the corners of a rectangle at (0, 0)."""
+    return [(0, 0), (width, 0), (width, height), (0, height)]
 
 
 def rounded_rectangle(width: float, height: float, rx: float, ry: float) -> list[Point]:

@@ -44,7 +44,7 @@ def translate(element: Element) -> dict[str, object]:
     lists: dict[str, list[dict[str, object]]] = {}
     for child in element:
         tag = child.tag
-        if element.tag == "template" or (element.tag, tag) == ("tile", "objectgroup"):
+        if element.tag == "template" or tag == "tileoffset" or (element.tag, tag) == ("tile", "objectgroup"):
             record[tag] = translate(child)
         elif tag in LAYER_TYPES:
             lists.setdefault("layers", []).append({**translate(child), "type": LAYER_TYPES[tag]})
