@@ -1,64 +1,97 @@
 """Packs a plugin's folder into one compressed package with a digest, and unpacks it.
 
 Packages are sent to the nodes and stored by the cluster. The digest covers only the names and contents of
-the files, so the same files have the same digest on every node. `unpack` does not trust a package: it checks
-names and sizes before anything is written, and accepts no name outside the folder.
+the files, so the same files have the same digest on every node. Unpacking does not trust a package: it checks
+sizes, and accepts no name outside the folder. Workers have a memory limit, so it handles one file at a time.
 """
 
 from __future__ import annotations
 
 import stat
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from hashlib import blake2b
+from itertools import islice
 from pathlib import Path, PurePath, PurePosixPath
-from typing import Annotated
 
 import msgpack
 
-from connserver.errors import PluginLoadError, WireError
+from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_BYTES, PLUGIN_FILES, PLUGIN_PACKED_BYTES
-from connserver.protocol.records import Meta, record_reader
+from connserver.protocol.packing import array_header
 
 EXCLUDED_FOLDERS = frozenset({"__pycache__", "node_modules"})
 """Folders that are not packed. Files and folders whose names begin with a dot are excluded too."""
 DIGEST_BYTES = 16
 MAX_NAME_CHARS = 255
+MAX_INFLATED_BYTES = PLUGIN_BYTES + PLUGIN_FILES * MAX_NAME_CHARS * 4
+CHUNK_BYTES = 256 << 10
 
 Files = Mapping[str, bytes]
-_read_files = record_reader(Annotated[list[tuple[str, bytes]], Meta(max_length=PLUGIN_FILES)])
 
 
 @dataclass(frozen=True, slots=True)
 class Package:
-    """A packed plugin: the compressed files in `data`, and their `digest` as 32 hex digits."""
+    """A packed plugin: the compressed files in `data`, their `digest` as 32 hex digits, and their `size`."""
 
     digest: str
     data: bytes
+    size: int = 0
 
 
 def pack(folder: Path) -> Package:
     """Pack a folder. Raises `PluginLoadError` if it is too large or contains links or special files."""
-    files: dict[str, bytes] = {}
-    size = 0
+    compressor, data = zlib.compressobj(6), bytearray()
+
+    def append(compressed: bytes) -> None:
+        data.extend(compressed)
+        if len(data) > PLUGIN_PACKED_BYTES:
+            raise _too_large(
+                folder,
+                f"its files have at least {len(data)} bytes compressed, and at most {PLUGIN_PACKED_BYTES} "
+                "are allowed",
+            )
+
+    def add_file(name: str) -> tuple[str, bytes]:
+        file = name, (folder / name).read_bytes()
+        append(compressor.compress(msgpack.packb(file)))
+        return file
+
+    with _reading():
+        names, size = _list_files(folder)
+        append(compressor.compress(array_header(len(names))))
+        digest = _digest(map(add_file, names))
+    append(compressor.flush())
+    return Package(digest, bytes(data), size)
+
+
+def folder_digest(folder: Path) -> str:
+    """Return the digest that `pack` would, without compressing. Raises `PluginLoadError`."""
+    with _reading():
+        return _digest((name, (folder / name).read_bytes()) for name in _list_files(folder)[0])
+
+
+@contextmanager
+def _reading() -> Iterator[None]:
     try:
-        for path in files_of(folder):
-            if len(files) == PLUGIN_FILES:
-                raise _too_large(folder, f"it has more than {PLUGIN_FILES} files")
-            size += path.stat().st_size
-            if size > PLUGIN_BYTES:
-                raise _too_large(folder, f"its files have more than {PLUGIN_BYTES} bytes")
-            files[path.relative_to(folder).as_posix()] = path.read_bytes()
+        yield
     except OSError as error:
         raise PluginLoadError(f"{error.filename}: cannot be read: {error.strerror}") from None
-    data = zlib.compress(msgpack.packb(sorted(files.items())), 6)
-    if len(data) > PLUGIN_PACKED_BYTES:
+
+
+def _list_files(folder: Path) -> tuple[list[str], int]:
+    """Return the sorted names and the total size of a folder's files, if those are within the limits."""
+    paths = list(islice(files_of(folder), PLUGIN_FILES + 1))
+    if len(paths) > PLUGIN_FILES:
+        raise _too_large(folder, f"it has more than {PLUGIN_FILES} files")
+    size = sum(path.stat().st_size for path in paths)
+    if size > PLUGIN_BYTES:
         raise _too_large(
-            folder,
-            f"its files have {len(data)} bytes compressed, and at most {PLUGIN_PACKED_BYTES} are allowed",
+            folder, f"its files have {size} bytes, more than {PLUGIN_BYTES} bytes ({PLUGIN_BYTES >> 20} MiB)"
         )
-    return Package(digest_of(files), data)
+    return sorted(path.relative_to(folder).as_posix() for path in paths), size
 
 
 def is_packed(path: PurePath) -> bool:
@@ -83,30 +116,68 @@ def files_of(folder: Path) -> Iterator[Path]:
 
 
 def _too_large(folder: Path, reason: str) -> PluginLoadError:
-    return PluginLoadError(f"{folder}: {reason}; keep other files than code outside this folder")
+    return PluginLoadError(
+        f"{folder}: {reason}; keep only code and maps in this folder, and other assets outside it"
+    )
 
 
 def unpack(data: bytes) -> Files:
     """Return the files of a package by name. Raises `PluginLoadError` if the package is invalid."""
+    return dict(unpack_each(data))
+
+
+def unpack_each(data: bytes) -> Iterator[tuple[str, bytes]]:
+    """Like `unpack`, but yield one name and content at a time. The total size is checked before the first."""
     if len(data) > PLUGIN_PACKED_BYTES:
         raise PluginLoadError(
             f"the package has {len(data)} bytes, and at most {PLUGIN_PACKED_BYTES} are allowed"
         )
-    decompressor = zlib.decompressobj()
+    names: set[str] = set()
     try:
-        content = decompressor.decompress(data, PLUGIN_BYTES + PLUGIN_FILES * MAX_NAME_CHARS * 4)
-        if not decompressor.eof:
+        stream, size = _Inflated(data), 0
+        while size <= MAX_INFLATED_BYTES and (chunk := stream.read(CHUNK_BYTES)):
+            size += len(chunk)
+        if not stream.decompressor.eof:
             raise PluginLoadError(f"the package is cut off, or its files have more than {PLUGIN_BYTES} bytes")
-        files = _read_files(content)
-    except (zlib.error, WireError) as error:
+        unpacker = msgpack.Unpacker(
+            _Inflated(data),
+            read_size=CHUNK_BYTES,
+            max_buffer_size=MAX_INFLATED_BYTES,
+            max_array_len=0,
+            max_map_len=0,
+        )
+        count = unpacker.read_array_header()
+        if count > PLUGIN_FILES:
+            raise ValueError(f"it has more than {PLUGIN_FILES} files")
+        for _ in range(count):
+            is_pair = unpacker.read_array_header() == 2
+            name, content = (unpacker.unpack(), unpacker.unpack()) if is_pair else (None, None)
+            if not (isinstance(name, str) and isinstance(content, bytes)):
+                raise ValueError("each file must be a name and bytes")
+            if not _is_safe_path(name):
+                raise PluginLoadError(f"the package contains a file whose name is not valid: {name[:80]!r}")
+            if name in names:
+                raise PluginLoadError("the package contains two files with the same name")
+            names.add(name)
+            yield name, content
+        if unpacker.tell() != size:
+            raise ValueError("data follows its last file")
+    except (zlib.error, ValueError, msgpack.UnpackException) as error:
         raise PluginLoadError(f"the package cannot be read: {error}") from None
-    by_name = dict(files)
-    for name in by_name:
-        if not _is_safe_path(name):
-            raise PluginLoadError(f"the package contains a file whose name is not valid: {name[:80]!r}")
-    if len(by_name) != len(files):
-        raise PluginLoadError("the package contains two files with the same name")
-    return by_name
+
+
+class _Inflated:
+    """Reads compressed data like a file."""
+
+    def __init__(self, data: bytes) -> None:
+        self.decompressor = zlib.decompressobj()
+        self._rest = data
+
+    def read(self, size: int) -> bytes:
+        """Return up to `size` more bytes."""
+        chunk = self.decompressor.decompress(self._rest, size)
+        self._rest = self.decompressor.unconsumed_tail
+        return chunk
 
 
 def _is_safe_path(name: str) -> bool:
@@ -121,8 +192,12 @@ def _is_safe_path(name: str) -> bool:
 
 def digest_of(files: Files) -> str:
     """Return the digest of the files' names and contents, independent of their order."""
+    return _digest(sorted(files.items()))
+
+
+def _digest(files: Iterable[tuple[str, bytes]]) -> str:
     digest = blake2b(digest_size=DIGEST_BYTES)
-    for name, content in sorted(files.items()):
+    for name, content in files:
         for part in (name.encode(), content):
             digest.update(len(part).to_bytes(8, "big"))
             digest.update(part)

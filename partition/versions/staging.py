@@ -15,7 +15,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from connserver.errors import PluginLoadError
-from connserver.plugin.package import digest_of, pack, unpack
+from connserver.plugin.package import folder_digest, unpack_each
 from partition.callbacks.manifest import Manifest, read_manifest
 
 TEMPORARY_PREFIX = ".new-"
@@ -38,16 +38,14 @@ class StagingFolder:
 
     def add(self, data: bytes, source: str) -> StagedPlugin:
         """Unpack a package into a copy. Raises PluginLoadError if it or its plugin.toml is invalid."""
-        files = unpack(data)
-        digest = digest_of(files)
         self._root.mkdir(parents=True, exist_ok=True, mode=0o700)
         temporary = Path(tempfile.mkdtemp(prefix=TEMPORARY_PREFIX, dir=self._root))
         try:
-            for name, content in files.items():
+            for name, content in unpack_each(data):
                 path = temporary / name
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.write_bytes(content)
-            name = self._manifest(temporary, source).name
+            name, digest = self._manifest(temporary, source).name, folder_digest(temporary)
             final = self._root / name / digest
             if not self._is_intact(final, digest):
                 shutil.rmtree(final, ignore_errors=True)
@@ -80,7 +78,7 @@ class StagingFolder:
 
     def _is_intact(self, folder: Path, digest: str) -> bool:
         try:
-            return folder.is_dir() and pack(folder).digest == digest
+            return folder.is_dir() and folder_digest(folder) == digest
         except PluginLoadError:
             return False
 

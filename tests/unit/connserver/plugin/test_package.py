@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tracemalloc
 import zlib
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ from hypothesis import strategies as st
 
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_BYTES, PLUGIN_FILES, PLUGIN_PACKED_BYTES
-from connserver.plugin.package import digest_of, pack, unpack
+from connserver.plugin.package import digest_of, folder_digest, pack, unpack, unpack_each
 
 
 def write_folder(folder: Path, **files: str) -> Path:
@@ -100,13 +101,13 @@ def test_names_outside_the_folder_are_refused(name: Any) -> None:
         (b"", "cut off"),
         (b"nonsense", "cannot be read"),
         (bundle({})[:-6], "cut off"),
-        (bundle({"a": b""}), "cannot be read: Expected `array`"),
-        (bundle([["a", "text"]]), "Expected `bytes`"),
-        (bundle([[5, b""]]), "Expected `str`"),
-        (bundle([["a"]]), "length 2"),
+        (bundle({"a": b""}), "cannot be read"),
+        (bundle([["a", "text"]]), "a name and bytes"),
+        (bundle([[5, b""]]), "a name and bytes"),
+        (bundle([["a"]]), "a name and bytes"),
         (bundle([["a", b"1"], ["a", b"2"]]), "two files with the same name"),
-        (bundle([[f"f{number}", b""] for number in range(PLUGIN_FILES + 1)]), "length <= 512"),
-        (zlib.compress(b"\0" * (PLUGIN_BYTES * 2)), "more than"),
+        (bundle([[f"f{number}", b""] for number in range(PLUGIN_FILES + 1)]), "more than 512 files"),
+        (zlib.compress(msgpack.packb([]) + b"more"), "follows its last file"),
         (b"\0" * (PLUGIN_PACKED_BYTES + 1), "at most"),
     ],
 )
@@ -122,3 +123,23 @@ def test_unpack_raises_only_plugin_load_errors_for_random_bytes(data: bytes, com
     except PluginLoadError:
         return
     assert all(isinstance(content, bytes) for content in files.values())
+
+
+@pytest.mark.slow
+def test_a_package_that_expands_too_far_yields_no_file() -> None:
+    with pytest.raises(PluginLoadError, match="more than"):
+        next(unpack_each(bundle([["first", b""], ["second", bytes(PLUGIN_BYTES + (1 << 20))]])))
+
+
+@pytest.mark.slow
+def test_a_large_plugin_is_never_in_memory_whole(tmp_path: Path) -> None:
+    for number in range(141):
+        (tmp_path / f"{number}.tmx").write_bytes(b"0," * 156_000)
+    tracemalloc.start()
+    try:
+        package = pack(tmp_path)
+        assert sum(len(content) for _, content in unpack_each(package.data)) == package.size == 43_992_000
+        assert tracemalloc.get_traced_memory()[1] < 4 << 20
+    finally:
+        tracemalloc.stop()
+    assert package.digest == folder_digest(tmp_path) == digest_of(unpack(package.data))

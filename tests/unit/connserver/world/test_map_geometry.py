@@ -223,3 +223,14 @@ def test_invalid_sizes_are_refused() -> None:
         TileMap.from_text("\n")
     with pytest.raises(MapError, match="row 2 of the map has 1 characters, but row 1 has 2"):
         TileMap.from_text("..\n.")
+
+
+def test_a_search_without_memory_does_not_report_that_there_is_no_route(monkeypatch) -> None:
+    from tcod.cffi import ffi
+    from tcod.path import AStar
+
+    tiles = TileMap.from_text(".#.\n" * 40 + "...")
+    assert tiles.find_path(0.5, 0.5, 2.5, 0.5)
+    monkeypatch.setattr(AStar, "_path_new_using_function", lambda *_: ffi.NULL)  # a failed allocation
+    with pytest.raises(MemoryError):
+        tiles.find_path(0.5, 0.5, 2.5, 0.5)

@@ -262,3 +262,82 @@ def test_decompression_stops_at_the_size_of_the_layer(tmp_path: Path, compressio
         assert tracemalloc.get_traced_memory()[1] < 4 << 20
     finally:
         tracemalloc.stop()
+
+
+TRUNK = '<tile id="0"><objectgroup><object x="32" y="8" width="16" height="8"/></objectgroup></tile>'
+TREE = f'tilewidth="48" tileheight="16">{TRUNK}'
+ROCK = 'tilewidth="16" tileheight="8"><tileoffset x="16" y="-8"/>'
+
+
+def painted(name: str, flags: int = 0, attributes: str = "") -> str:
+    return layer(name, f"0,0,0,0, 0,0,0,0, {1 | flags << 29},0,0,0", attributes)
+
+
+def placed(name: str, attributes: str = "") -> str:
+    return f'<objectgroup name="{name}"><object gid="1" x="0" y="24" {attributes}/></objectgroup>'
+
+
+@pytest.mark.parametrize(
+    ("tileset", "body", "expected"),
+    [
+        (TREE, painted("trees"), ".... .... ..#."),
+        (TREE, painted("trees", 0b100), ".... .... #..."),
+        (TREE, painted("trees", 0b010), ".... ..#. ...."),
+        (TREE, painted("trees", 0b001), ".... #... #..."),
+        (f'tilerendersize="grid" {TREE}', painted("trees"), ".... .... #..."),
+        (
+            ">" + TRUNK.replace("<obj", '<image width="48" height="24"/><obj', 1),
+            painted("a"),
+            ".... ..#. ....",
+        ),
+        ('tilewidth="32" tileheight="80">', painted("walls"), "##.. ##.. ##.."),
+        (ROCK, painted("walls"), ".... .#.. ...."),
+        (ROCK.replace('x="16"', 'x="-16"'), painted("walls"), ".... .... ...."),
+        (ROCK.replace('x="16"', 'x="6"'), painted("walls", 0, 'offsetx="6"'), ".... .#.. ...."),
+        (ROCK, placed("walls"), ".... .#.. ...."),
+        (ROCK, placed("walls", 'width="32" height="8"'), ".... ..## ...."),
+        (TREE, placed("trees"), ".... .... ..#."),
+        (TREE, placed("trees", 'class="ent"'), ".... .... ...."),
+    ],
+)
+def test_tiles_are_solid_where_they_are_drawn(tmp_path: Path, tileset: str, body: str, expected: str) -> None:
+    assert picture(load(tmp_path, tmx(f"<tileset {tileset}</tileset>{body}", 4, 3))) == expected
+
+
+def test_a_drawing_offset_does_not_move_a_spawn_point(tmp_path: Path) -> None:
+    assert load(tmp_path, tmx(f"<tileset {ROCK}</tileset>{placed('a')}")).objects[0].center == (0.5, 2.5)
+
+
+def test_json_before_tiled_1_2(tmp_path: Path) -> None:
+    tileset = {
+        "tileproperties": {"0": {"collides": True}, "1": {"opaque": False}},
+        "tiles": {"1": {"objectgroup": {"objects": [{"width": 4, "height": 4, "properties": {}}]}}},
+    }
+    tiles = load(tmp_path, tmj({"type": "tilelayer", "data": GIDS}, tilesets=[tileset], properties={"a": 1}))
+    assert (picture(tiles), tiles.properties) == ("#.~ ..#", {"a": 1})
+    for malformed in (5, [1], "a"):
+        with pytest.raises(MapError, match="by tile ID"):
+            load(tmp_path, tmj(tilesets=[{"tileproperties": malformed}]))
+
+
+@pytest.mark.parametrize(
+    ("body", "warning"),
+    [
+        (painted("rock-collisions"), "collision=['rock-collisions']"),
+        (painted("rock-collisions") + painted("walls"), "in 'rock-collisions'"),
+        (f'<group name="Obstacles">{placed("a")}</group>', "in 'Obstacles'"),
+        (painted("wall paintings") + painted("walls"), None),
+        (painted("no collision") + '<objectgroup name="colliders"/>', None),
+        ('<tileset><tile id="0"><image source="a"/><objectgroup/></tile></tileset>', "sizes of its images"),
+    ],
+)
+def test_warnings(tmp_path: Path, recwarn: pytest.WarningsRecorder, body: str, warning: str | None) -> None:
+    load(tmp_path, tmx(body, 4, 3))
+    assert [str(warning) in str(each.message) for each in recwarn] == ([True] if warning else [])
+
+
+def test_all_problems_are_reported_together(tmp_path: Path) -> None:
+    body = '<tileset source="a.tsx"/><tileset source="b.tsx"/>' + layer("c", "1") + layer("d", "x")
+    body += '<objectgroup><object template="e.tx"/><object template="e.tx"/></objectgroup>'
+    with pytest.raises(MapError, match=r"7 problems.*isometric.*'rock'.*a.tsx.*b.tsx.*'c'.*'d'.*e.tx"):
+        load(tmp_path, tmx(body, orientation="isometric"), "rock")
