@@ -1,4 +1,6 @@
-"""A small shared world: players with gold and things, zones where things lie on the ground, and trade.
+"""A trading sample: players own gold and things, trade them, and leave things on the ground.
+
+It does not use `connserver.world`: a "zone" here is only a named place with a room for its events.
 
 Players and zones can be in different partitions, so a thing passes between them by a call: it is removed from
 the giver, sent as an argument, and given back if the receiver refuses. Since calls run exactly once, no thing

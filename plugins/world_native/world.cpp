@@ -1,4 +1,4 @@
-// The sample `world` in C++, with the same methods and stored objects, so each can replace the other on a running
+// The trading sample in C++, with the same methods and stored objects, so each can replace the other on a running
 // cluster. The comments in plugins/world/main.py explain the rules.
 
 #include <algorithm>
