@@ -53,7 +53,7 @@ class PurchaseRow(AdminRecord):
 
 
 class AvatarRow(AdminRecord):
-    """The player's avatar in a world. `zone` is "" while it is parked."""
+    """The player's avatar in a world. `zone` is "" while it is offline."""
 
     world: str
     oid: str

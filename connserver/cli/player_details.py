@@ -73,7 +73,7 @@ def _describe(details: PlayerDetails) -> Iterator[tuple[str, str]]:
         since = f", linked {readable_time(identity.linked_at)} UTC" if identity.linked_at else ""
         yield "identity", f"{identity.provider} {identity.subject}{since}"
     for avatar in details.avatars:
-        yield "avatar", f"{avatar.oid} in {avatar.zone or f'{avatar.world}, parked'}"
+        yield "avatar", f"{avatar.oid} in {avatar.zone or f'{avatar.world}, offline'}"
     if details.has_paid:
         yield "has paid", "yes"
     for row in details.purchases:

@@ -1202,7 +1202,7 @@ class Trajectory {
   }
 }
 
-// Movement by keys, exactly as the server computes it: docs/maps.md, "Movement by keys".
+// Sliding along walls, exactly as the server computes it; see docs/reference/netcode.md.
 
 /** The steps along one axis into the next tile if that is open, and otherwise to 0.25 tiles before it. */
 function stepsAlong(position, direction, isOpen) {
@@ -1607,7 +1607,7 @@ export class World {
 // Connections, the session and calls.
 
 const RETRYABLE = ["unavailable", "overloaded", "rate_limited", "timeout"];
-const SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/clients.md
+const SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/reference/clients.md
 const MAX_HISTORY = 256;
 const MAX_RESUME_BYTES = 3072, ID_BYTES = 22;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick

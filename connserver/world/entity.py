@@ -84,7 +84,7 @@ class Entity(Object):
         """Called once, after the entity was created."""
 
     def think(self, ctx: Context) -> float | None:
-        """The entity's brain. Return the seconds until it runs again, or None to wait for `Entity.wake`.
+        """The entity's AI. Return the seconds until it runs again, or None to wait for `Entity.wake`.
 
         It runs only while a player can see the entity. The schedule is not stored, so it also runs soon after
         a failover or a reload, and may run early after a long walk. Keep cooldowns in fields.

@@ -44,7 +44,7 @@ class World:
 
     * `maps`: a map, or several by name. A single one is named `main`. Avatars start on the first.
     * `sight`: how many tiles players see at least, in each direction. It also limits range queries.
-    * `hz`: ticks per second. Brains run, and clients get changes, at this rate.
+    * `hz`: ticks per second. `think` handlers run, and clients get changes, at this rate.
     * `bytes_per_s`: the budget for what one client is sent. In a crowd, distant entities update less often.
     * `zone_size`: the side of a zone in tiles. Zones are the units that are spread over the servers. It
       cannot change once entities exist.
@@ -138,7 +138,7 @@ class World:
         """Register a subclass of `Avatar` as the kind of the world's avatars.
 
         * `linger_s`: how long an avatar stays in the world after its player has left or disconnected, so that
-          logging out is no escape from a fight. It is then *parked* with its user, and still takes calls.
+          logging out is no escape from a fight. It then goes offline, but calls still reach it.
         * `schema`: as in `@plugin.kind`.
         """
         source = caller()

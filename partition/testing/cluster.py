@@ -69,7 +69,7 @@ class Crash:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """The complete state of a world, to which `Cluster.restore` returns."""
+    """The complete state of a test cluster, to which `Cluster.restore` returns."""
 
     plugins: PluginTable
     now: float

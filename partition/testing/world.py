@@ -185,7 +185,7 @@ class TestWorld:
 
     def _apart(self, user: str, client: Client) -> str:
         if len(self._cluster.groups) == 1:
-            raise ValueError("`apart_from` needs two partition groups; create the world with partitions=2")
+            raise ValueError("`apart_from` needs two partition groups; pass partitions=2 to TestWorld")
         names = (user if number == 1 else f"{user}-{number}" for number in count(1))
         return next(
             name for name in names if self._cluster.group_of(int(named_id("user", name))) != client.group
@@ -260,7 +260,7 @@ class TestWorld:
         """Run several functions so that their requests overlap, and return their results in the given order.
 
         While one action waits for a reply or in `TestWorld.advance`, the others run, messages travel between
-        groups, and the clock advances as needed. The world's `seed` decides the order, so repeat the test
+        groups, and the clock advances as needed. The `seed` option decides the order, so repeat the test
         with many seeds. All messages have arrived when this returns. If an action raises an exception, the
         others finish, and the exception is then raised with a note that names the seed.
 
@@ -324,9 +324,9 @@ class TestWorld:
     def steps_of(self, action: Callable[[], object], *, gateway: bool = False) -> Iterator[Step]:
         """Run `action` once for each commit it makes, crashing the worker after a different commit each time.
 
-        Every run starts from the current state of the world, including objects, transient fields, sessions
-        and clients; only rate limits and the volatile values of rooms are reset. The loop body sees the world
-        after `action` has run with that crash, and after the loop the world stays as the last run left it.
+        Every run starts from the cluster's current state, including objects, transient fields, sessions
+        and clients; only rate limits and the volatile values of rooms are reset. The loop body sees the state
+        after `action` has run with that crash, and after the loop the state stays as the last run left it.
 
         The `number` of each yielded `Step` counts the commits of `action` from 1. For `gateway`, see
         `TestWorld.crash_after`.

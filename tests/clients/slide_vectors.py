@@ -1,4 +1,4 @@
-"""Records `TileMap.slide` for the client libraries, which must reproduce it exactly (docs/maps.md).
+"""Records `TileMap.slide` for the client libraries, which must reproduce it (docs/reference/netcode.md).
 
 Run `python -m tests.clients.slide_vectors` to rewrite slide_vectors.json.
 """

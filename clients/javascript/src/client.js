@@ -13,7 +13,7 @@ import { localTime, max, min } from "./values.js";
 import { World } from "./world.js";
 
 const RETRYABLE = ["unavailable", "overloaded", "rate_limited", "timeout"];
-const SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/clients.md
+const SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/reference/clients.md
 const MAX_HISTORY = 256;
 const MAX_RESUME_BYTES = 3072, ID_BYTES = 22;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick

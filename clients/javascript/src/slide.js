@@ -1,4 +1,4 @@
-// Movement by keys, exactly as the server computes it: docs/maps.md, "Movement by keys".
+// Sliding along walls, exactly as the server computes it; see docs/reference/netcode.md.
 import { max, min } from "./values.js";
 
 /** The steps along one axis into the next tile if that is open, and otherwise to 0.25 tiles before it. */

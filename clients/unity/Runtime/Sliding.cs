@@ -4,7 +4,7 @@ using System.Collections.Generic;
 namespace ConnServer
 {
     /// <summary>
-    /// Movement by keys, exactly as the server computes it; see "Movement by keys" in <c>docs/maps.md</c>.
+    /// Sliding along walls, exactly as the server computes it; see <c>docs/reference/netcode.md</c>.
     /// </summary>
     internal static class Sliding
     {

@@ -28,7 +28,7 @@ const identityCells = ({ provider, subject, linked_at: at }) => [provider, subje
 
 const purchaseCells = ({ at, purchase }) => [html`<${Time} at=${at} />`, html`<code>${excerpt(purchase, 400)}</code>`];
 
-const avatarCells = ({ world, oid, zone }) => [html`<a href=${to(["objects", oid])}>Avatar in ${world}</a>`, zone || "parked"];
+const avatarCells = ({ world, oid, zone }) => [html`<a href=${to(["objects", oid])}>Avatar in ${world}</a>`, zone || "offline"];
 
 /** Payments through webhooks are recorded only in the history, which may be switched off. */
 const RecentPayments = ({ user, hasPaid }) => html`

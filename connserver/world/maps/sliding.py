@@ -1,4 +1,4 @@
-"""Movement by keys. Clients run the same algorithm to predict it, so docs/maps.md specifies every step."""
+"""The route of a steered avatar. Clients predict it, so docs/reference/netcode.md specifies every step."""
 
 from __future__ import annotations
 

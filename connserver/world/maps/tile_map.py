@@ -135,7 +135,7 @@ class TileMap:
         return self._pathfinder.find(x0, y0, x1, y1, max_distance)
 
     def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
-        """Return the route of movement by keys: in direction (dx, dy), each -1, 0 or 1, for `distance`.
+        """Return the route of a steered avatar: in direction (dx, dy), each -1, 0 or 1, for `distance`.
 
         A diagonal slides along walls. The route ends 0.25 tiles before a wall, and has only its start if
         no movement is possible. Coordinates are rounded to 1/100.

@@ -1,5 +1,5 @@
 extends RefCounted
-## Movement by keys, exactly as the server computes it; see docs/maps.md, "Movement by keys".
+## Sliding along walls, exactly as the server computes it; see docs/reference/netcode.md.
 
 
 ## Returns the points [x0, y0, x1, y1, …] in tiles. [param is_free] says whether a tile is walkable.
