@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from connserver.cluster.messages.clocks import MAX_SLEW_RATE
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
-from connserver.runtime.clock import MAX_SLEW_RATE
 
 BUSY_INPUTS_PER_S: Final = 200
 """The gateway becomes busy at this rate, and stays so until the rate falls below half of it."""
@@ -64,9 +64,9 @@ class Cycle:
 class InputSchedule:
     """The timers of the input stream.
 
-    `clock` must be a `SteadyClock`, because ticks are due at multiples of their period on the worker's, which
-    differs from the system clock after a step. `flush(group)` sends the batch of that group's link at the end
-    of this event loop iteration. `count` is the number of inputs so far.
+    `clock` must be the cluster's, because ticks are due at multiples of their period on that clock.
+    `flush(group)` sends the batch of that group's link at the end of this event loop iteration. `count` is
+    the number of inputs so far.
     """
 
     def __init__(
@@ -125,7 +125,7 @@ class InputSchedule:
         cycle.timer = self._loop.call_later(wait_s, self._begin_round, cycle)
 
     def _begin_round(self, cycle: Cycle) -> None:
-        self._poll(cycle, list(cycle.sockets), self._clock())
+        self._poll(cycle, list(cycle.sockets), self._loop.time())
 
     def _poll(self, cycle: Cycle, sockets: list[PolledSocket], started_at: float) -> None:
         now = self._loop.time()
@@ -135,7 +135,7 @@ class InputSchedule:
         if len(sockets) > SOCKETS_PER_TURN:
             cycle.timer = self._loop.call_soon(self._poll, cycle, sockets[SOCKETS_PER_TURN:], started_at)
             return
-        duration_s = min(self._clock() - started_at, cycle.period_s)
+        duration_s = min(self._loop.time() - started_at, cycle.period_s)
         cycle.duration_s += DURATION_WEIGHT * (duration_s - cycle.duration_s)
         # A timer can fire a little early, especially while the clock runs slow after a step. Without a
         # minimum wait, the same tick would get a second round.

@@ -28,7 +28,7 @@ from connserver.errors import ClientError, ConfigError
 from connserver.limits import RECORD_TEXT_CHARS
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.ids import Groups
-from connserver.runtime.clock import SteadyClock
+from connserver.runtime.clock import ClusterClock
 from connserver.runtime.hangup import Hangup
 from connserver.runtime.joining import update_files
 from connserver.runtime.metrics import MetricsSocket, Sample
@@ -115,7 +115,7 @@ class Gateway:
             time.time,
             is_dev=config.local.open_login,
             workers_may_pause=config.local.debug,
-            clock=SteadyClock(time.time, time.monotonic),
+            clock=ClusterClock(time.time, time.monotonic),
         )
         self._certificate = Certificate(config.gateway)
         limits = config.limits
@@ -315,6 +315,8 @@ class Gateway:
     def advised(self, advice: GatewayAdvice) -> None:
         """Handle the gossip process's comparison of this gateway with those of other nodes."""
         self.http.level = advice.level
+        if advice.clock is not None:
+            self.rules.clock.follow_remote(advice.clock)
         self.inputs.is_enabled |= advice.level >= FeatureLevel.INPUTS
         if advice.settings != self._settings:
             self.on_outdated()
@@ -382,7 +384,6 @@ class Gateway:
         """Reload certificates, secrets and keys that have changed. Called periodically and on SIGHUP."""
         self._files_timer.cancel()
         self._files_timer = self.loop.call_later(RELOAD_INTERVAL_S, self.reload_files)
-        self.rules.clock()  # if rarely read, it would absorb a step of the system clock at once
         if self._options.joined:
             self._worker_links.request_configuration()
         self._certificate.refresh()

@@ -28,7 +28,9 @@ from connserver.cluster.messages import (
     ProcessTable,
     Routes,
 )
+from connserver.cluster.messages.clocks import ClockReading
 from connserver.errors import TRY_AGAIN, ClusterError, Retryable
+from connserver.protocol.records import replace
 from gossip.admin.pending_requests import AdminAnswer, Origin, ToWorker
 from gossip.admin.replica_commands import Log
 from gossip.admin.requests import AdminOutcome, AdminRequests
@@ -65,6 +67,7 @@ class LocalProcesses:
         routes: Callable[[], Routes],
         cluster: Callable[[], ClusterState],
         handlers: Handlers[[float]],
+        clock: Callable[[], ClockReading | None],
         crashes: Iterable[WorkerCrash] = (),
     ) -> None:
         self.reports = LocalReports(identity.names)
@@ -72,6 +75,7 @@ class LocalProcesses:
         self.supervisor = b""
         self._identity = identity
         self._logs = logs
+        self._clock = clock
         self._routes = routes
         self._cluster = cluster
         self._requests = AdminRequests(
@@ -111,7 +115,7 @@ class LocalProcesses:
                 advice = gateway_advice(
                     self._cluster(), self._routes().entries, message.missing, message.level
                 )
-                self._effects.append(SendLocal(identity, advice))
+                self._effects.append(SendLocal(identity, replace(advice, clock=self._clock())))
             case ProcessTable():
                 _check_sender(identity, b"supervisor:")
                 self.supervisor = identity

@@ -40,7 +40,7 @@ from gossip.admin.answers import AdminAnswers
 from gossip.admin.incidents import IncidentHandler, no_incidents
 from gossip.admin.replica_commands import Archive, ReplicaCommands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
-from gossip.alerts.local import local_alerts
+from gossip.alerts.local import clock_alerts, local_alerts
 from gossip.bootstrap import NodePlacement
 from gossip.cluster_view import ClusterView, place_of
 from gossip.effects import (
@@ -53,6 +53,7 @@ from gossip.effects import (
     StorePlacement,
 )
 from gossip.local_processes import LocalProcesses, Logs
+from gossip.membership.clocks import Clocks
 from gossip.membership.membership import (
     Membership,
     NodeChanged,
@@ -90,6 +91,9 @@ class GossipNode:
         self.membership = Membership(
             identity.node, identity.peers, startup.incarnation, timing, now, identity.process
         )
+        self.clocks = logs.workers.clocks = Clocks(
+            identity.node, len(identity.names), startup.clock, lambda: startup.wall_ms() / 1000
+        )
         self.records = NodeRecords(identity.node, identity.peers, startup.incarnation, now)
         self.peering = Peering(identity, startup.settings.running, startup.level, timing.dead_s, now)
         self.node_placement = NodePlacement(
@@ -119,6 +123,7 @@ class GossipNode:
             lambda: self.admin_answers.routes,
             lambda: self.admin_answers.cluster,
             self.admin_handlers,
+            self.clocks.read,
             startup.crashes,
         )
         self._operations: OperationDriver = OperationDriver(
@@ -145,6 +150,7 @@ class GossipNode:
         if self._view.duplicate_address:
             self._request_introduction(self.identity.peers, now)  # so that they know of this process, too
         self.local_processes.tick(now, self.membership.late_s)
+        self.clocks.tick(self._has_players)
         self._decide_placement(now)
         self._reconnect(now)
         self._update_links(now)
@@ -290,7 +296,7 @@ class GossipNode:
         if heartbeat.level > self.peering.level:
             self._activate_level(heartbeat.level)
         if heartbeat.wall_ms:
-            self.membership.clocks.receive(peer, heartbeat.wall_ms, self._wall_ms())
+            self.clocks.receive(peer, heartbeat.wall_ms / 1000, heartbeat.clock)
         self._apply_membership(self.membership.receive(peer, heartbeat, now), now)
         missing = self.records.peers.to_request(peer, heartbeat.records, now)
         if missing:
@@ -451,6 +457,10 @@ class GossipNode:
         answers = self.admin_answers
         return Observation(answers.cluster, answers.routes.entries, self.settings.tracker.in_force)
 
+    def _has_players(self) -> bool:
+        records = self.admin_answers.cluster.records.values()
+        return any(gateway.clients for record in records for gateway in record.gateways)
+
     def _finish_event(self, now: float) -> list[NodeEffect]:
         self._effects += self.settings.store()
         self._update_derived_state(now)
@@ -506,6 +516,7 @@ class GossipNode:
         alerts = [
             *self._view.alerts(),
             *local_alerts(self.membership, self._workers, reports, self.positions, self.disk_problems, now),
+            *clock_alerts(self.clocks, now),
             *self.settings.alerts(self.admin_answers.cluster),
             *self._operations.alerts(),
         ]
@@ -544,7 +555,9 @@ class GossipNode:
 
     def _send_heartbeat(self, now: float) -> None:
         level, settings = self.peering.level, self.settings.tracker.in_force
-        self._effects.append(self._publisher.heartbeat(now, self._wall_ms(), level, settings))
+        self._effects.append(
+            self._publisher.heartbeat(now, self._wall_ms(), self.clocks.read(), level, settings)
+        )
 
     def _publish_routes(self, now: float) -> None:
         answers = self.admin_answers

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from connserver.cluster.messages import Heartbeat, Routes
+from connserver.cluster.messages.clocks import ClockReading
 from connserver.config.active_settings import InForce
 from connserver.limits import FAILURE_CHARS, GOSSIP_URGENT_MS
 from connserver.protocol.records import replace
@@ -56,8 +57,10 @@ class Publisher:
         """Whether an urgent heartbeat may be sent before the next regular one."""
         return now - self.heartbeat_at >= GOSSIP_URGENT_MS / 1000
 
-    def heartbeat(self, now: float, wall_ms: int, level: int, settings: InForce) -> Publish:
-        """The next heartbeat, with the Unix time `wall_ms` and the active feature level and settings."""
+    def heartbeat(
+        self, now: float, wall_ms: int, clock: ClockReading | None, level: int, settings: InForce
+    ) -> Publish:
+        """The next heartbeat, with the system time `wall_ms` and the active feature level and settings."""
         membership = self._membership
         self.heartbeat_at = now
         heartbeat = Heartbeat(
@@ -79,6 +82,7 @@ class Publisher:
             heartbeat_ms=self._identity.heartbeat_ms,
             suspicion_ms=self._identity.suspicion_ms,
             level=level,
+            clock=clock,
         )
         return Publish(GOSSIP_TOPIC, heartbeat)
 

@@ -37,9 +37,9 @@ log = telemetry.get_logger(__name__)
 class StartupState(Struct, frozen=True, kw_only=True):
     """The initial state of a gossip process.
 
-    `boot` is the random instance id by which workers recognise this process. `wall_ms()` returns the Unix
-    time, for the start of alerts. `clock()` returns seconds and also advances within an event, to measure the
-    cost of updates. `crashes` are the unreported crashes of workers, and `level` is the active feature level.
+    `boot` is the random instance id by which workers recognise this process. `wall_ms()` returns the system
+    time. `clock()` is the machine's monotonic clock, which also advances within an event. `crashes` are the
+    unreported crashes of workers, and `level` is the active feature level.
     """
 
     identity: NodeIdentity
@@ -74,7 +74,7 @@ def read_startup_state(
         level=folder.level(),
         placement=placement,
         placement_damaged=damaged,
-        wall_ms=lambda: time.time_ns() // 1_000_000,
+        wall_ms=lambda: round(time.time() * 1000),
         clock=time.monotonic,
         timing=timing,
         crashes=crash_notes.unreported_crashes(folder.path, PARTITIONS),

@@ -29,6 +29,7 @@ from connserver.plugin import Result
 from connserver.plugin.secret_cipher import decrypt, key_file
 from connserver.plugin.secrets import use_secrets
 from connserver.protocol.model import Value
+from connserver.runtime.clock import ClusterClock
 from connserver.storage.ownership import ArchiveAccess
 from connserver.transport import sockets
 from partition.archive.archiver import Archiver
@@ -74,7 +75,7 @@ class WorkerServices(Struct, frozen=True):
     send: Send
     boot: int
     route: Route
-    clock: Callable[[], float]
+    clock: ClusterClock
     """Unix seconds."""
     log_attribution: LogAttribution
     set_reading: Callable[[bool], None]
@@ -279,6 +280,7 @@ def _group(
         open_rooms=services.config.rooms.open,
         login_by_plugin=services.config.auth.provider == "plugin",
         history=random.Random() if services.config.storage.history_days else None,
+        clock=services.clock,
     )
     config = services.config
     group.secrets.decrypt = lambda name, ciphertext: decrypt(key_file(config), name, ciphertext)

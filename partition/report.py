@@ -52,6 +52,7 @@ def report(
         archived=archive.archived_op if archive else 0,
         storage=storage,
         storage_error=storage_error,
+        clock=primary.group.clock.reading if primary and primary.group.clock else None,
         is_loading=state.backup is None,
         plugins=plugins,
         quarantined=active.quarantine.describe() if active else [],

@@ -42,7 +42,7 @@ from connserver.cluster.route_feed import RouteFeed
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
 from connserver.limits import PLUGIN_FALLBACK_DELAY_S, PLUGIN_RETRY_S
 from connserver.protocol.ids import Groups
-from connserver.runtime.clock import SteadyClock
+from connserver.runtime.clock import ClusterClock
 from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
 from connserver.storage.ownership import ArchiveAccess
@@ -133,7 +133,7 @@ class Worker:
             from partition.debugging import link
 
             self._primary_monitor = link.DebugLink(loop, options)
-        self._clock = SteadyClock()
+        self._clock = ClusterClock()
         self._metrics_socket = MetricsSocket(loop, options, self._metrics)
         self._load_guard: LoadGuard | None = None
 
@@ -306,8 +306,17 @@ class Worker:
             self._load_guard.finish()
             self._load_guard = None
         if self._active is not None:
+            self._follow_clock(self._active.primary, role)
             self._active.primary.set_level(role.level)
             self._active.primary.pulse()
+
+    def _follow_clock(self, primary: Primary, role: Role) -> None:
+        """Time never jumps under a grant. After a step, the next grant rebuilds all timeouts and schedules
+        from the stored state, as after a failover."""
+        if role.clock is not None and self._clock.is_step(role.clock):
+            primary.retire(self._end_grant)
+        elif role.clock is not None:
+            self._clock.follow(role.clock)
 
     def _status(self, announced: int) -> WorkerStatus:
         backup, active = self._state.backup, self._active
@@ -386,6 +395,8 @@ class Worker:
         backup, archiver, services = self._state.backup, self._state.archiver, self._services
         assert backup is not None and archiver is not None and services is not None
         granted = GrantedLog(self._gossip, self._group, role.grant)
+        if role.clock is not None:
+            self._clock.follow(role.clock)
         try:
             self._plugins.load_from(backup.store)
             active = self._active = promote(services, backup, archiver, granted, role)

@@ -36,7 +36,7 @@ class Access:
     def __init__(self, key: str, clock: Callable[[], float] = time.time) -> None:
         self._key = OctKey.import_key(key.encode())
         self._clock = clock
-        self._started_at = clock()
+        self._started_at = time.monotonic()
         self._used: dict[str, float] = {}
         """The expiry time of each used token, by its id."""
         self._lock = Lock()
@@ -51,7 +51,7 @@ class Access:
         with self._lock:
             now = self._clock()
             self._used = {name: expires_at for name, expires_at in self._used.items() if expires_at > now}
-            if claims["iat"] < self._started_at or claims["jti"] in self._used:
+            if now - claims["iat"] > time.monotonic() - self._started_at or claims["jti"] in self._used:
                 raise LoginNeeded(f"this login URL has already been used: {REMEDY}")
             self._used[claims["jti"]] = claims["exp"]
         operator = Operator(claims["sub"], claims["role"])

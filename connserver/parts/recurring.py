@@ -46,10 +46,11 @@ class Recurring(Part):
 
     @part.kind("known", undo="skip")
     class _StartMarker(Object):
-        """Marks a partition that has started the clock, so that its other logins do not call it."""
+        """Marks a partition that has started the clock, so that its other logins that day do not call it."""
 
         form: str
         level: int = 0  # earlier releases stopped the clock when the job failed, so an upgrade restarts it
+        at: float = 0.0  # no timer can notice that the system clock was set back, so logins check daily
 
     def __init__(
         self, plugin: Plugin, name: str, schedule: Schedule, run: Callable[[Context], object]
@@ -62,10 +63,11 @@ class Recurring(Part):
     @part.hook("logged-in", "on_join")
     def _start_on_login(self, ctx: Context, me: Object) -> None:
         markers = ctx.objects.where(self._StartMarker)
-        if not markers or markers[0].form != self._schedule_key or markers[0].level < ctx.level:
+        is_recent = markers and abs(ctx.now - markers[0].at) < DAY_S
+        if not is_recent or markers[0].form != self._schedule_key or markers[0].level < ctx.level:
             for marker in markers:
                 ctx.objects.delete(marker)
-            ctx.objects.create(self._StartMarker, form=self._schedule_key, level=int(ctx.level))
+            ctx.objects.create(self._StartMarker, form=self._schedule_key, level=int(ctx.level), at=ctx.now)
             ctx.call(ctx.objects.named(self._Clock, self.name), self._start)
 
     @part.internal("start", create=True)
@@ -87,6 +89,8 @@ class Recurring(Part):
 
     def _adopt_schedule(self, ctx: Context, clock: _Clock) -> None:
         """Move the pending run if the clock is new or the schedule has changed."""
+        if clock.checked > ctx.now + DAY_S:  # the system clock was far ahead, and `due` with it
+            clock.form, clock.checked, clock.last_run = "", 0.0, 0.0
         schedule, since = self._schedule, clock.checked or ctx.now
         clock.checked = ctx.now
         if clock.form == self._schedule_key:

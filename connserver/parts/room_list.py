@@ -110,7 +110,11 @@ class RoomList(Part):
     @part.internal("read", create=True)
     def _read(self, ctx: Context, me: _Rooms, count: int, after: int, only: str | None) -> dict[str, Any]:
         self._reindex(me)
-        if ctx.now >= me.probed_at + PROBE_INTERVAL_S and me.numbers and ctx.level >= FeatureLevel.PRIVACY:
+        if (
+            abs(ctx.now - me.probed_at) >= PROBE_INTERVAL_S
+            and me.numbers
+            and ctx.level >= FeatureLevel.PRIVACY
+        ):
             self._probe_next_rooms(ctx, me)
         numbers, values = me.numbers, me.values
         page: list[str] = []

@@ -55,7 +55,8 @@ class Streak(Part):
         claims = stored[0]
         start, end = claims.last, self._end_of_claimed_period(claims)
         claimed = schedule.last((start + end) / 2)  # if the schedule has changed, the most similar period
-        if ctx.now < end or period <= claimed:
+        is_misdated = start > schedule.next(ctx.now)  # the system clock was far ahead
+        if (ctx.now < end or period <= claimed) and not is_misdated:
             return 0
         has_changed = (start, end) != (claimed, schedule.next(claimed))
         was_in_time = has_changed and ctx.now < end + (end - start)  # by the old schedule

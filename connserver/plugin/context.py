@@ -52,6 +52,10 @@ class Context(ABC):
 
     now: float
     """The current time on the cluster's clock, in Unix seconds. Tests use a fake clock."""
+    world_time: float
+    """The time of movement in worlds, in seconds. It is close to `now`, but does not follow when the system
+    clock is set back, so use it for the cooldowns of entities. In a game without worlds, it is `now`.
+    """
     dt: float
     """Seconds since the previous tick in an `@every` or `@plugin.every` handler; 0 in other handlers."""
 

@@ -10,12 +10,17 @@ from connserver.protocol.model import Message, Value
 
 SERVER = f"connserver/{__version__}"
 
+MIN_OFFSET_S = 0.01
+"""Clients are not told of a smaller difference between Unix time and world time."""
 
-def hello_fields(message: Message, limits: Limits, keepalive_ms: int, wall: float) -> Message:
+
+def hello_fields(
+    message: Message, limits: Limits, keepalive_ms: int, now: float, world_offset: float = 0.0
+) -> Message:
     """Return the fields of the reply: protocol version, limits and time.
 
-    A client that requests a later protocol version gets the newest one that this server supports. `wall` is
-    Unix time in seconds. Raises ClientError `bad_argument` if the version is invalid.
+    A client that requests a later protocol version gets the newest one that this server supports. For the
+    times, see `time_fields`.
     """
     requested = message.get("protocol", PROTOCOL_VERSION)
     try:
@@ -39,5 +44,18 @@ def hello_fields(message: Message, limits: Limits, keepalive_ms: int, wall: floa
         "server": SERVER,
         "limits": client_limits,
         "keepalive_ms": keepalive_ms,
-        "time_ms": int(wall * 1000),
+        "time_ms": int((now + world_offset) * 1000),
+        **_offset_field(world_offset),
     }
+
+
+def time_fields(now: float, world_offset: float) -> Message:
+    """Return the fields of the reply to `time`. World time is `world_offset` ahead of the Unix time `now`.
+
+    `time` is world time, because clients that do not know `unix_offset` must still be able to move.
+    """
+    return {"time": round(now + world_offset, 3), **_offset_field(world_offset)}
+
+
+def _offset_field(world_offset: float) -> Message:
+    return {"unix_offset": round(-world_offset, 3)} if abs(world_offset) >= MIN_OFFSET_S else {}

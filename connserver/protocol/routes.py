@@ -1,8 +1,8 @@
 """`Route`, an entity's position as a function of time.
 
-A route is stored and sent as the MessagePack list `[start, speed, x0, y0, x1, y1, …]`, with the start in Unix
-milliseconds and the rest in hundredths of a tile. Server and clients compute positions from these integers,
-so they agree, and a walking entity causes no updates.
+A route is stored and sent as the MessagePack list `[start, speed, x0, y0, x1, y1, …]`, with the start in
+milliseconds of world time and the rest in hundredths of a tile. Server and clients compute positions from
+these integers, so they agree, and a walking entity causes no updates.
 """
 
 from __future__ import annotations
@@ -66,6 +66,14 @@ class Route:
             return None
         *_, velocity_x, velocity_y = next((leg for leg in self._legs if now < leg[0]), self._legs[-1])
         return atan2(velocity_y, velocity_x)
+
+    def corners(self) -> list[tuple[float, tuple[float, float]]]:
+        """Return when and where each leg ends."""
+        return [(end, (x, y)) for end, x, y, _, _ in self._legs]
+
+    def restarted(self, start: float) -> bytes:
+        """Return the same route with another start, packed."""
+        return _pack([round(start * 1000), *msgpack.unpackb(self.data)[1:]])
 
     def exit_time(self, left: float, top: float, right: float, bottom: float, now: float) -> float:
         """Return when the route leaves a rectangle in which it is `now`, or infinity if it never does."""

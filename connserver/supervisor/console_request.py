@@ -36,7 +36,7 @@ def read_console_request(folder: Path) -> ConsoleRequest | None:
     """Return the current request, or None if there is none or it has expired."""
     file = folder / FILE
     try:
-        if time.time() - file.stat().st_mtime > IDLE_S:
+        if abs(time.time() - file.stat().st_mtime) > IDLE_S:
             return None
         row = json.loads(file.read_bytes())
         return ConsoleRequest(str(Endpoint.parse(row["listen"])), str(row["key"]))

@@ -1,7 +1,17 @@
-"""`Avatar`, the entity that a player controls."""
+"""`Avatar`, the entity that a player controls.
+
+A key press takes effect at the moment at which the player made it, so the last part of an avatar's route is
+only a guess. Two rules keep a client from exploiting that:
+
+1. The avatar's handlers run behind the present by the player's latency, `input_lag_s`. They see the avatar
+   and its neighbors at a time for which the player's keys have arrived.
+2. Once a handler has changed anything, the route is final up to the handler's time, `route_final_at`. Because
+   of the first rule, that does not delay the keys of an honest player.
+"""
 
 from __future__ import annotations
 
+from math import ceil, dist
 from typing import Annotated, Any, Final
 
 from connserver.plugin.context import Context
@@ -12,13 +22,22 @@ from connserver.protocol.references import Ref
 from connserver.protocol.routes import PRECISION, pack_route, read_route, to_units
 from connserver.world.context import running
 from connserver.world.entity import Entity
-from connserver.world.places import Position
+from connserver.world.places import Point, Position
+
+STEER: Final = "avatar.steer"
 
 STEER_S: Final = 2.0
 """How long one `avatar.steer` keeps an avatar walking. Clients repeat it while a key is held."""
 
 MAX_STEER_DELAY_S: Final = 0.3
 """How far into the past a change of direction is moved, to the moment at which the player made it."""
+
+MAX_LAG_S: Final = 0.15
+"""How far behind the present an avatar's handlers can run."""
+
+LAG_MARGIN: Final = 1.2
+LAG_DECAY: Final = 0.98
+"""To cover jitter, the lag rises at once above the age of a late key, and falls slowly with other keys."""
 
 CLICK_RANGE: Final = 2
 """A click on a solid tile leads to a free one within this distance."""
@@ -57,6 +76,8 @@ class Avatar(Entity):
     user: Ref[Object]
     input_ack: int = transient(0)
     input_source: str = transient("")
+    input_lag_s: float = transient(0.0)
+    route_final_at: float = transient(0.0)
     teleported_at: float = transient(0.0)
 
     def on_join(self, ctx: Context) -> None:
@@ -79,28 +100,46 @@ class Avatar(Entity):
     @method("avatar.walk", fast=True, rate_hz=20)
     def walk(self, ctx: Context, x: float, y: float) -> None:
         """Walk to the point that the player has clicked."""
-        if ctx.render_time < self.teleported_at:
+        if ctx.render_time < self.teleported_at <= ctx.now + MAX_LAG_S:  # or the clock was set back
             return  # the player clicked on the place that the avatar has left
+        handler = running.get()
+        handler.world_time, self.input_lag_s = handler.present, 0.0  # clients do not predict clicks
         tiles = self.tiles
         if 0 <= x < tiles.width and 0 <= y < tiles.height:
             goal = (x, y) if tiles.is_free(x, y) else tiles.nearest_free(x, y, CLICK_RANGE)
             if goal is not None:
                 self.walk_to(*goal)
 
-    @method("avatar.steer", fast=True, rate_hz=40)  # each one can gain 1/100 tile by rounding
+    @method(STEER, fast=True, rate_hz=40)
     def steer(self, ctx: Context, dx: Direction, dy: Direction) -> None:
         """Walk in the direction of the keys that the player holds, sliding along walls; (0, 0) stops."""
-        # Never before the start of the current route: time only moves forwards, so no distance is gained.
-        earliest = max(ctx.now - MAX_STEER_DELAY_S, read_route(self.route).start)
-        time = round(max(ctx.render_time, earliest), 3)
-        x, y = (to_units(coordinate) / PRECISION for coordinate in self._free_position(time))
-        speed = self._checked_speed(None)
-        self.route = pack_route(time, speed, self.tiles.slide(x, y, dx, dy, speed * STEER_S))
+        present, age_s = running.get().present, ctx.now - ctx.render_time
+        self.input_lag_s = min(max(LAG_MARGIN * age_s, LAG_DECAY * self.input_lag_s), MAX_LAG_S)
+        time = max(present - min(age_s, MAX_STEER_DELAY_S), self._final_time(present))
+        (start, (x, y)), speed = self._departure(round(time, 3)), self._checked_speed(None)
+        self.route = pack_route(start, speed, self.tiles.slide(x, y, dx, dy, speed * STEER_S))
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
         """Like `Entity.teleport`. Clicks that the player made before seeing it are ignored."""
         super().teleport(to, map=map, instance=instance)
         self.teleported_at = running.get().now
+
+    def _own_time(self, present: float) -> float:
+        return max(present - self.input_lag_s, self._final_time(present))
+
+    def _final_time(self, present: float) -> float:
+        return min(max(read_route(self.route).start, self.route_final_at), present)
+
+    def _departure(self, time: float) -> tuple[float, Point]:
+        # The point is rounded as clients predict it, which can move it ahead. The route then starts as much
+        # later as walking there would take, or repeating an input would be faster than holding a key.
+        route = read_route(self.route)
+        (x, y), time = self._free_position(time), max(time, min(route.start, time + STEER_S))
+        origin = to_units(x) / PRECISION, to_units(y) / PRECISION
+        if time < route.end and route.speed:
+            corner = [route.origin, *(point for end, point in route.corners() if end <= time)][-1]
+            time += max(0.0, dist(corner, origin) - dist(corner, (x, y))) / route.speed
+        return ceil(time * 1000 - 0.01) / 1000, origin
 
     def _export(self, ctx: Context) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""

@@ -58,6 +58,9 @@ class RunningHandler(Protocol):
     """The part of `ctx` that entities use."""
 
     now: float
+    world_time: float
+    present: float
+    """The group's world time. The handler's can be earlier; see `connserver.world.avatar`."""
 
     @property
     def random(self) -> Random:

@@ -23,6 +23,9 @@ E = TypeVar("E", bound="Entity")
 MAX_SPEED: Final = 40.0
 """In tiles per second. A faster entity could outrun the neighboring zone's copy of it."""
 
+ROUNDING_TILES: Final = 0.1
+"""A new route continues the previous one if it starts this close to it. Otherwise it is a teleport."""
+
 WANDER_ATTEMPTS: Final = 4
 
 
@@ -71,6 +74,7 @@ class Entity(Object):
     place: str = transient("")
     route: bytes = transient(b"")
     area_ids: str = transient("")
+    areas_due_at: float = transient(0.0)  # the next crossing on its route that has not been handled, or 0
 
     speed: float = own(4.0, fast=True)
     cs_class_speed: float | None = transient(None)
@@ -112,7 +116,7 @@ class Entity(Object):
     @property
     def position(self) -> Point:
         """The current `(x, y)`."""
-        return read_route(self.route).position(running.get().now)
+        return read_route(self.route).position(running.get().world_time)
 
     @property
     def x(self) -> float:
@@ -127,7 +131,7 @@ class Entity(Object):
     @property
     def is_moving(self) -> bool:
         """Whether the entity has not yet reached the end of its route."""
-        return running.get().now < read_route(self.route).end
+        return running.get().world_time < read_route(self.route).end
 
     @property
     def spawn_position(self) -> Point:
@@ -225,10 +229,10 @@ class Entity(Object):
         Returns False, and changes nothing, if there is no path. The search covers 48 tiles in each direction;
         walk longer distances in stages.
         """
-        now = running.get().now
-        points = self.tiles.find_path(*self._free_position(now), x, y) if isfinite(x + y) else None
+        start, origin = self._departure(running.get().world_time)
+        points = self.tiles.find_path(*origin, x, y) if isfinite(x + y) else None
         if points is not None:
-            self.route = pack_route(now, self._checked_speed(speed), points)
+            self.route = pack_route(start, self._checked_speed(speed), points)
         return points is not None
 
     def follow(self, target: Position, *, speed: float | None = None, distance: float = 1.0) -> bool:
@@ -257,7 +261,8 @@ class Entity(Object):
     def stop(self) -> None:
         """Stop at the current position."""
         if self.is_moving:
-            self.route = pack_route(running.get().now, 0, self.position)
+            start, origin = self._departure(running.get().world_time)
+            self.route = pack_route(start, 0, origin)
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
         """Move at once to a point, an entity, or the map object with this name.
@@ -273,8 +278,20 @@ class Entity(Object):
         x, y = landing_point(tiles, to if to is None or isinstance(to, str) else _point_of(to))
         handler = running.get()
         self._exit_areas(cast(Context, handler), ())
-        self.place, self.route = place, pack_route(handler.now, 0, (x, y))
+        self.place, self.route = place, pack_route(handler.world_time, 0, (x, y))
         self.area_ids = area_ids(tiles, x, y)
+
+    def _own_time(self, present: float) -> float:
+        """Return the world time at which the entity's handlers run."""
+        return present
+
+    def _final_time(self, present: float) -> float:
+        """Return the time before which no new route can start."""
+        return min(read_route(self.route).start, present)
+
+    def _departure(self, time: float) -> tuple[float, Point]:
+        """Return the start and the first point of a route that replaces the current one at a time."""
+        return time, self._free_position(time)
 
     def _free_position(self, time: float) -> Point:
         """Return the position at a time, moved out of any wall that a new version of the map has put
@@ -294,19 +311,21 @@ class Entity(Object):
     def _remove(self, ctx: Context) -> None:
         self.remove()
 
-    def _cross_areas(self, ctx: Context) -> None:
-        """Run the handlers of the areas that the entity has left and entered."""
+    def _cross_areas(self, ctx: Context, time: float, x: float, y: float) -> None:
+        """Run the handlers of the areas that the entity has left and entered to be at a point at a time."""
+        handler = running.get()
+        handler.world_time = max(time, self._final_time(handler.present))
         place, position = self.place, self.position
-        areas = self.tiles.objects_at(*position)
+        areas = self.tiles.objects_at(x, y)
         self._exit_areas(ctx, areas)
         for area in areas:
-            if self.place != place or self.distance_to(position) > 1:
+            if self.place != place or self.distance_to(position) > ROUNDING_TILES:
                 return  # a handler has teleported it
             if area not in (current := self._areas()):
                 self.area_ids = self.tiles.area_keys.pack([*current, area])
                 self.on_enter_area(ctx, area)
-        if self.place == place and self.distance_to(position) <= 1:
-            self.area_ids = area_ids(self.tiles, *position)
+        if self.place == place and self.distance_to(position) <= ROUNDING_TILES:
+            self.area_ids = area_ids(self.tiles, x, y)
 
     def _areas(self) -> list[MapObject]:
         """Return the areas that the entity has entered and not left. A removed map has none."""
@@ -328,6 +347,7 @@ resolve_markers(Entity)
 SERVER_FIELDS: Final = frozenset(
     {"entity_id", "zone", "epoch", "spawn_point", "spawn_x", "spawn_y", "place", "route", "area_ids"}
     | {CLASS_SPEED, "user", "input_ack", "input_source", "teleported_at"}
+    | {"areas_due_at", "input_lag_s", "route_final_at"}
 )
 """The fields of `Entity` and `Avatar` that only the server sets."""
 
@@ -345,7 +365,7 @@ def create_entity(
     handler = running.get()
     tiles = kind.DECLARATION.world.maps[split_place(place)[0]]
     x, y = landing_point(tiles, at)
-    route = pack_route(handler.now, 0, (x, y))
+    route = pack_route(handler.world_time, 0, (x, y))
     located = {"place": place, "route": route, "spawn_x": x, "spawn_y": y, "area_ids": area_ids(tiles, x, y)}
     speed = speed_fields(kind, is_own="speed" in fields)
     return handler.entities.create(kind, {**fields, **speed, **located, **server_fields})

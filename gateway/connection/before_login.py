@@ -20,7 +20,7 @@ from connserver.protocol.encodings import Encoding
 from connserver.protocol.ids import Groups
 from connserver.protocol.model import Message, pack
 from connserver.protocol.names import name_forms
-from connserver.runtime.clock import SteadyClock
+from connserver.runtime.clock import ClusterClock
 from connserver.runtime.rate_limits import AddressLimit
 from connserver.system import HAS_RECEIVE_LOW_WATER
 from gateway.admission import ClientRates
@@ -43,8 +43,8 @@ class Rules:
     authenticator: Authenticator
     wall: Callable[[], float]
     is_dev: bool = False
-    clock: Callable[[], float] = field(default_factory=SteadyClock)
-    """The time for clients and for the input schedule. Like the workers' clock, it does not jump."""
+    clock: ClusterClock = field(default_factory=ClusterClock)
+    """The time for clients and for the input schedule."""
     secrets: ResumeSecrets = field(default_factory=ResumeSecrets)
     workers_may_pause: bool = False
     """A debugger can stop the workers, so requests never time out, and keepalives keep clients waiting."""
@@ -84,7 +84,7 @@ def handle_before_login(
     """
     match message["msg"]:
         case "hello":
-            reply = replies.hello(message, rules.limits, rules.keepalive_ms, rules.clock())
+            reply = replies.hello(message, rules.limits, rules.keepalive_ms, rules.clock)
             if accepts_padding(message, encoding):
                 reply["wake_bytes"] = WAKE_BYTES
             if rules.is_dev:
@@ -93,7 +93,7 @@ def handle_before_login(
         case "ping":
             return LocalReply(replies.ping(message))
         case "time":
-            return LocalReply(replies.time(message, rules.clock()))
+            return LocalReply(replies.time(message, rules.clock))
         case "methods":
             group = home_of_connection(number, rules.groups)
             return FirstRequests(group, [(RequestKind.CALL, pack(message))], begins_session=False)
@@ -118,12 +118,12 @@ def accepts_padding(hello: Message, encoding: Encoding | None) -> bool:
 
 def _identify(message: Message, address: str, rules: Rules) -> UserIdentity:
     """Count a login for its address, whether it succeeds or not, and find its user."""
-    now = rules.wall()
+    now = rules.clock.monotonic()
     if (limited := rules.logins.refusal(address, now)) is not None:
         raise limited
     try:
         # an Undecided login is counted when it is retried
-        identity = rules.authenticator.identify(message, now)
+        identity = rules.authenticator.identify(message, rules.wall())
     except ClientError:
         rules.logins.count(address, now)
         raise

@@ -64,7 +64,7 @@ class HttpClient:
     def check_login(self) -> None:
         """Raise ClientError if the client's address has exceeded its login rate limit."""
         rules = self._gateway.rules
-        if (limited := rules.logins.refusal(self._machine.address, rules.wall())) is not None:
+        if (limited := rules.logins.refusal(self._machine.address, rules.clock.monotonic())) is not None:
             self._address.report_limit(LOGIN_LIMIT)
             raise limited
 
@@ -74,7 +74,7 @@ class HttpClient:
         """
         rules = self._gateway.rules
         if reply.get("error") == "unauthorized":
-            rules.logins.count(self._machine.address, rules.wall())
+            rules.logins.count(self._machine.address, rules.clock.monotonic())
         elif reply.get("code") == NEW_USER_LIMIT:
             self._address.report_limit(NEW_USER_LIMIT)
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 from connserver.errors import ClientError
 from connserver.limits import Limits
 from connserver.protocol.conversion import convert
-from connserver.protocol.hello import hello_fields
+from connserver.protocol.hello import hello_fields, time_fields
 from connserver.protocol.model import RESERVED, Message, Value
+from connserver.runtime.clock import ClusterClock
 
 UNNAMED = "error"
 """`msg` of an error reply if the method of the request could not be read."""
@@ -28,9 +29,11 @@ def error_reply(message: Message, error: ClientError) -> Message:
     return reply({"msg": UNNAMED, **message}, {**error.fields()})
 
 
-def hello(message: Message, limits: Limits, keepalive_ms: int, wall: float) -> Message:
+def hello(message: Message, limits: Limits, keepalive_ms: int, clock: ClusterClock) -> Message:
     """The reply to `hello`: protocol version and limits."""
-    return reply(message, {"status": 0, **hello_fields(message, limits, keepalive_ms, wall)})
+    return reply(
+        message, {"status": 0, **hello_fields(message, limits, keepalive_ms, clock(), clock.world_offset)}
+    )
 
 
 def ping(message: Message) -> Message:
@@ -39,9 +42,9 @@ def ping(message: Message) -> Message:
     return reply(message, {"status": 0, **same})
 
 
-def time(message: Message, wall: float) -> Message:
-    """The reply to `time`: Unix seconds."""
-    return reply(message, {"status": 0, "time": round(wall, 3)})
+def time(message: Message, clock: ClusterClock) -> Message:
+    """The reply to `time`."""
+    return reply(message, {"status": 0, **time_fields(clock(), clock.world_offset)})
 
 
 def goodbye(code: int, reason: str) -> Message:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from connserver.cluster.messages import GroupPosition
+from connserver.cluster.messages.clocks import MAX_SKEW_S
 from gossip.alerts.registry import Alert
-from gossip.membership.clocks import MAX_SKEW_MS
+from gossip.membership.clocks import Clocks
 from gossip.membership.local_reports import LocalReports
 from gossip.membership.membership import Membership
 from gossip.workers.replication import LogProblem
@@ -25,7 +26,6 @@ def local_alerts(
     node = membership.node
     yield from _workers(node, workers)
     yield from _host(node, reports, disk_problems, now)
-    yield from _clocks(membership, now)
     yield from _gateways(node, reports)
     yield from _logs(node, positions, disk_problems)
 
@@ -52,10 +52,17 @@ def _host(
         yield Alert("memory-low", f"node:{reports.host_node}", reports.low_memory)
 
 
-def _clocks(membership: Membership, now: float) -> Iterable[Alert]:
-    for name in membership.clocks.wrong(membership.node, membership.receives_from(now)):
+def clock_alerts(clocks: Clocks, now: float) -> Iterable[Alert]:
+    """The alerts for wrong system clocks, and for the cluster's clock."""
+    if clocks.is_catching_up:
         text = (
-            f"The clock of node {name} differs by more than {MAX_SKEW_MS // 1000} s from those of the "
+            "The system time was changed, and the game's clock (ctx.now) is still catching up, so schedules "
+            "run early or late. Check the system time. If it is right, this ends by itself."
+        )
+        yield Alert("clock-off", "cluster", text)
+    for name in clocks.wrong(now):
+        text = (
+            f"The clock of node {name} differs by more than {MAX_SKEW_S:g} s from those of the "
             "other nodes. Token and certificate validation depend on it; synchronise it with chrony "
             "or systemd-timesyncd."
         )

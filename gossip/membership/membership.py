@@ -28,7 +28,6 @@ from msgspec import Struct
 
 from connserver.cluster.messages import Heartbeat, Sighting
 from connserver.limits import GOSSIP_DEAD_MS, GOSSIP_HEARTBEAT_MS, GOSSIP_SUSPECT_MS, INCARNATION_LIMIT
-from gossip.membership.clocks import Clocks
 from gossip.membership.duplicate_node import DuplicateNodeDetector
 
 
@@ -109,7 +108,6 @@ class Membership:
         self.number = 0
         self.peers = {name: PeerNode(name, progress_at=now) for name in peers}
         self.duplicates = DuplicateNodeDetector(process, proof_s=timing.suspect_s, silent_s=timing.dead_s)
-        self.clocks = Clocks()
         self._refusing: set[str] = set()
         """Nodes whose host refuses connections: their gossip process has exited, but the network works."""
         self._failures: dict[str, tuple[int, str]] = {}

@@ -37,6 +37,7 @@ from connserver.cluster.messages import (
 )
 from connserver.limits import REPORT_TIMEOUT_MS, ROLE_MS
 from connserver.protocol.ids import SPLIT_ERA, GroupId, split_base_op
+from connserver.protocol.records import replace
 from gossip.consensus import protocol
 from gossip.consensus.protocol import FIRST_CONFIG, ConfigId, ReplicaNodes
 from gossip.consensus.records import DurableNode
@@ -191,6 +192,8 @@ class Replication:
             raise ValueError("its sender is not the attached worker of the group")
         if isinstance(message, WorkerReport):
             self._changed(worker.report(message))
+            if message.clock is not None and self.workers.clocks is not None:
+                self.workers.clocks.advance_world(message.clock)
             return
         if group not in self.host.replicas:
             raise ValueError("the group has no replica here")
@@ -261,6 +264,8 @@ class Replication:
             self._send(worker, replica.role)
 
     def _send(self, worker: WorkerProcess, message: Any) -> None:
+        if isinstance(message, Role) and message.grant and self.workers.clocks is not None:
+            message = replace(message, clock=self.workers.clocks.start())
         self._effects.append(SendToProcess(worker.identity, message))
 
     def exited(self, pid: int, now: float) -> None:

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Any
+from typing import Any, Protocol
 
 from msgspec import Struct
 
 from connserver.cluster.messages import NO_STATE, Attach, ProcessRecord, WorkerRecord, WorkerReport
+from connserver.cluster.messages.clocks import ClockReading
 from connserver.limits import WORKER_RECORD_BYTES
 from connserver.protocol.ids import MAX_GROUPS, Groups
 from connserver.protocol.records import pack_record, replace
@@ -22,7 +23,7 @@ DOWN = frozenset({"stopped", "failed", "backoff"})
 ENDPOINT_CHARS = 255
 ENDPOINT_FORMS = ("pipe://", "ipc://", "tcp://")
 REPORTED_FIELDS = tuple(
-    name for name in WorkerReport.__struct_fields__ if name not in ("group", "is_loading")
+    name for name in WorkerReport.__struct_fields__ if name not in ("group", "is_loading", "clock")
 )
 """The fields that are copied from a `WorkerReport` to the fields of the same names in a `WorkerRecord`."""
 
@@ -82,12 +83,21 @@ class WorkerProcess(Struct):
         return Urgency.NONE if before == self.record else Urgency.NUMBERS
 
 
+class SharedClock(Protocol):
+    """The part of `gossip.membership.clocks.Clocks` that concerns workers."""
+
+    def start(self) -> ClockReading: ...
+    def advance_world(self, reading: ClockReading) -> None: ...
+
+
 class WorkerProcesses:
     """The attached process of each group, and the one that waits for it to exit."""
 
     def __init__(self, node: str) -> None:
         self.attached: dict[int, WorkerProcess] = {}
         self.waiting: dict[int, WorkerProcess] = {}
+        self.clocks: SharedClock | None = None
+        """The cluster's clock, which primaries follow. The node sets it."""
         self._node = node
         self._exited: dict[int, WorkerProcess] = {}
         self._last_grants: dict[int, int] = {}

@@ -30,7 +30,7 @@ MAX_ENTRIES_PER_S: Final = 200
 
 READ_PROGRESS: Final = f"""
 SELECT cluster.round, least, latest, exact < least, least >= cluster.round AND changed > complete AND
-        round_at <= now() - make_interval(secs => greatest({ROUND_S}, count / {MAX_ENTRIES_PER_S}.0)),
+        abs(extract(epoch FROM now() - round_at)) >= greatest({ROUND_S}, count / {MAX_ENTRIES_PER_S}.0),
     CASE WHEN changed > complete THEN to_char(complete_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS') END,
     slowest
 FROM cluster, (

@@ -88,9 +88,11 @@ class RunContext(Context):
         "me",
         "method",
         "now",
+        "present",
         "runs_again",
         "started",
         "transaction",
+        "world_time",
     )
 
     def __init__(
@@ -112,7 +114,7 @@ class RunContext(Context):
         self.transaction = transaction
         self.effects: list[CallEffect] = []
         self.me = me
-        self.now = now
+        self.now = self.world_time = self.present = now
         self.dt = dt
         self.started = 0.0
         """When the handler began, by the dispatcher's clock."""

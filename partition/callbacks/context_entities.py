@@ -43,12 +43,12 @@ class RunEntities:
         if not 0 <= radius <= sight:
             raise ValueError(f"the radius must be from 0 to the world's `sight`, {sight:g}, not {radius!r}")
         self._require_own(entity, "look around")
-        return cast("list[E]", self._zones.neighbors(entity, kind, radius, limit, self._context.now))
+        return cast("list[E]", self._zones.neighbors(entity, kind, radius, limit, self._context.world_time))
 
     def find(self, entity: Entity, target: Target) -> Entity | None:
         """Return a read-only copy of a target that the entity's zone knows."""
         self._require_own(entity, "look around")
-        return self._zones.find(entity, _id_of(target))
+        return self._zones.find(entity, _id_of(target), self._context.world_time)
 
     def create(self, kind: type[E], fields: Mapping[str, Any]) -> E:
         """Create an entity in the handler's partition."""

@@ -31,6 +31,8 @@ from connserver.protocol.model import Message, Value
 from connserver.protocol.names import new_user_problem
 from connserver.protocol.objects import Object
 from connserver.runtime.metrics import Histogram
+from connserver.world import Avatar
+from connserver.world.avatar import STEER
 from connserver.world.context import running
 from partition.callbacks import object_administration
 from partition.callbacks.arguments import NAME_ARGUMENT
@@ -93,6 +95,8 @@ class Dispatcher:
     ) -> None:
         self.store = store
         self.random = random
+        self.world_offset = 0.0
+        """How far world time is ahead of `now`."""
         self.runs = 0
         """How many callbacks have been executed."""
         self.causes: Causes | None = None
@@ -498,12 +502,16 @@ class Dispatcher:
         context = RunContext(self._environment, transaction, method, caller, me, now, dt, runs_again)
         if self.plugins.worlds:
             running.set(context)
-            context.input_time = input_time
+            context.world_time = context.present = now + self.world_offset
+            context.input_time = input_time and input_time - self.world_offset
             if not is_awake and me is not None and self._zones is not None:
                 self._zones.prepare(me)
         context.started = self.clock()
         try:
             targets = () if me is None else (self._target(method, transaction, me, named, values),)
+            avatar = targets[0] if targets and isinstance(targets[0], Avatar) else None
+            if avatar is not None and avatar.input_lag_s:
+                context.world_time = avatar._own_time(context.present)
             self._context = context
             if batch is None:
                 value = method.function(context, *targets, *positional, **keywords)
@@ -519,6 +527,10 @@ class Dispatcher:
             context.check_size()
             before = (self.store.image(me) or Image(me, "", 0, None)) if caller.http and me else None
             images = transaction.finish(self.memory, begun=begun)
+            if avatar is not None and (
+                images or context.effects or (me in self.store.changed_entities and method.name != STEER)
+            ):
+                self.store.set_transient(avatar._oid, "route_final_at", context.world_time)
             outcome = Outcome(
                 result=result,
                 error=error,

@@ -63,7 +63,7 @@ class Zones(Protocol):
     ) -> list[Entity]:
         """See `Entity.neighbors`."""
 
-    def find(self, entity: Entity, key: str) -> Entity | None:
+    def find(self, entity: Entity, key: str, now: float) -> Entity | None:
         """Return a read-only copy of an entity that this one's zone knows."""
 
     def avatar_of(self, world: str, user: int) -> int:

@@ -18,6 +18,7 @@ from connserver.limits import Limits
 from connserver.plugin.results import Result
 from connserver.protocol.ids import Groups, named_id, object_id
 from connserver.protocol.model import Value, unpack
+from connserver.runtime.clock import ClusterClock
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outcome
 from partition.callbacks.plugin_table import PluginTable
@@ -59,6 +60,7 @@ class Group:
     module.
 
     `history` generates the ids of actions. If it is None, the causes of changes are not recorded.
+    `clock` is the source of the times that events are given. Without it, world time equals Unix time.
     """
 
     def __init__(
@@ -78,7 +80,9 @@ class Group:
         open_rooms: bool = True,
         login_by_plugin: bool = False,
         history: Random | None = None,
+        clock: ClusterClock | None = None,
     ) -> None:
+        self.clock = clock
         self.group = group
         self.limits = limits
         self.keepalive_ms = keepalive_ms
@@ -158,6 +162,7 @@ class Group:
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
             self.secrets, self.worlds,
         )  # fmt: skip
+        self._start_world_time()
         self._load_registries(on_turn)
         for part in dependents:
             part.load()
@@ -189,7 +194,13 @@ class Group:
 
     def set_time(self, now: float) -> None:
         """Set the time for all following events."""
-        self.turn.now = now
+        offset = self.dispatcher.world_offset = self.clock.world_offset if self.clock is not None else 0.0
+        self.turn.now, self.turn.world_time = now, now + offset
+
+    def _start_world_time(self) -> None:
+        if self.clock is not None and self.plugins.worlds:
+            self.clock.advance_world(self.worlds.time_floor.earliest())
+            self.set_time(self.clock())
 
     def skip_pause(self, since: float, now: float) -> None:
         """Exclude a stop in a debugger from the rooms' deadlines, the resume windows and `ctx.dt`."""
@@ -231,6 +242,7 @@ class Group:
         self.timers.release()
         self.scheduler.periodic_tasks.plugins_changed()
         self.room_services.members.load()
+        self._start_world_time()
         self.worlds.plugins_changed(former)
         self._end_orphans()
 
@@ -255,7 +267,8 @@ class Group:
         self, gateway: int, connection: int, kind: int, sequence: int, body: bytes, now: float
     ) -> None:
         """Execute one item of a gateway's stream. `kind` is a RequestKind."""
-        self.turn.now = now
+        if now != self.turn.now:
+            self.set_time(now)
         if kind == _CALL:
             self.client_calls.receive(gateway, connection, sequence, body)
         elif kind == RequestKind.INPUT:

@@ -85,6 +85,7 @@ class TurnBuilder(Struct):
     """The current turn. A later image of an object replaces an earlier one, and outputs keep their order.
 
     * `now`: the current time of the group, in Unix seconds.
+    * `world_time`: that moment on the clock of movement; see `Context.world_time`.
     * `size`: an upper estimate of the entry's size in bytes.
     * `absent_gateways`: the boots of gateways that are presumed dead. Their outputs are dropped.
     * `end_if_large`: ends the turn if it is large. Long loops call it wherever they can safely commit.
@@ -93,6 +94,7 @@ class TurnBuilder(Struct):
     """
 
     now: float = 0.0
+    world_time: float = 0.0
     end_if_large: Callable[[], None] = lambda: None
     size: int = 0
     absent_gateways: set[int] = field(default_factory=set)

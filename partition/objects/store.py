@@ -111,6 +111,13 @@ class Store:
         """Record that clients must be sent the changes in these entries of fast fields."""
         add_entries(self.changed_fast.setdefault(oid, {}), entries)
 
+    def set_transient(self, oid: int, name: str, value: object) -> None:
+        """Set one of the server's transient fields between transactions, unless the object is gone."""
+        live = self.live(oid)
+        if live is not None and live.__dict__[name] != value:
+            live.__dict__[name] = value
+            self.transients_changed(oid, {name: None})
+
     def transients_changed(self, oid: int, entries: Entries) -> None:
         """Record that a transaction has changed these transient fields, which include fast ones.
 

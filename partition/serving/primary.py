@@ -159,6 +159,7 @@ class Primary:
         self._on_drained: Callable[[], object] = log.drained
         self._is_split = False
         """The group has been split, so nothing more may be executed under this grant."""
+        self._is_retired = False
         self._pending_split: PendingSplit | None = None
         self._archived = 0
         self._archived_at = loop.time()
@@ -557,6 +558,12 @@ class Primary:
         elif not self.draining:
             self._drain()
 
+    def retire(self, end_grant: Callable[[], object]) -> None:
+        """Drain, and then call `end_grant`, unless a handoff or a split is about to end the grant anyway."""
+        if not (self.draining or self._drain_requested):
+            self._is_retired, self._on_drained = True, end_grant
+            self.drain()
+
     @property
     def is_drained(self) -> bool:
         """Whether everything has committed since `drain`."""
@@ -578,7 +585,7 @@ class Primary:
     def resume(self) -> None:
         """Accept input again: the handoff was cancelled."""
         self._drain_requested = False
-        if self.draining and not self._is_split:
+        if self.draining and not (self._is_split or self._is_retired):
             self.draining = False
             postponed, self._postponed = self._postponed, []
             for action in postponed:

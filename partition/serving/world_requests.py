@@ -56,7 +56,10 @@ def _list_zones(request: ListZones, group: Group, now: float) -> ZoneList:
 
 def _describe(zone: Zone, group: Group, now: float, max_positions: int) -> ZoneRow:
     own = sum(1 for entry in zone.entries.values() if entry.body)
-    positions = (player.entry.route.position(now) for player in islice(zone.players.values(), max_positions))
+    positions = (
+        player.entry.route.position(now + group.dispatcher.world_offset)
+        for player in islice(zone.players.values(), max_positions)
+    )
     return ZoneRow(
         zone.world.name,
         *split_place(zone.region.place),

@@ -13,6 +13,7 @@ from connserver.config import AuthConfig
 from connserver.config.schema import ReplicationConfig, StorageConfig
 from connserver.limits import Limits
 from connserver.protocol.ids import even_groups
+from connserver.runtime.clock import ClusterClock
 from partition.callbacks.deadline import TimeLimits
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.store import Store
@@ -74,5 +75,13 @@ class Promoted:
             ActivityWriter(folder / "note"),
         )
         nothing = lambda *_: None  # noqa: E731
-        more: Any = (nothing, 1, route, lambda: 1000.0, SimpleNamespace(), self.reading.append, nothing)
+        more: Any = (
+            nothing,
+            1,
+            route,
+            ClusterClock(lambda: 1000.0, float),
+            SimpleNamespace(),
+            self.reading.append,
+            nothing,
+        )
         return WorkerServices(*services, *more)

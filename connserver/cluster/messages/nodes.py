@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, TypeAlias
 
 from connserver.cluster.activity_page import WorkerCrash
+from connserver.cluster.messages.clocks import ClockReading
 from connserver.cluster.messages.routes import (
     GatewayReport,
     OperationRecord,
@@ -61,6 +62,7 @@ class Heartbeat(Row, tag=60):
     * `nodes`: a hash of the names of all nodes.
     * `heartbeat_ms`, `suspicion_ms`: the timing of the sender's replicas, or 0 if not reported.
     * `level`: the cluster's active feature level, as far as the sender knows.
+    * `clock`: the cluster's clock, once it has started.
     """
 
     cluster: str
@@ -81,6 +83,7 @@ class Heartbeat(Row, tag=60):
     suspicion_ms: Milliseconds = 0
     level: Number = 1
     settings_number: Number = 0
+    clock: ClockReading | None = None
 
 
 class GroupPosition(Row):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, TypeAlias, TypeVar
 
+from connserver.cluster.messages.clocks import ClockReading
 from connserver.limits import RECORD_ROWS, RECORD_TEXT_CHARS
 from connserver.protocol.records import Meta, Number, Row, field
 
@@ -91,12 +92,14 @@ class GatewayAdvice(Row, tag=44):
     * `settings`: a hash of the gossip process's settings.
     * `at_once`: the reason to leave has already lasted longer than a failover.
     * `level`: the active feature level, which limits what the gateway may send.
+    * `clock`: the cluster's clock, once it has started.
     """
 
     leave: str
     settings: str
     at_once: bool = False
     level: int = 1
+    clock: ClockReading | None = None
 
 
 class ProcessRecord(Row):

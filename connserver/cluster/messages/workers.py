@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
+from connserver.cluster.messages.clocks import ClockReading
 from connserver.cluster.messages.routes import OperationRecord, Rows, StatusRow
 from connserver.protocol.records import Meta, Number, Row, fallback
 
@@ -49,6 +50,7 @@ class Role(Row, tag=31):
     * `gossip`: the boot of the gossip process. After a restart, that process knows nothing about this worker.
     * `cluster_id`: "" while the node has no placement.
     * `level`: the active feature level, which limits what the worker may write.
+    * `clock`: the cluster's clock, if there is a grant.
 
     A worker that loses its grant is detached. It reattaches at the op that it has applied, or is replaced by
     a new process if it has executed beyond that op.
@@ -65,13 +67,14 @@ class Role(Row, tag=31):
     gossip: int
     cluster_id: str = ""
     level: int = 1
+    clock: ClockReading | None = None
 
 
 class WorkerReport(Row, tag=32):
     """Sent by a worker once a second, for `status` and alerts.
 
-    `is_loading` is true until the worker has loaded its state. `nodes.WorkerRecord` describes the other
-    fields, which the gossip process copies into that record by name.
+    `is_loading` is true until the worker has loaded its state. A primary sends its `clock`, for the world
+    time. `nodes.WorkerRecord` describes the other fields, which the gossip process copies by name.
     """
 
     group: int
@@ -92,6 +95,7 @@ class WorkerReport(Row, tag=32):
     groups: Rows[Number] = fallback([])
     reserved: Rows[Number] = fallback([])
     operations: Rows[OperationRecord] = fallback([])
+    clock: ClockReading | None = None
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

@@ -44,7 +44,7 @@ class FileContent:
         self.size = status.st_size
         # Builds can fix the modification time, but not the change time. Two writes in one tick of the file
         # system's clock share even that, so what is learned about a fresh file is not kept for long.
-        is_settled = time.time() - status.st_ctime > SETTLE_S
+        is_settled = abs(time.time() - status.st_ctime) > SETTLE_S
         times = status.st_mtime_ns, status.st_ctime_ns
         self.version: Hashable = (status.st_dev, status.st_ino, self.size, *times, is_settled)
 

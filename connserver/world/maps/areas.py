@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import product
 from typing import Final
 
-from connserver.world.maps.objects import MapObject, is_area
+from connserver.world.maps.objects import MapObject, Point, border_fractions, is_area
 
 CELL_TILES: Final = (8, 64, 512, 4096)
 """The cell sizes of the index. An area is listed in the finest grid in which it spans few cells."""
@@ -34,6 +34,19 @@ class AreaIndex:
         """Return the cells that a rectangle overlaps within the map."""
         columns = range(int(max(left, 0)) // size, int(min(right, self._width)) // size + 1)
         return product(columns, range(int(max(top, 0)) // size, int(min(bottom, self._height)) // size + 1))
+
+    def borders_along(self, start: Point, end: Point) -> list[float]:
+        """Return where a line crosses the borders of areas, as ascending fractions of its length."""
+        (left, right), (top, bottom) = sorted((start[0], end[0])), sorted((start[1], end[1]))
+        numbers: set[int] = set()
+        for size, grid in self._grids.items():
+            for cell in self._cells(size, left, top, right, bottom):
+                numbers.update(grid.get(cell, ()))
+        fractions: list[float] = []
+        for area in map(self._objects.__getitem__, numbers):
+            if left - area.width <= area.x <= right and top - area.height <= area.y <= bottom:
+                fractions += (part for part in border_fractions(area, start, end) if 0 < part < 1)
+        return sorted(fractions)
 
     def at(self, x: float, y: float) -> list[MapObject]:
         """Return the areas that contain a point of the map."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import pairwise
+from math import sqrt
 from typing import Literal
 
 Point = tuple[float, float]
@@ -69,6 +71,26 @@ def row_crossings(corners: tuple[Point, ...], y: float) -> Iterator[float]:
         if (ay > y) != (by > y):
             yield ax + (y - ay) * (bx - ax) / (by - ay)
         ax, ay = bx, by
+
+
+def border_fractions(area: MapObject, start: Point, end: Point) -> Iterator[float]:
+    """Yield where the line through two points meets an area's border, with 0 for `start` and 1 for `end`."""
+    if area.shape == "ellipse":
+        start, end = _on_unit_circle(area, *start), _on_unit_circle(area, *end)
+    (x, y), dx, dy = start, end[0] - start[0], end[1] - start[1]
+    square = dx * dx + dy * dy
+    if area.shape == "ellipse":
+        nearest = -(x * dx + y * dy)
+        if (discriminant := nearest * nearest - square * (x * x + y * y - 1)) > 0:
+            yield from ((nearest + sign * sqrt(discriminant)) / square for sign in (-1, 1))
+        return
+    right, bottom = area.x + area.width, area.y + area.height
+    corners = area.points or ((area.x, area.y), (right, area.y), (right, bottom), (area.x, bottom))
+    for (ax, ay), (bx, by) in pairwise((*corners, corners[0])):
+        side_a, side_b = (ax - x) * dy - (ay - y) * dx, (bx - x) * dy - (by - y) * dx
+        if side_a * side_b <= 0 and side_a != side_b:
+            part = side_a / (side_a - side_b)
+            yield ((ax + part * (bx - ax) - x) * dx + (ay + part * (by - ay) - y) * dy) / square
 
 
 def _on_unit_circle(ellipse: MapObject, x: float, y: float) -> Point:

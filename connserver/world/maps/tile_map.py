@@ -56,7 +56,7 @@ class TileMap:
         self._solid = Grid(self.width, self.height, contents.solid)
         self._opaque = Grid(self.width, self.height, contents.opaque)
         self._pathfinder = Pathfinder(self._solid)
-        self._areas = AreaIndex(self.objects, self.width, self.height)
+        self.area_index = AreaIndex(self.objects, self.width, self.height)
         self._chunk = lru_cache(CACHED_CHUNKS)(partial(encode_chunk, contents))
         self._description = _describe(contents)
 
@@ -144,7 +144,7 @@ class TileMap:
 
     def objects_at(self, x: float, y: float) -> Sequence[MapObject]:
         """Return the objects that contain a point of the map."""
-        return self._areas.at(x, y)
+        return self.area_index.at(x, y)
 
     def chunk(self, cx: int, cy: int) -> Chunk:
         """Return the 32 × 32 tiles from (32 cx, 32 cy) for clients. The result is shared: don't modify it."""

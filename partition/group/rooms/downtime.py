@@ -123,13 +123,17 @@ class Downtime:
     # --- after an outage ---
 
     def resume(self) -> None:
-        """Extend the deadlines by the outage. Must be called before the new primary runs anything."""
+        """Extend the deadlines by the outage. Must be called before the new primary runs anything.
+
+        If the clock was set back, the outage is negative, and deadlines keep their remaining time too.
+        """
         rooms = {*self._with_deadlines()}
-        if rooms and 0 < self._recorded_at < self._turn.now:
-            self._was_restart = self._turn.now - self._recorded_at > RESTART_S
+        if rooms and 0 < self._recorded_at != self._turn.now:
+            self._was_restart = abs(self._turn.now - self._recorded_at) > RESTART_S
             self._delay(rooms, self._recorded_at)
             self._waiting, self._polled_at = rooms, self._turn.now
             self._until = self._turn.now + RECONNECT_GRACE_S
+        self._recorded_at = min(self._recorded_at, self._turn.now - CHECKPOINT_INTERVAL_S)
 
     def skip_pause(self, since: float) -> None:
         """Extend the deadlines by a stop in a debugger, which has lasted until now."""

@@ -45,7 +45,7 @@ from partition.group.outcomes import Outcomes
 from partition.group.rooms.attendance import Attendance
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.room_registry import RoomRegistry
-from partition.group.rooms.seats import Seats
+from partition.group.rooms.seats import SEAT_RESERVATION_S, Seats
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
 
@@ -96,13 +96,17 @@ class Members:
     def load(self) -> None:
         """Resume the work that a failover interrupted, or that was waiting for a plugin."""
         self._starting.clear()
+        now = self._turn.now  # if the clock was set back, no wait lasts longer than one that begins now
         for room in self._rooms.all():
             if room.left:
                 self._left[room.name] = None
             if room.closing:
                 self._closing[room.name] = None
             elif room.kind and not room.started:
+                if (kind := self.seats.kind_of(room)) is not None and kind is not PLAIN:
+                    room.start_at = min(room.start_at, now + (kind.declared.wait_s or 0.0))
                 heappush(self._starting, (room.start_at, room.name))
+            room.expected = [(user, min(until, now + SEAT_RESERVATION_S)) for user, until in room.expected]
             for _, until in room.expected:
                 heappush(self._starting, (until, room.name))
 

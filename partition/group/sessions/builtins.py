@@ -23,7 +23,7 @@ from connserver.limits import (
     ROOMS_PER_SESSION,
 )
 from connserver.protocol.conversion import convert
-from connserver.protocol.hello import hello_fields
+from connserver.protocol.hello import hello_fields, time_fields
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import RESERVED, Message, Value, pack
 from connserver.protocol.names import BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX, composed
@@ -94,7 +94,7 @@ def hello(group: Group, session: Session, request: PendingRequest, fields: Messa
     """
     if fields.get("open") is not None:
         session.replies.set_pending_ids(_open_ids(fields["open"]))
-    return hello_fields(fields, group.limits, group.keepalive_ms, group.now)
+    return hello_fields(fields, group.limits, group.keepalive_ms, group.now, group.dispatcher.world_offset)
 
 
 def _open_ids(value: Value) -> frozenset[int]:
@@ -118,7 +118,7 @@ def ping(group: Group, session: Session, request: PendingRequest, fields: Messag
 
 def time(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message:
     """The time of the server in Unix seconds."""
-    return {"time": round(group.now, 3)}
+    return time_fields(group.now, group.dispatcher.world_offset)
 
 
 def methods(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message:

@@ -14,6 +14,7 @@ bodies.
 * `layout`, `records`: the names and bounds of zones, and the system objects.
 * `homes`, `entity_calls`, `players`: exactly-once handovers, calls, and the sessions that control avatars.
 * `zone`, `zones`: the interest grid of one zone, and the zones of a group.
+* `crossings`, `time_floor`: where routes enter areas, and the world time that a group has reached.
 * `ghosts`, `messages`, `inputs`: the volatile paths.
 * `population`, `ticks`, `frames`: spawn points, brains, and the updates for clients.
 """

@@ -16,12 +16,14 @@ from partition.callbacks.effects import Outcome
 from partition.group.core import Core
 from partition.group.messaging.operations import CallEntity, CallObject
 from partition.group.worlds.records import Locator, locator_id
+from partition.group.worlds.zones import ZoneRegistry
 
 
 class EntityCalls:
     """Routes calls, results and clients' requests to the body of an entity, and runs them there."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, zones: ZoneRegistry) -> None:
+        self._zones = zones
         self._calls = core.calls
         self._dispatcher = core.dispatcher
         self._objects = core.objects
@@ -40,6 +42,9 @@ class EntityCalls:
 
     def _on_call(self, routed: CallEntity) -> None:
         entity = routed.call.target
+        avatar = self._zones.read(routed.body or entity) if routed.world else None
+        if avatar is not None and (known := self._zones.own_entry(avatar.zone, avatar.entity_id)):
+            self._zones.cross_areas(*known, 0.0)
         if (routed.body or entity) in self._store:
             self._run(routed, routed.body or entity)
         elif routed.body:

@@ -16,12 +16,17 @@ from connserver.protocol.packing import array_header
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import Route, forget_route
 from connserver.world import Entity
+from connserver.world.avatar import MAX_LAG_S
 from partition.callbacks.effects import Caller
 from partition.callbacks.world_table import EntityKind
 from partition.group.messaging.operations import Controller
+from partition.group.worlds.crossings import Crossing
 
 if TYPE_CHECKING:
     from partition.group.worlds.ghosts import Link
+
+MAX_OLDER_ROUTES: Final = 6
+"""Enough for MAX_LAG_S at the highest rate of keys."""
 
 NOWHERE: Final = -1 << 40
 """The cell of an entity that is not in the grid."""
@@ -67,6 +72,11 @@ class Entry(Struct, eq=False, gc=False):
     is_asleep: bool = False
     """Whether its brain is due, but waits until a player can see it."""
     copy: Entity | None = None
+    previous: tuple[Route, ...] = ()
+    """The recent routes before this one, the newest first, for handlers that run behind the present."""
+    crossings: tuple[Crossing, ...] = ()
+    """The borders of areas whose handlers have yet to run, up to the end of the route `planned`."""
+    planned: Route | None = None
 
     def set_row(self, kind: EntityKind, route: Route, values: bytes) -> bool:
         """Set what others see, and return whether it has changed."""
@@ -74,18 +84,30 @@ class Entry(Struct, eq=False, gc=False):
             return False
         if route.data != self.route.data:
             forget_route(self.route)
+            older = self.previous[:MAX_OLDER_ROUTES] if route.start - self.route.start < MAX_LAG_S else ()
+            self.previous = self.route, *older
         self.kind, self.route, self.values, self.copy = kind, route, values, None
         self.row = b"%b%c%b%b" % (array_header(2 + len(kind.public)), kind.number, route.data, values)
         self.item = b"\xb0%b%b" % (self.id.encode(), self.row)
         return True
 
-    def read_only_copy(self, place: str) -> Entity:
+    def route_at(self, time: float) -> Route:
+        """Return the route that applies at a recent time. Starts are rounded to milliseconds."""
+        route = self.route
+        for earlier in self.previous:
+            if time + 0.001 >= route.start:
+                break
+            route = earlier
+        return route
+
+    def read_only_copy(self, place: str, time: float) -> Entity:
         """Return the entity as other entities see it. It is built from the row, so a ghost looks the same."""
-        if self.copy is not None:
+        route = self.route_at(time)
+        if self.copy is not None and route is self.route:
             return self.copy
         kind = self.kind
         reference: Ref[Entity] = Ref(self.id)
-        attributes = {"entity_id": reference, "place": place, "route": self.route.data}
+        attributes = {"entity_id": reference, "place": place, "route": route.data}
         if self.user:
             attributes["user"] = Ref(self.user)
         for name, value in zip(kind.public, msgpack.unpackb(self.row)[2:], strict=True):
@@ -99,7 +121,8 @@ class Entry(Struct, eq=False, gc=False):
             ("__dict__", attributes),
         ):
             object.__setattr__(copy, name, value)
-        if not kind.has_containers:  # or a handler could change a list or map for all later ones
+        # A handler could change a list or map of a shared copy for all later ones.
+        if route is self.route and not kind.has_containers:
             self.copy = copy
         return copy
 

@@ -82,7 +82,7 @@ class Publication:
     def __init__(self, zone: Zone, turn: TurnBuilder) -> None:
         self._zone = zone
         self._turn = turn
-        now = self._now = turn.now
+        now = self._now = turn.world_time
         budget = zone.world.declared.bytes_per_s
         self._allowance = budget * max(now - zone.published_at, 0.0)
         self._max_shared_credit = budget * SHARED_PART * SHARED_BURST_S

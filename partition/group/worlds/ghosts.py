@@ -95,7 +95,7 @@ class GhostExchange:
 
     def send(self, zone: Zone) -> None:
         """Send an awake zone's changes to its neighbors, and expire the ghosts of silent ones."""
-        borders, now = self._borders(zone), self._turn.now
+        borders, now = self._borders(zone), self._turn.world_time
         self._collect(zone, borders)
         with_avatar = {link for player in zone.players.values() for link in player.entry.links}
         for link in borders.links.values():
@@ -158,7 +158,13 @@ class GhostExchange:
             handed_over=link.handed_over,
             events=link.events,
         )
-        link.rows, link.gone, link.handed_over, link.events, link.sent_at = [], [], [], [], self._turn.now
+        link.rows, link.gone, link.handed_over, link.events, link.sent_at = (
+            [],
+            [],
+            [],
+            [],
+            self._turn.world_time,
+        )
         self._router.send_volatile(link.region.address, ghosts)
 
     def _on_wanted(self, wanted: GhostsWanted) -> None:
@@ -180,7 +186,7 @@ class GhostExchange:
             return
         if ghosts.has_avatar:
             self._zones.wake(zone)
-        link, now = self._borders(zone).links.get(ghosts.source), self._turn.now
+        link, now = self._borders(zone).links.get(ghosts.source), self._turn.world_time
         if link is None:
             return
         if not ghosts.is_whole and (ghosts.stream, ghosts.number) != link.expected:

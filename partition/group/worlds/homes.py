@@ -79,14 +79,25 @@ class Homes:
         zone = self._zones.get(entity.zone) if entity.zone else None
         if zone is not None and self._zones.belongs(entity, zone):
             self._zones.index(entity, zone)
+        elif zone is not None and self._has_passed_areas(entity, zone):
+            self._zones.index(entity, zone)
+            zone.leaving[entity.entity_id] = zone.entries[entity.entity_id]  # the next tick hands it over
         elif entity.zone or not isinstance(entity, Avatar):
             self.send_to_position(entity)
+
+    def _has_passed_areas(self, entity: Entity, zone: Zone) -> bool:
+        """Whether area handlers are due for a part of its path that the next zone cannot know."""
+        entry = zone.entries.get(entity.entity_id)
+        if entry is None or entry.planned is None or entity.place != zone.region.place:
+            return False
+        self._zones.plan_crossings(entity, zone, entry)
+        return bool(entry.crossings) and entry.crossings[0].begin < read_route(entity.route).start
 
     # --- leaving a zone ---
 
     def send_to_position(self, entity: Entity) -> None:
         """Hand an entity over to the zone that contains its position."""
-        world, now = entity.DECLARATION.world, self._turn.now
+        world, now = entity.DECLARATION.world, self._turn.world_time
         region = region_at(world, entity.place, *read_route(entity.route).position(now))
         changes: dict[str, Any] = {}
         if region is None and isinstance(entity, Avatar):
@@ -101,7 +112,7 @@ class Homes:
         self._depart(avatar, "", {})
 
     def _depart(self, entity: Entity, destination: str, changes: dict[str, Any]) -> None:
-        body, now = entity._oid, self._turn.now
+        body, now = entity._oid, self._turn.world_time
         image, state = self._store.image(body), self._store.transients_of(body)
         assert image is not None and state is not None
         if not destination:
@@ -125,7 +136,7 @@ class Homes:
 
     def _leave_index(self, entity: Entity, zone: Zone, entry: Entry, destination: str) -> None:
         """Keep an entity that has walked out as a ghost. One that has teleported or is parked disappears."""
-        now = self._turn.now
+        now = self._turn.world_time
         step = dist(entry.route.position(now), read_route(entity.route).position(now))
         if destination and entity.place == zone.region.place and step <= HANDOVER_MARGIN:
             zone.hand_over(zone.update(entity, entry.kind, now), destination, now)
@@ -207,7 +218,9 @@ class Homes:
             )
         if handover.zone:
             if handover.user:
-                player = StoredPlayer(body, handover.user, handover.zone, handover.controller, self._turn.now)
+                player = StoredPlayer(
+                    body, handover.user, handover.zone, handover.controller, self._turn.world_time
+                )
                 self._objects.put(player_id(body), player)
             self._index_arrival(body)
         self._record_cause()
@@ -221,7 +234,7 @@ class Homes:
         if (
             world is None
             or region is None
-            or parked_at >= self._spawner.created_at(handover.zone) - IN_TRANSIT_S
+            or not parked_at + IN_TRANSIT_S < self._spawner.created_at(handover.zone) <= self._turn.world_time
         ):
             return {}
         return self._at_start(world.declared, region.place)
@@ -233,7 +246,7 @@ class Homes:
         x, y = starts[0].center if starts else (tiles.width / 2, tiles.height / 2)
         return {
             "place": place,
-            "route": pack_route(self._turn.now, 0, (x, y)),
+            "route": pack_route(self._turn.world_time, 0, (x, y)),
             "area_ids": area_ids(tiles, x, y),
         }
 

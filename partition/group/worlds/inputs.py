@@ -9,6 +9,8 @@ Invariant: an input's acknowledgement is saved and handed over with its effects.
 
 from __future__ import annotations
 
+from math import inf
+
 from connserver.cluster.messages.inputs import InputFrame
 from connserver.errors import ClientError
 from connserver.limits import Limits
@@ -42,6 +44,11 @@ class AvatarInputs:
         """Run an input, and return whether a handler has run. Raises ClientError if it is rejected."""
         zone = self._zones.awake.get(frame.room)
         player = zone.by_binding.get(sender) if zone is not None else None
+        if zone is not None and player is not None and player.entry.crossings:
+            moves_at = {"avatar.steer": frame.render_time or inf, "avatar.walk": inf}
+            self._zones.cross_areas(zone, player.entry, moves_at.get(frame.method, 0.0))
+            self._router.deliver_local()
+            player = zone.by_binding.get(sender)  # a portal may have taken it away
         if zone is None or player is None or player.caller is None or frame.number <= player.ack:
             return False
         self._zones.acknowledge(player, frame.number)
@@ -69,6 +76,7 @@ class AvatarInputs:
         body = player.entry.body
         outcome = dispatcher.on_entity(method, body, caller, now, positional, keywords, frame.render_time)
         self._outcomes.apply(outcome, caller)
+        self._zones.cross_areas(zone, player.entry, 0.0)  # a backdated step has already reached some
         self._router.deliver_local()
         ended = dispatcher.clock()
         zone.busy_s += ended - began

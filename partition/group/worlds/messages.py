@@ -46,6 +46,7 @@ class Messages:
         self._dispatcher = core.dispatcher
         self._outcomes = core.outcomes
         self._router = core.router
+        self._turn = core.turn
         core.router.handle(EntityMessage, self._enqueue)
         core.outcomes.handle(SendToEntity, self._send)
         core.outcomes.handle(EmitEvent, self._emit)
@@ -110,5 +111,5 @@ class Messages:
 
     def _wake(self, effect: WakeEntity, caller: Caller, request: PendingRequest | None) -> None:
         known = self._zones.own_entry(effect.zone, effect.entity)
-        if known is not None and "think" in known[1].kind.hooks and known[1].think_at > self._outcomes.now:
-            known[0].schedule_brain(known[1], self._outcomes.now)
+        if known is not None and "think" in known[1].kind.hooks and known[1].think_at > self._turn.world_time:
+            known[0].schedule_brain(known[1], self._turn.world_time)

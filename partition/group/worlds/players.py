@@ -160,7 +160,7 @@ class Players:
         stored = self._objects.get(player_id(change.body), StoredPlayer)
         if stored is None or stored.controller == change.controller:
             return
-        changed = replace(stored, controller=change.controller, alone_since=self._turn.now)
+        changed = replace(stored, controller=change.controller, alone_since=self._turn.world_time)
         self._objects.put(player_id(change.body), changed)
         avatar = self._zones.read(change.body)
         known = self._zones.own_entry(stored.zone, avatar.entity_id) if avatar is not None else None

@@ -50,11 +50,12 @@ class Population:
         self._waiting: dict[int, set[str]] = {}
         """The points that are due and have not had their turn, by cell."""
 
-    def schedule(self, vacancy: Vacancy) -> None:
+    def schedule(self, vacancy: Vacancy, now: float) -> None:
         """Schedule the respawn of a vacant point, if its kind respawns."""
         point = self.points.get(vacancy.spawn_point)
         if point is not None and point.kind.declared.respawn_s is not None:
-            heappush(self.due, (vacancy.since + point.kind.declared.respawn_s, vacancy.spawn_point))
+            since = min(vacancy.since, now)  # an earlier release may have stored it with a wrong clock
+            heappush(self.due, (since + point.kind.declared.respawn_s, vacancy.spawn_point))
 
     def take_due(self, zone: Zone, now: float) -> list[str]:
         """Remove and return the points to fill in this tick: those due that are nearest to an avatar."""
@@ -103,20 +104,22 @@ class Spawner:
     def load(self) -> None:
         """Find the instances."""
         names = (stored.zone for _, stored in self._objects.all(StoredInstance))
-        self.instances = {name: self._turn.now for name in names if self._kept_s(name) < inf}
+        self.instances = {name: self._turn.world_time for name in names if self._kept_s(name) < inf}
 
     # --- spawn points ---
 
     def spawn_due(self, zone: Zone) -> None:
         """Spawn the entities of an awake zone that are due."""
         population = zone.population = zone.population or self._take_census(zone)
-        now = self._turn.now
+        now = self._turn.world_time
         names = population.take_due(zone, now)
         if not names:
             return
         spawn = partial(_spawn, zone, [(name, population.points[name]) for name in names])
         partition = partition_of(zone.region.address)
-        outcome = self._dispatcher.run_for_world(zone.world, "spawn", spawn, partition, SYSTEM_CALLER, now)
+        outcome = self._dispatcher.run_for_world(
+            zone.world, "spawn", spawn, partition, SYSTEM_CALLER, self._turn.now
+        )
         for name in names:
             if outcome.error is not None:
                 heappush(population.due, (now + RETRY_S, name))
@@ -140,7 +143,7 @@ class Spawner:
         for oid, vacancy in self._vacancies(zone.name):
             if vacancy.spawn_point in population.points:
                 known.add(vacancy.spawn_point)
-                population.schedule(vacancy)
+                population.schedule(vacancy, self._turn.world_time)
             else:
                 self._objects.delete(oid, Vacancy.KIND)
         kinds = {kind.kind.name: kind for kind in zone.world.kinds}
@@ -176,10 +179,10 @@ class Spawner:
         if is_instance(name) and _instance_id(name) not in self._store:
             return
         if population is None or spawn_point in population.points:
-            vacancy = Vacancy(spawn_point, self._turn.now)
+            vacancy = Vacancy(spawn_point, self._turn.world_time)
             self._objects.put(_vacancy_id(spawn_point), vacancy)
             if population is not None:
-                population.schedule(vacancy)
+                population.schedule(vacancy, self._turn.world_time)
 
     # --- instances ---
 
@@ -187,9 +190,9 @@ class Spawner:
         """Record that a zone has an entity, if it is an instance."""
         if is_instance(name):
             if _instance_id(name) not in self._store:
-                self._objects.put(_instance_id(name), StoredInstance(name, self._turn.now))
+                self._objects.put(_instance_id(name), StoredInstance(name, self._turn.world_time))
             if self._kept_s(name) < inf:
-                self.instances[name] = self._turn.now
+                self.instances[name] = self._turn.world_time
 
     def created_at(self, name: str) -> float:
         """Return when an instance was created or last cleared, or 0 for another zone."""
@@ -207,7 +210,7 @@ class Spawner:
 
     def expire_instance(self) -> bool:
         """Delete one instance that has had no player for long enough. Returns whether there was one."""
-        now = self._turn.now
+        now = self._turn.world_time
         for name, occupied_at in self.instances.items():
             zone = self._zones.loaded.get(name)
             if zone is not None and zone.players:

@@ -20,6 +20,7 @@ from partition.group.worlds.messages import Messages
 from partition.group.worlds.players import Players
 from partition.group.worlds.population import Spawner
 from partition.group.worlds.ticks import WorldTicks
+from partition.group.worlds.time_floor import TimeFloor
 from partition.group.worlds.zones import ZoneRegistry
 
 
@@ -32,10 +33,12 @@ class WorldServices:
         self._spawner = Spawner(core, zones)
         homes = Homes(core, zones, self._spawner)
         ghosts = self._ghosts = GhostExchange(core, zones)
-        self._calls = EntityCalls(core)
+        self._calls = EntityCalls(core, zones)
         self.players = Players(core, zones, homes)
         self.inputs = AvatarInputs(core, zones, runs, limits)
-        self.ticks = WorldTicks(core, zones, homes, self._spawner, ghosts, Messages(core, zones, ghosts))
+        self.time_floor = TimeFloor(core)
+        messages = Messages(core, zones, ghosts)
+        self.ticks = WorldTicks(core, zones, homes, self._spawner, ghosts, messages, self.time_floor)
 
     def load(self) -> None:
         """Rebuild the zones with players, for a new primary or new plugins."""

@@ -4,18 +4,20 @@ All zones of a world are simulated before any sends its frames, so a change cros
 in the same tick. The work is a generator that is resumed in time slices, so requests run in between, and
 under overload all zones slow down together. Brains can delay the frames only by a part of a tick. The others
 think after the frames, so that a burst of them, or overload, slows the monsters before the players.
+
+Ticks are scheduled in Unix time, like all timed work. The times within zones are world time.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import partial
 from heapq import heappop
 from itertools import islice
 from math import floor, inf, isfinite
 from typing import Final
 
-from connserver.world.places import area_ids, split_place
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
 from partition.callbacks.plugin_table import Method
 from partition.group.core import Core
@@ -27,6 +29,7 @@ from partition.group.worlds.ghosts import GhostExchange
 from partition.group.worlds.homes import Homes
 from partition.group.worlds.messages import Messages
 from partition.group.worlds.population import Spawner
+from partition.group.worlds.time_floor import TimeFloor
 from partition.group.worlds.zone import Zone
 from partition.group.worlds.zones import ZoneRegistry
 
@@ -48,6 +51,9 @@ LATE_BRAIN_S: Final = 1.0
 MESSAGE_ROUNDS: Final = 4
 """Enough for a message and its answer to cross a border within the group."""
 
+MAX_CROSSINGS: Final = 64
+"""Per entity and tick, in case its area handlers keep sending it back and forth."""
+
 SLOW: Final = 0.8
 """A world is reported as slow below this fraction of its tick rate."""
 
@@ -63,12 +69,14 @@ class WorldTicks:
         spawner: Spawner,
         ghosts: GhostExchange,
         messages: Messages,
+        time_floor: TimeFloor,
     ) -> None:
         self._zones = zones
         self._homes = homes
         self._spawner = spawner
         self._ghosts = ghosts
         self._messages = messages
+        self._time_floor = time_floor
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._outcomes = core.outcomes
@@ -84,6 +92,7 @@ class WorldTicks:
         """The entities that wait to think, and since when."""
         self._sweep_at = 0.0
         self._keys: dict[tuple[str, str], int] = {}
+        zones.cross_areas = partial(self._cross_areas, in_request=True)
 
     def clear(self) -> None:
         """Abandon the current tick, because the plugins have changed."""
@@ -124,7 +133,7 @@ class WorldTicks:
     def slow(self) -> list[dict[str, str]]:
         """The worlds that tick much less often than declared, or whose brains are late."""
         oldest = islice(self._due_brains, 1)
-        late = {zone.world.name for zone, _, since in oldest if self._turn.now - since > LATE_BRAIN_S}
+        late = {zone.world.name for zone, _, since in oldest if self._turn.world_time - since > LATE_BRAIN_S}
         worlds = {zone.world.name: zone.world for zone in self._zones.awake.values()}
         return [
             {"method": f"{name}.tick", "plugin": world.avatar.kind.plugin}
@@ -178,17 +187,15 @@ class WorldTicks:
     def _simulate(self, zone: Zone) -> None:
         if zone.players:
             self._zones.wake(zone)
-        moving = zone.moving.values() if any("areas" in kind.hooks for kind in zone.world.kinds) else ()
-        walking = [entry for entry in moving if entry.body and "areas" in entry.kind.hooks]
-        zone.advance(self._turn.now)
-        for entry in walking:
-            self._check_areas(zone, entry)
+        zone.advance(self._turn.world_time)
+        for entry in list(zone.crossing.values()):
+            self._cross_areas(zone, entry)
         self._hand_over_leaving(zone)
         self._spawner.spawn_due(zone)
         self._router.deliver_local()
         # Brains that become due during this tick wait for the next, or one that returns 0 would never let it
         # end.
-        brains, now = zone.brains, self._turn.now
+        brains, now = zone.brains, self._turn.world_time
         while brains and brains[0][0] <= now:
             think_at, key = heappop(brains)
             thinker = zone.entries.get(key)
@@ -214,11 +221,27 @@ class WorldTicks:
         self._homes.settle()
         self._router.deliver_local()
 
-    def _check_areas(self, zone: Zone, entry: Entry) -> None:
-        entity = self._zones.read(entry.body) if entry.body else None
-        tiles = zone.world.declared.maps[split_place(zone.region.place)[0]]
-        if entity is not None and area_ids(tiles, *entry.route.position(self._turn.now)) != entity.area_ids:
-            self._run_hook(zone, entry, entry.kind.hooks["areas"], self._caller_of(zone, entry))
+    def _cross_areas(
+        self, zone: Zone, entry: Entry, at_least: float = 0.0, *, in_request: bool = False
+    ) -> None:
+        """Run the handlers of the areas that an entity has reached at its own time, or at a later one."""
+        now = self._turn.world_time
+        is_due = entry.crossings and entry.crossings[0].begin <= now
+        if not is_due or (entity := self._zones.read(entry.body)) is None:
+            return
+        until, caller = max(entity._own_time(now), min(at_least, now)), self._caller_of(zone, entry)
+        for _ in range(MAX_CROSSINGS):
+            if not entry.crossings or (crossing := entry.crossings[0]).begin > until:
+                return
+            self._zones.set_crossings(zone, entry, entry.crossings[1:])
+            # If the entity has gone on since, the handler runs in the past, where it can still stop it.
+            time = until if until < crossing.end else crossing.time
+            method, arguments = entry.kind.hooks["areas"], (time, *crossing.point)
+            if not in_request:
+                self._run_hook(zone, entry, method, caller, arguments)
+            elif self._allowed_key(method.name, zone.name):  # the request keeps the blame for a crash
+                outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
+                self._outcomes.apply(outcome, caller)
 
     def _think(self, zone: Zone, entry: Entry) -> None:
         if entry.cell not in zone.watchers:
@@ -229,20 +252,22 @@ class WorldTicks:
         if not entry.body or entry.think_at != inf:
             return  # it has left, or has woken itself
         if outcome is None or outcome.error is not None:
-            zone.schedule_brain(entry, self._turn.now + FAILED_BRAIN_S)
+            zone.schedule_brain(entry, self._turn.world_time + FAILED_BRAIN_S)
         elif isinstance(outcome.result, dict):
             delay = outcome.result.get("result")
             if isinstance(delay, (int, float)) and isfinite(delay):
                 # Half a tick early, so that a delay of n ticks does not take n + 1.
-                zone.schedule_brain(entry, self._turn.now + delay - 0.5 / zone.world.declared.hz)
+                zone.schedule_brain(entry, self._turn.world_time + delay - 0.5 / zone.world.declared.hz)
             else:
                 self._dispatcher.report(f"{method.name} must return a number of seconds or None")
 
-    def _run_hook(self, zone: Zone, entry: Entry, method: Method, caller: Caller) -> Outcome | None:
+    def _run_hook(
+        self, zone: Zone, entry: Entry, method: Method, caller: Caller, arguments: tuple[float, ...] = ()
+    ) -> Outcome | None:
         """Run a handler under the crash guard, or return None if it has crashed workers in this zone."""
         if not self._enter(method.name, zone.name):
             return None
-        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now)
+        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
         if outcome.images or outcome.effects or self._store.changed_entities:  # most thoughts change nothing
             self._outcomes.apply(outcome, caller)
             self._router.deliver_local()  # while the crash guard still has its key
@@ -250,16 +275,19 @@ class WorldTicks:
         return outcome
 
     def _enter(self, name: str, zone: str) -> bool:
+        if key := self._allowed_key(name, zone):
+            self._guard.enter(key)
+        return bool(key)
+
+    def _allowed_key(self, name: str, zone: str) -> int:
+        """Return the crash guard's key for a handler in a zone, or 0 if it may not run there."""
         method = self._dispatcher.plugins.internals.get(name)
         if method is None:
-            return False
+            return 0
         key = self._keys.get((name, zone))
         if key is None:
             key = self._keys[name, zone] = key_of("entity", name, zone, method.plugin, method.version)
-        if not self._guard.allows(key, name, method.plugin, method.version):
-            return False
-        self._guard.enter(key)
-        return True
+        return key if self._guard.allows(key, name, method.plugin, method.version) else 0
 
     def _caller_of(self, zone: Zone, entry: Entry) -> Caller:
         player = zone.players.get(entry.id)
@@ -279,8 +307,10 @@ class WorldTicks:
     # --- once a second ---
 
     def _sweep(self) -> Iterator[Zone | None]:
+        if self._zones.awake:
+            self._time_floor.record()
         for zone in list(self._zones.loaded.values()):
-            now = self._turn.now
+            now = self._turn.world_time
             zone.load, zone.busy_s = zone.busy_s / SWEEP_INTERVAL_S, 0.0
             if zone.players:
                 self._park_lingering(zone)
@@ -300,8 +330,9 @@ class WorldTicks:
 
     def _park_lingering(self, zone: Zone) -> None:
         avatar = zone.world.avatar
-        until = self._turn.now - avatar.declared.linger_s
+        until = self._turn.world_time - avatar.declared.linger_s
         for player in [p for p in zone.players.values() if p.controller is None and p.alone_since <= until]:
+            self._cross_areas(zone, player.entry, inf)
             body, on_leave = player.entry.body, avatar.hooks.get("on_leave")
             if not body:
                 continue

@@ -75,7 +75,9 @@ class Zone:
         self.watchers: dict[int, int] = {}
         """How many avatars, including ghosts, see each cell."""
         self.moving: dict[str, Entry] = {}
-        """The entries that may leave their bounds or enter an area."""
+        """The entries that may leave their bounds."""
+        self.crossing: dict[str, Entry] = {}
+        """The entries that have `crossings`."""
         self.expiring: dict[str, Entry] = {}
         self.leaving: dict[str, Entry] = {}
         """Own entities that have walked beyond the margin."""
@@ -171,6 +173,8 @@ class Zone:
             entry.body, entry.think_at, entry.is_asleep = 0, inf, False
             self.unshared[entry.id] = entry
             self.leaving.pop(entry.id, None)
+            self.crossing.pop(entry.id, None)
+            entry.crossings, entry.planned = (), None
             player = self.players.pop(entry.id, None)
             if player is not None:
                 self.unbind(player)
@@ -213,8 +217,6 @@ class Zone:
             if entry.body and not self.region.holds(x, y):
                 self.leaving[entry.id] = entry
         check_at = route.exit_time(left, top, right, bottom, now)
-        if entry.body and "areas" in entry.kind.hooks and route.speed and now < route.end:
-            check_at = min(check_at, route.end)
         if check_at == inf:
             self.moving.pop(entry.id, None)
         else:
@@ -290,13 +292,14 @@ class Zone:
             for cell in range(column * COLUMN + top, column * COLUMN + bottom):
                 if cell in grid:
                     for entry in grid[cell].values():
-                        other_x, other_y = entry.route.position(now)
+                        route = entry.route if now >= entry.route.start else entry.route_at(now)
+                        other_x, other_y = route.position(now)
                         if (distance := hypot(other_x - x, other_y - y)) <= radius and entry.id != key:
                             found.append((distance, entry))
         if not found:
             return []
         found.sort(key=_first)
-        return [entry.read_only_copy(self.region.place) for _, entry in found[:limit]]
+        return [entry.read_only_copy(self.region.place, now) for _, entry in found[:limit]]
 
     def avatar_positions(self, now: float) -> list[tuple[float, float]]:
         """Return the position of one avatar, which may be a ghost, in each cell that has any."""

@@ -6,22 +6,25 @@ A new primary therefore loads only the zones with players, however large the wor
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from math import dist, inf
 from typing import Final
 
+from connserver.cluster.messages.clocks import STEP_S
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import partition_of
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
+from connserver.world.entity import ROUNDING_TILES
 from connserver.world.world import avatar_id
 from partition.callbacks.effects import Caller
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.group.core import Core
+from partition.group.worlds.crossings import Crossing, find_crossings
 from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.layout import region_named, world_of
 from partition.group.worlds.records import StoredPlayer, locator_id, player_id
 from partition.group.worlds.zone import Zone
-from partition.objects.store import Entries
 from partition.objects.stored_form import DamagedObject
 
 FIRST_THOUGHT_S: Final = 1.0
@@ -30,8 +33,6 @@ FIRST_THOUGHT_S: Final = 1.0
 AWAKE_S: Final = 3.0
 """How long a zone keeps ticking after the last avatar has gone."""
 
-_INPUT_FIELDS: Final[Entries] = {"input_ack": None, "input_source": None}
-
 
 class ZoneRegistry:
     """Loads zones, and keeps their indexes in step with the entities. Implements `Zones` for callbacks."""
@@ -39,6 +40,8 @@ class ZoneRegistry:
     def __init__(self, core: Core) -> None:
         self.loaded: dict[str, Zone] = {}
         self.awake: dict[str, Zone] = {}
+        self.cross_areas: Callable[[Zone, Entry, float], None] = lambda zone, entry, at_least: None
+        """Runs an entity's due area handlers before a request, which could otherwise act behind a guard."""
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._objects = core.objects
@@ -59,9 +62,9 @@ class ZoneRegistry:
             region = region_named(world.declared, name) if world is not None else None
             if world is None or region is None:
                 return None
-            zone = self.loaded[name] = Zone(world, region, self._turn.now)
+            zone = self.loaded[name] = Zone(world, region, self._turn.world_time)
             self._load(zone)
-        zone.used_at = self._turn.now
+        zone.used_at = self._turn.world_time
         return zone
 
     def _load(self, zone: Zone) -> None:
@@ -95,7 +98,7 @@ class ZoneRegistry:
 
     def belongs(self, entity: Entity, zone: Zone) -> bool:
         """Whether an entity's position is still in this zone."""
-        x, y = read_route(entity.route).position(self._turn.now)
+        x, y = read_route(entity.route).position(self._turn.world_time)
         return entity.place == zone.region.place and zone.region.holds(x, y)
 
     def index(self, entity: Entity, zone: Zone, think_in_s: float = 0.0) -> None:
@@ -103,16 +106,53 @@ class ZoneRegistry:
         known = zone.entries.get(entity.entity_id)
         is_new = known is None or not known.body
         kind: EntityKind = self._dispatcher.plugins.entities[type(entity)]
-        entry = zone.update(entity, kind, self._turn.now)
+        if is_new:
+            self._forget_future(entity)
+        entry = zone.update(entity, kind, self._turn.world_time)
         if is_new and "think" in kind.hooks:
-            zone.schedule_brain(entry, self._turn.now + think_in_s)
+            zone.schedule_brain(entry, self._turn.world_time + think_in_s)
         if "areas" in kind.hooks:
-            if is_new:  # it may have walked into an area while the zone was not running
-                zone.moving[entry.id], entry.check_at = entry, 0.0
-            if self._turn.now < entry.route.end:
+            self.plan_crossings(entity, zone, entry)
+            if self._turn.world_time < entry.route.end:
                 self.wake(zone, entry.route.end)
         if is_new and kind.is_avatar:
             self.attach(zone, zone.players[entry.id])
+
+    def _forget_future(self, entity: Entity) -> None:
+        """Restart a route that an earlier release has stored while the system clock was ahead."""
+        now, route = self._turn.world_time, read_route(entity.route)
+        if route.start > now + STEP_S:
+            self._store.set_transient(entity._oid, "route", route.restarted(now))
+        if entity.__dict__.get("route_final_at", 0.0) > now:
+            self._store.set_transient(entity._oid, "route_final_at", now)
+
+    def plan_crossings(self, entity: Entity, zone: Zone, entry: Entry) -> None:
+        """Update the crossings of an entity with area handlers, if it has a new route."""
+        now, route, former = self._turn.world_time, read_route(entity.route), entry.planned
+        if former is not None and former.data == route.data:
+            return
+        since, passed = route.start, []
+        if former is None:  # it has walked on during a handover or a failover
+            since = max(since, min(entity.areas_due_at or now, now))
+        elif dist(former.position(since), route.origin) <= ROUNDING_TILES:
+            passed = [crossing for crossing in entry.crossings if crossing.begin < since]
+        current = passed[-1].area_ids if passed else entity.area_ids
+        ahead = find_crossings(entity.tiles, route, since, current)
+        if passed:
+            passed[-1].end = ahead[0].begin if ahead else inf
+            passed[-1].time = min(passed[-1].time, since)
+        entry.planned = route
+        self.set_crossings(zone, entry, (*passed, *ahead))
+
+    def set_crossings(self, zone: Zone, entry: Entry, crossings: tuple[Crossing, ...]) -> None:
+        """Set the crossings that have not been handled. The time of the first is stored with the entity."""
+        entry.crossings = crossings
+        self._store.set_transient(entry.body, "areas_due_at", crossings[0].begin if crossings else 0.0)
+        if crossings:
+            zone.crossing[entry.id] = entry
+            self.wake(zone)
+        else:
+            zone.crossing.pop(entry.id, None)
 
     def attach(self, zone: Zone, player: Player) -> None:
         """Apply an avatar's `StoredPlayer`."""
@@ -123,7 +163,7 @@ class ZoneRegistry:
         if stored is None:
             return
         controller = player.controller = stored.controller
-        player.alone_since, player.needs_whole = stored.alone_since, True
+        player.alone_since, player.needs_whole = min(stored.alone_since, self._turn.world_time), True
         if controller is not None:
             zone.by_binding[controller.binding] = player
             player.caller = Caller(
@@ -132,22 +172,19 @@ class ZoneRegistry:
             source = f"{controller.session:x}.{controller.join}"
             entity = self._store.live(body)
             if entity is not None and entity.__dict__["input_source"] != source:
-                entity.__dict__["input_source"] = source  # a new join numbers its inputs from 1 again
-                self.acknowledge(player, 0)
+                self._store.set_transient(body, "input_source", source)
+                self.acknowledge(player, 0)  # a new join numbers its inputs from 1 again
 
     def acknowledge(self, player: Player, number: int) -> None:
         """Record the number of a player's last input. It is saved and handed over with the input's
         effects.
         """
-        body = player.entry.body
-        entity = self._store.live(body)
-        assert entity is not None
-        player.ack = entity.__dict__["input_ack"] = number
-        self._store.transients_changed(body, _INPUT_FIELDS)
+        player.ack = number
+        self._store.set_transient(player.entry.body, "input_ack", number)
 
     def wake(self, zone: Zone, until: float = 0.0) -> None:
         """Keep a zone ticking until AWAKE_S from now, or after `until`."""
-        zone.awake_until = max(zone.awake_until, max(self._turn.now, until) + AWAKE_S)
+        zone.awake_until = max(zone.awake_until, max(self._turn.world_time, until) + AWAKE_S)
         self.awake[zone.name] = zone
 
     def own_entry(self, zone_name: str, key: str) -> tuple[Zone, Entry] | None:
@@ -166,7 +203,7 @@ class ZoneRegistry:
         if entity is not None and entity.zone and entity.zone not in self.awake:
             zone = self.get(entity.zone)
             if zone is not None:
-                zone.advance(self._turn.now)
+                zone.advance(self._turn.world_time)
 
     def neighbors(
         self, entity: Entity, cls: type[Entity], radius: float, limit: int | None, now: float
@@ -178,13 +215,13 @@ class ZoneRegistry:
         x, y = read_route(entity.route).position(now)
         return zone.neighbors(entity.entity_id, x, y, cls, radius, limit, now)
 
-    def find(self, entity: Entity, key: str) -> Entity | None:
+    def find(self, entity: Entity, key: str, now: float) -> Entity | None:
         """Return a read-only copy of an entity that this one's zone knows."""
         zone = self.loaded.get(entity.zone)
         entry = zone.entries.get(key) if zone is not None and entity.place == zone.region.place else None
         if entry is None or entry.cell == NOWHERE or key == entity.entity_id:
             return None
-        return entry.read_only_copy(entity.place)
+        return entry.read_only_copy(entity.place, now)
 
     def avatar_of(self, world: str, user: int) -> int:
         """Return the ID of the avatar of a user of this group, or 0 if it has none."""

@@ -83,6 +83,7 @@ class Crowd:
                 hero.actions = actions
             if faults:
                 nemesis = WholeNemesis(world, self.heroes)
+                nemesis.chosen.append(self._set_a_clock)
                 world.run_until(world.now + 4.0)
                 nemesis.stopped = True
                 world.heal()
@@ -91,6 +92,10 @@ class Crowd:
             self._finish()
             world.end()
         return self
+
+    def _set_a_clock(self):
+        random = self.world.random
+        random.choice(self.world.whole_nodes).clock_error_s = random.choice((0, 1, -1, 30, -300, -86_400))
 
     def _finish(self):
         # Inputs may be lost, so one more shows that every player is served again.

@@ -25,7 +25,7 @@ from unittest.mock import patch
 from connserver.cluster import activity_page as running
 from connserver.config import ClusterConfig
 from connserver.plugin.package import Package, digest_of, pack, unpack
-from connserver.runtime.clock import SteadyClock
+from connserver.runtime.clock import ClusterClock
 from connserver.transport import driver, sockets
 from partition import gossip_link, half_done, promotion, state_loading, worker, worker_state
 from partition.callbacks import deadline
@@ -198,7 +198,7 @@ def simulated_environment(world: WholeWorld) -> Iterator[None]:
         (time, "perf_counter", monotonic),
         (running, "boot_clock_ns", lambda: int(boot_clock() * 1e9)),
         (driver.Flush.__init__, "__defaults__", clocked(driver.Flush, clocks)),
-        (SteadyClock.__init__, "__defaults__", clocked(SteadyClock, clocks)),
+        (ClusterClock.__init__, "__defaults__", clocked(ClusterClock, clocks)),
         (Intake.__init__, "__defaults__", clocked(Intake, clocks)),
         (secrets, "randbits", bits),
         (secrets, "token_hex", lambda size: rng.getrandbits(8 * size).to_bytes(size, "big").hex()),

@@ -57,7 +57,7 @@ class Process:
 
     def wall(self) -> float:
         """The machine's wall clock."""
-        return WALL_S + self.world.now + self.node.offset / 4000
+        return WALL_S + self.world.now + self.node.offset / 4000 + self.node.clock_error_s
 
     def run_callback(self, handle: asyncio.Handle) -> None:
         """Execute a callback of its loop, in which an allocation may fail."""

@@ -62,6 +62,7 @@ class WholeNode(Node):
     gossip: Gossip | None = None
     gateway: GatewaySeat | None = None
     seats: dict[int, Seat] = field(default_factory=dict)
+    clock_error_s: float = 0.0
     incarnation: int = 0
     """The last incarnation that the gossip process has stored."""
 

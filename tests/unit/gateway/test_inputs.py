@@ -13,8 +13,8 @@ from websockets.frames import Frame, Opcode
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import GatewayAdvice, RequestKind
+from connserver.cluster.messages.clocks import MAX_SLEW_RATE, ClockReading
 from connserver.protocol.ids import Groups, named_id
-from connserver.runtime.clock import MAX_SLEW_RATE
 from connserver.system import HAS_RECEIVE_LOW_WATER
 from gateway import input_router, worker_link
 from gateway.connection.input_frames import MAX_INPUT_BYTES, WAKE_BYTES
@@ -212,6 +212,8 @@ def test_inputs_stay_in_phase_with_the_ticks_after_a_step_of_the_system_clock(
 ) -> None:
     world.keep_busy()
     stepped_at, world.loop.clock_step_s = world.loop.now, step_s
+    reading = ClockReading(0.0, world.loop.wall(), world.loop.wall(), stepped_at)
+    world.gateway.advised(GatewayAdvice("", "", clock=reading))
     world.loop.run(0.2)
     world.workers[1].take()
     world.loop.run(2.0)

@@ -139,3 +139,16 @@ def test_a_weekly_clock_notices_a_changed_schedule_without_a_login() -> None:
     world.use([game("15:00")])
     world.advance(48 * HOUR_S)
     assert rung(world) == ["Sat 15:00", "Sun 15:00"]
+
+
+def test_jobs_and_streaks_follow_the_date_after_the_clock_was_a_year_ahead() -> None:
+    world = TestWorld([game("08:00")], now=SATURDAY + 365 * 24 * HOUR_S)
+    ann = world.login("ann")
+    assert ann.call("game.claim")["result"] == 1
+    ann.call("logout")
+    world._cluster.now = SATURDAY
+    world.restart(seconds=0)
+    ann = world.login("ann")
+    assert [ann.call("game.claim")["result"] for _ in range(2)] == [1, 0]
+    world.advance(20 * HOUR_S)
+    assert rung(world) == ["Sun 08:00"]

@@ -14,6 +14,7 @@ from connserver.limits import MAX_CACHED_REPLIES, Limits
 from connserver.protocol.encodings import Encoding
 from connserver.protocol.ids import even_groups
 from connserver.protocol.model import Message, unpack
+from connserver.runtime.clock import ClusterClock
 from gateway.authentication import Anonymous, Authenticator
 from gateway.connection.before_login import Rules
 from gateway.connection.connection_machine import (
@@ -62,7 +63,9 @@ class Story:
         encoding: Encoding | None = Encoding.JSON,
     ) -> None:
         who = who or Anonymous(lambda: "0badcafe")
-        self.rules = Rules(limits, even_groups(GROUPS), 30_000, who, lambda: WALL, clock=lambda: WALL)
+        self.rules = Rules(
+            limits, even_groups(GROUPS), 30_000, who, lambda: WALL, clock=ClusterClock(lambda: WALL, float)
+        )
         self.machine = ConnectionMachine(5, self.rules, 0.0)
         self.machine.address = ADDRESS
         self.now = 0.0

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from connserver.limits import NEW_USER_LIMIT, Limits
+from connserver.runtime.clock import ClusterClock
 from gateway.connection import client_address
 from gateway.connection.forwarded import TrustedProxies
 from gateway.connection.framer import ListenerSettings
@@ -23,9 +24,12 @@ class LimitedServer(Server):
 
     def __init__(self, **rules: Any) -> None:
         super().__init__()
-        self.wall = 0.0
+        self.now = 0.0
         self.gateway.rules = replace(
-            self.gateway.rules, limits=Limits(logins_per_minute=2), wall=lambda: self.wall, **rules
+            self.gateway.rules,
+            limits=Limits(logins_per_minute=2),
+            clock=ClusterClock(float, lambda: self.now),
+            **rules,
         )
         self.gateway.assign_group = self.gateway.forward = lambda client, given: None
 
@@ -65,7 +69,7 @@ def test_failed_logins_count_on_every_connection_of_an_address(logged: list[str]
     assert server.gateway.connection_problems.advice(0.0) == [], "a player cannot raise an alert like this"
     assert server.error_of(HOME, msg="login", token="ann's") == {}
     assert server.error_of(SCHOOL, msg="session.resume", resume="0000000000100000.secret") == {}
-    server.wall += 30
+    server.now += 30
     assert server.error_of(SCHOOL, msg="login", token="ann's") == {}
 
 

@@ -149,3 +149,12 @@ def test_only_times_can_be_deadlines() -> None:
 
     with pytest.raises(PluginLoadError, match="`deadline` is for fields of a RoomObject"):
         TestWorld([other])
+
+
+def test_a_countdown_keeps_its_remaining_time_when_the_clock_is_set_back() -> None:
+    world = TestWorld([quiz()])
+    ann, _ = asked(world)
+    world._cluster.restart(-3_600)
+    assert ann.shared("quiz")["ends"] == pytest.approx(world.now + QUESTION_S, abs=1)
+    world.advance(QUESTION_S + 1)
+    assert ann.shared("quiz")["closed"]

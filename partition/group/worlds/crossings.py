@@ -1,0 +1,58 @@
+"""Finds where a route crosses the borders of areas, once for each route, so that no area is too thin."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import pairwise
+from math import dist, inf
+from typing import Final
+
+from msgspec import Struct
+
+from connserver.protocol.routes import PRECISION, Route
+from connserver.world import TileMap
+from connserver.world.places import area_ids
+
+MIN_TILES: Final = 1e-4
+"""A shorter piece of a route lies between two borders that coincide."""
+
+
+class Crossing(Struct, gc=False):
+    """From `begin` until `end`, an entity is in exactly the areas `area_ids`. It is at `point` at `time`."""
+
+    begin: float
+    time: float
+    point: tuple[float, float]
+    area_ids: str
+    end: float = inf
+
+
+def find_crossings(tiles: TileMap, route: Route, since: float, current: str) -> list[Crossing]:
+    """Return the crossings of an entity that is in the `current` areas at the time `since`."""
+    crossings: list[Crossing] = []
+    before = current
+    for begin, time in _pieces(tiles, route, since):
+        point = route.position(time)
+        if (ids := area_ids(tiles, *point)) != before:
+            if crossings:
+                crossings[-1].end = begin
+            crossings.append(Crossing(begin, time, point, ids))
+            before = ids
+    # The rounding of its start can put a route back over a border that the entity has just crossed.
+    returns = len(crossings) > 1 and crossings[0].begin == since and crossings[1].area_ids == current
+    if returns and (crossings[1].begin - since) * route.speed < 1.5 / PRECISION:
+        del crossings[:2]
+    return crossings
+
+
+def _pieces(tiles: TileMap, route: Route, since: float) -> Iterator[tuple[float, float]]:
+    """Cut a route at corners and borders, and yield the times of the beginning and middle of each piece."""
+    start = route.position(since)
+    for end, corner in route.corners():
+        if end > since:
+            length, duration = dist(start, corner), end - since
+            for first, last in pairwise([0.0, *tiles.area_index.borders_along(start, corner), 1.0]):
+                if (last - first) * length > MIN_TILES:
+                    yield since + first * duration, since + (first + last) / 2 * duration
+            since, start = end, corner
+    yield since, since
