@@ -125,7 +125,11 @@ def _common_plugins(
 
 
 def _plugins(plugin_set: PluginSet | None) -> object:
-    return plugin_set and plugin_set.plugins
+    """What decides how a group runs. Folders differ between machines, and rollback targets do not run."""
+    return plugin_set and [
+        (plugin.name, plugin.chosen.digest, plugin.newer and plugin.newer.digest, plugin.timeout_ms)
+        for plugin in plugin_set.plugins
+    ]
 
 
 def _remedy(store: Store, groups: Groups) -> str:

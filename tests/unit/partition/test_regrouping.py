@@ -71,11 +71,11 @@ def test_rooms_and_their_members_agree_afterwards(seed: int, monkeypatch: pytest
 
 
 def plugins_of(*versions: str) -> list[Image]:
-    """The stored plugins of groups, each with one version of `game`."""
+    """The stored plugins of groups, each with one version of `game`, read from a folder of its own."""
     images: list[Image] = []
     for group, version in enumerate(versions):
         kept, first = Kept(), even_groups(len(versions)).partitions(group)[0]
-        plugin_set = PluginSet().attached("game", Version(version, f"digest {version}", "game"), 100)
+        plugin_set = PluginSet().attached("game", Version(version, f"digest {version}", f"/srv/{group}"), 100)
         write_plugin_set(kept.objects, first, plugin_set, {f"digest {version}": version.encode()})
         images += kept.store.images()
     return images
