@@ -149,7 +149,7 @@ the current one, the primary reconfigures the group, and after a crash the next 
 example, to replace n3 with n4:
 
     learn       n4 copies the log as a learner; its worker loads the state and attaches
-    drain       the primary's worker drains, as in a handoff
+    drain       once that worker is ready (or n3 is long gone), the primary's worker drains, as in a handoff
     commit      the primary appends a reconfiguration entry that names n1, n2 and n4; n1, n2 and n3 commit it
     enter       n1, n2 and n4 record that they are in the next configuration, and join its first view
     release     n3 keeps its log until that view has started, and then deletes it (rule 16)

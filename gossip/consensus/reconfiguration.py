@@ -26,6 +26,8 @@ MAX_LEARNER_LAG = 256
 """A reconfiguration proceeds once the new nodes are at most this many entries behind."""
 LEARNER_TIMEOUT_S = 3.0
 """A learner that has been silent for this long is forgotten."""
+LOST_REPLICA_S = 60.0
+"""A replica that has been silent for this long is worth less than a new one that has only the log."""
 
 
 class Reconfiguration(Learner):
@@ -94,6 +96,8 @@ class Reconfiguration(Learner):
         if self._first_primary(self._near_head) is None:
             targets = ", ".join(self.target_nodes or ())
             return f"group {self.group} moves as soon as one of {targets} has a worker"
+        if awaited := " and ".join(self._awaited_workers()):
+            return f"group {self.group} moves as soon as its worker on {awaited} is ready"
         return f"group {self.group} moves as soon as its worker has finished what it is executing"
 
     # --- the primary: drain, then append the reconfiguration entry ---
@@ -147,6 +151,18 @@ class Reconfiguration(Learner):
         nodes = self.target_nodes or ()
         return sum(self._match(name) >= op for name in nodes) > len(nodes) // 2
 
+    def _awaited_workers(self) -> list[str]:
+        """The new nodes that would replace a replica, but cannot serve yet.
+
+        The old replica counts even without a worker, which may merely be restarting.
+        """
+        dropped = (name for name in self.placement if name not in (self.target_nodes or ()))
+        if all(
+            name != self.me and self.now - self.peers[name].contact_at > LOST_REPLICA_S for name in dropped
+        ):
+            return []
+        return [name for name in self.new_nodes if not ((learner := self._learner(name)) and learner.ready)]
+
     def _first_primary(self, op: int) -> str | None:
         """The target node that can take over soonest: one with a ready worker, or this one. None: wait."""
         nodes = self.target_nodes or ()
@@ -170,7 +186,8 @@ class Reconfiguration(Learner):
             return
         if self.handoff is None:
             caught_up = all(map(self._is_caught_up, self.new_nodes)) and self._has_quorum_at(self._near_head)
-            if caught_up and self.now >= self.next_drain_at and self._first_primary(self._near_head):
+            can_serve = self._first_primary(self._near_head) and not self._awaited_workers()
+            if caught_up and can_serve and self.now >= self.next_drain_at:
                 self._drain()
         elif self.handoff.reconfigures and self.handoff.drained:
             self._append_reconfig_entry()
@@ -197,7 +214,7 @@ class Reconfiguration(Learner):
             return
         first = self._first_primary(head)
         nodes = self.target_nodes
-        if first is None or nodes is None:
+        if first is None or nodes is None or self._awaited_workers():
             return
         view = first_view(config_number(self.view) + 1)
         while nodes[view % len(nodes)] != first:

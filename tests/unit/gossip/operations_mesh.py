@@ -107,18 +107,18 @@ class OperationsMesh(Mesh):
             self.kill(name)
             self._starts_at[name] = self.now + for_s
 
-    def until(self, condition: Callable[[], object]) -> None:
+    def until(self, condition: Callable[[], object], step_s: float = STEP_S) -> None:
         """Let time pass until the condition holds."""
-        for _ in range(round(TIMEOUT_S / STEP_S)):
+        for _ in range(round(TIMEOUT_S / step_s)):
             self._supervise_all()
             if condition():
                 return
-            self.run(STEP_S)
+            self.run(step_s)
         raise AssertionError([self.status()[key] for key in ("operations", "alerts", "groups")])
 
     def until_step(self, kind: str, step: int) -> None:
-        """Let time pass until `status` shows this step."""
-        self.until(lambda: self.running and self.operations().get(kind, {}).get("step") == step)
+        """Let time pass until `status` shows this step, which may be brief."""
+        self.until(lambda: self.running and self.operations().get(kind, {}).get("step") == step, STEP_S / 5)
 
     def pass_time(self, seconds: float) -> None:
         end = self.now + seconds

@@ -48,6 +48,8 @@ def test_a_slow_reconfiguration_reports_what_it_waits_for() -> None:
     stage.run(60)
     assert stage.replica("n1").commit == 2, "the group does not wait"
     stage.restart("n4")
+    stage.run(600)
+    attach_all(stage)
     moved(stage, "n1", "n2", "n4")
     assert stage.waits(stage.primary) == ""
 
@@ -64,6 +66,32 @@ def test_a_reconfiguration_waits_for_a_worker() -> None:
     assert stage.waits("n1") == "group 0 moves as soon as one of n3, n4, n5 has a worker"
     attach_all(stage)
     moved(stage, "n3", "n4", "n5")
+
+
+@pytest.mark.parametrize("target", [("n1", "n2", "n4"), ("n2", "n3", "n4")])
+def test_no_replica_is_dropped_for_one_without_a_worker(
+    target: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("gossip.consensus.reconfiguration.LOST_REPLICA_S", 3.0)
+    stage = serving()
+    stage.sets["n4"].detach(GROUP, stage.now)
+    stage.run(20)
+    stage.want(*target)
+    stage.run(int(SLOW_RECONFIG_S * 1000) + 100)
+    assert not any("was put off" in getattr(effect, "text", "") for effect in stage.effects["n1"])
+    assert stage.replica("n1").handoff is None
+    assert stage.waits("n1") == "group 0 moves as soon as its worker on n4 is ready"
+    attach_all(stage)
+    moved(stage, *target)
+
+
+def test_a_lost_replica_is_replaced_even_by_one_without_a_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gossip.consensus.reconfiguration.LOST_REPLICA_S", 0.3)
+    stage = serving()
+    stage.sets["n4"].detach(GROUP, stage.now)
+    stage.crash("n3")
+    stage.run(20)
+    moved(stage, "n1", "n2", "n4")
 
 
 def test_a_worker_that_does_not_drain_resumes_serving() -> None:
