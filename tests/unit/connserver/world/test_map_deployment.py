@@ -13,7 +13,7 @@ import pytest
 from connserver.errors import PluginLoadError
 from connserver.plugin.package import pack
 from connserver.util.extras import install_command
-from connserver.world.maps import TileMap
+from connserver.world.maps import TileMap, extra
 from partition.callbacks.loader import load_manifest
 from partition.versions.staging import StagingFolder
 from tests.clients import slide_vectors
@@ -38,6 +38,7 @@ assert psutil.Process().num_threads() == 1
 
 def test_a_missing_extra_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "tcod.path", None)
+    monkeypatch.setattr(extra, "_missing", [])
     with pytest.raises(PluginLoadError, match=r"connserver\[world\].* run: "):
         TileMap.empty(1, 1)
 
@@ -87,3 +88,22 @@ def test_the_manual_is_right_and_specifies_sliding() -> None:
     for case in vectors["cases"]:
         route = case.pop("route")
         assert names["slide"](tiles.is_free, **case) == route
+
+
+def test_a_retry_does_not_import_a_half_installed_library(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(extra, "_missing", [])
+    monkeypatch.setattr(extra, "LIBRARIES", ("arriving",))
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setattr(sys, "attempts", [], raising=False)
+    once_per_process = (
+        "import sys\nattempts = getattr(sys, 'attempts', [])\nassert not attempts\nattempts += [1]\n"
+    )
+    for name, source in (("arriving", f"{once_per_process}import arriving_core"), ("arriving_core", "")):
+        with pytest.raises(PluginLoadError, match="not installed"):
+            extra.import_libraries()
+        (tmp_path / f"{name}.py").write_text(source)
+    extra.import_libraries()
+    assert sys.modules.pop("arriving").arriving_core is sys.modules.pop("arriving_core")
