@@ -29,6 +29,7 @@ from connserver.protocol.ids import object_id
 from connserver.protocol.model import Message
 from connserver.protocol.records import pack_record, replace
 from connserver.runtime.web_files import GATEWAYS
+from connserver.runtime.web_files.mirror import FileMirror
 from connserver.runtime.web_files.problems import site_problem
 from connserver.runtime.web_files.site import FileRequest, FileResponse, Site
 from gateway.connection import forwarded, http, origins
@@ -65,24 +66,47 @@ class HttpService:
     `level`: the one that the cluster uses (`connserver.cluster.feature_levels`).
     """
 
-    def __init__(self, gateway: Gateway, config: ClusterConfig, node: str) -> None:
+    def __init__(self, gateway: Gateway, config: ClusterConfig, node: str, *, joined: bool = False) -> None:
         self.connections: set[int] = set()
         self.level: int = FeatureLevel.FIRST
         self.threads = FileThreads(gateway.loop)
         self._gateway = gateway
         self._limits = config.limits
         self._site = Site(config.gateway.files, config) if config.gateway.files is not None else None
-        self._addresses = PageAddresses(config, node)
+        self._settings, self._node = config.gateway, node
+        self._mirror = self._first_mirror = FileMirror(config, node) if joined and self._site else None
+        self._addresses = PageAddresses(config, node, joined=joined)
         self._numbers = count(1)
+
+    @property
+    def starting(self) -> str:
+        """What a joined gateway that has just started lacks to serve the page, or an empty string."""
+        return self._first_mirror.starting if self._first_mirror is not None else ""
 
     @property
     def problem(self) -> str:
         """What an operator must fix about the static files, or an empty string."""
+        if self._mirror is not None:
+            return self._mirror.problem
         return site_problem(self._site) if self._site is not None else ""
 
+    def reconfigure(self, config: ClusterConfig) -> None:
+        """Adopt changed settings for static files, in a joined gateway."""
+        if config.gateway == self._settings:
+            return
+        self._settings = config.gateway
+        if config.gateway.files is not None:
+            self._site = Site(config.gateway.files, config)
+            self._mirror = self._mirror or FileMirror(config, self._node)
+        elif self._mirror is not None:
+            self._mirror.close()
+            self._site = self._mirror = self._first_mirror = None
+
     def close(self) -> None:
-        """End the threads that read files."""
+        """End the threads that read and copy files."""
         self.threads.close()
+        if self._mirror is not None:
+            self._mirror.close()
 
     def answer(self, client: HttpClient, exchange: Exchange) -> None:
         """Answer a request of a client, now or later."""
@@ -135,8 +159,8 @@ class HttpService:
 
     def _refuse_file(self, client: HttpClient, exchange: Exchange, answer: HttpAnswer) -> None:
         """Send an error with `file_headers`. Without CORS headers, a script could not read its status."""
-        assert self._site is not None
-        headers = {**self._site.error_headers(exchange.target), **answer.headers}
+        configured = self._site.error_headers(exchange.target) if self._site is not None else {}
+        headers = {**configured, **answer.headers}
         client.respond(HttpAnswer(answer.status, headers, answer.body))
 
     # --- pages of other sites ---

@@ -18,6 +18,8 @@ from connserver.config import ClusterConfig, Endpoint
 from connserver.util.addresses import is_loopback, is_wildcard, packed_address
 from gateway.connection import forwarded
 
+KUBERNETES_DOMAIN: Final = ".svc.cluster.local"
+"""Only pods can resolve these names."""
 SCRIPT: Final = """\
 {
   const scheme = location.protocol === "https:" ? "wss://" : "ws://";
@@ -28,10 +30,14 @@ SCRIPT: Final = """\
 
 
 class PageAddresses:
-    """The gateways in the configuration of a cluster."""
+    """The gateways in the configuration of a cluster.
 
-    def __init__(self, config: ClusterConfig, node: str) -> None:
-        self._gateways = [(node.host, endpoint) for node in config.nodes for endpoint in node.gateways]
+    A `joined` gateway lists none: it is not in the configuration, so they would refuse its page's origin.
+    """
+
+    def __init__(self, config: ClusterConfig, node: str, *, joined: bool = False) -> None:
+        nodes = () if joined else config.nodes
+        self._gateways = [(node.host, endpoint) for node in nodes for endpoint in node.gateways]
         self._own = config.node(node).host
 
     def script(self, headers: Headers) -> bytes:
@@ -60,6 +66,8 @@ class PageAddresses:
             host = node
             if is_loopback(node) or node == self._own:
                 return "", gateway.port
+        if host.endswith(KUBERNETES_DOMAIN) and not page.endswith(KUBERNETES_DOMAIN):
+            return None
         if packed_address(host) and ip_address(host).is_private and not _is_private(page):
             return None
         return host, gateway.port

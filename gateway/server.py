@@ -30,7 +30,7 @@ from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.ids import Groups
 from connserver.runtime.clock import ClusterClock
 from connserver.runtime.hangup import Hangup
-from connserver.runtime.joining import update_files
+from connserver.runtime.joining import update_files, with_file_settings
 from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
 from connserver.runtime.timers import ROUNDING_S
@@ -162,7 +162,7 @@ class Gateway:
             loop, self.clients, self.writers, self._links, self.counts, self.rules, self.inputs
         )
         self._worker_links = WorkerLinks(loop, options, boot, self._links, self._distribution, self)
-        self.http = HttpService(self, config, options.node)
+        self.http = HttpService(self, config, options.node, joined=options.joined)
         self._files_timer = loop.call_soon(self.reload_files)
 
     def close(self) -> None:
@@ -296,7 +296,7 @@ class Gateway:
     @property
     def problem(self) -> str:
         """Why the health check fails, or ""."""
-        return "stopping" if self._draining else self._service.problem
+        return "stopping" if self._draining else self._service.problem or self.http.starting
 
     def links_changed(self) -> None:
         """Decide again whether this gateway serves clients."""
@@ -392,6 +392,8 @@ class Gateway:
     def configured(self, configuration: Configuration) -> None:
         """Store the files that a node has sent to a joined gateway, and reload them."""
         update_files(self._options.config, configuration)
+        if configuration.config:  # a refusal has none
+            self.http.reconfigure(with_file_settings(self._options.config, configuration))
         self._certificate.refresh()
         self.rules.authenticator.refresh(time.time())
 

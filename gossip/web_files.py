@@ -19,10 +19,11 @@ from connserver import telemetry
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.errors import ClusterError, ConnServerError
 from connserver.protocol.records import pack_record
-from connserver.runtime.file_transfer import Chunk, read_chunk, target_of
+from connserver.runtime.file_transfer import Chunk, read_chunk
 from connserver.runtime.web_files import peers
 from connserver.runtime.web_files.peers import FilesRequest, FilesState, GetChunk, GetManifest, GetState
-from connserver.runtime.web_files.published import Manifest, PublishedFiles
+from connserver.runtime.web_files.published import Manifest, PublishedFiles, Version
+from connserver.runtime.web_files.served import ServedFiles
 from connserver.transport.requests import NoReply, reply_to
 
 SYNC_INTERVAL_S: Final = 60.0
@@ -35,12 +36,13 @@ log = telemetry.get_logger(__name__)
 
 
 class WebFileSync:
-    """Serves this host's published files to other nodes, and keeps them up to date."""
+    """Serves this host's files to nodes and standalone gateways, and keeps the published ones up to date."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, config: ClusterConfig, node: str) -> None:
         self._loop = loop
         self._config = config
         self._files = PublishedFiles(config)
+        self._served = ServedFiles(config)
         self._peers = [other.name for other in config.nodes if other.name != node]
         self._reader = ThreadPoolExecutor(1, "web-files")
         self._due = threading.Event()
@@ -78,6 +80,11 @@ class WebFileSync:
 
     def _reply(self, request: FilesRequest) -> FilesState | Manifest | Chunk:
         match request:
+            case GetState(served=True):
+                try:
+                    return FilesState(self._served.manifest().version)
+                except ClusterError as error:
+                    return FilesState(Version(), problem=str(error))
             case GetState():
                 version = self._files.manifest().version
                 if request.offered > max(version, self._offer.offered):
@@ -85,9 +92,9 @@ class WebFileSync:
                     self._due.set()
                 return FilesState(version, self._progress, self._problem)
             case GetManifest():
-                return self._files.manifest()
+                return (self._served if request.served else self._files).manifest()
             case GetChunk():
-                return Chunk(read_chunk(target_of(self._files.directory, request.entry), request.offset))
+                return Chunk(read_chunk(self._served.source(request.entry), request.offset))
             case _:
                 assert_never(request)
 

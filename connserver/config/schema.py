@@ -411,8 +411,8 @@ CLUSTER_SECTIONS: Final = ("cluster", "storage")
 """The sections with settings that identify the cluster."""
 HOST_KEYS: Final = frozenset({"tls_certificate_file", "tls_key_file", "secret_file", "dsn_file"})
 STATIC_FILE_KEYS: Final = frozenset({"files", "fallback_page", "file_headers"})
-"""Shared, but not hashed. A gateway that joins from another machine serves no files, and restarts whenever
-its hash differs from its node's."""
+"""Shared, but not hashed. A gateway that joins from another machine restarts whenever its hash differs from
+its node's, and adopts these without a restart."""
 
 LIMIT_RANGES: Final = {
     "message_bytes": Range(256, 16 * MEBIBYTE),

@@ -106,6 +106,17 @@ def update_files(config: ClusterConfig, configuration: Configuration) -> None:
                 stream.write(content)
 
 
+def with_file_settings(config: ClusterConfig, configuration: Configuration) -> ClusterConfig:
+    """Return a joined gateway's configuration with the node's settings for web files."""
+    sent = from_text(configuration.config).gateway
+    # The directory is never created. The gateway serves its mirror, and nothing else of this machine.
+    files = sent.files and config.local.state_dir / "no.files"
+    gateway = replace(
+        config.gateway, files=files, fallback_page=sent.fallback_page, file_headers=sent.file_headers
+    )
+    return replace(config, gateway=gateway)
+
+
 @contextmanager
 def options(
     configuration: Configuration, secrets: SecretFiles, listen: Endpoint, name: str
@@ -129,7 +140,6 @@ def options(
                 config.gateway,
                 tls_certificate_file=secret_files["tls_certificate_file"],
                 tls_key_file=secret_files["tls_key_file"],
-                files=None,  # this machine does not have them
             ),
             auth=replace(config.auth, secret_file=secret_files["auth_secret_file"]),
             metrics=MetricsConfig(),  # no process of this machine would read them
@@ -139,6 +149,7 @@ def options(
                 secrets=SecretFiles(cluster_secret_file=secrets.cluster_secret_file),
             ),
         )
+        config = with_file_settings(config, configuration)
         yield ProcessOptions(
             role="gateway",
             node=configuration.node,

@@ -1,4 +1,5 @@
 # Additional stateless gateways, for more clients than the nodes' own gateways can serve.
+# Each copies the game's web files from a node into /tmp, and becomes ready when it has them.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -47,7 +48,11 @@ spec:
             - name: secrets
               mountPath: /run/secrets/connserver
               readOnly: true
+            - name: temporary
+              mountPath: /tmp
       volumes:
+        - name: temporary
+          emptyDir: {}
         - name: secrets
           secret:
             secretName: connserver

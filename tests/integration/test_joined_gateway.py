@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -91,3 +92,36 @@ def test_the_gateway_receives_a_renewed_certificate_and_deletes_its_key_on_exit(
         finally:
             gateway.kill()
             gateway.wait()
+
+
+def test_the_gateway_serves_the_nodes_web_files_and_follows_changes(tmp_path: Path, temporary: Path) -> None:
+    port, page = free_port(), tmp_path / "index.html"
+    page.write_text("first")
+
+    def serves(path: str, text: str) -> bool:
+        with contextlib.suppress(OSError), contextlib.closing(HTTPConnection("127.0.0.1", port)) as http:
+            http.request("GET", path)
+            response = http.getresponse()
+            return text in f"{response.headers}{response.read().decode()}"
+        return False
+
+    def has_new_header() -> bool:
+        gateway.send_signal(signal.SIGHUP)  # instead of waiting for its periodic request
+        return serves("/", "DENY")
+
+    with first_of_three(f"[gateway]\nfiles = '{tmp_path}'\n") as (demo, file, command):
+        env = {**os.environ, "TMPDIR": str(temporary)}
+        with subprocess.Popen([*command, f"127.0.0.1:{port}"], env=env) as gateway:
+            try:
+                wait_for("the page", lambda: serves("/", "first"))
+                page.write_text("second")
+                wait_for("the edited page", lambda: serves("/", "second"))
+                demo.children["n1"].kill()
+                page.unlink()
+                wait_for("its own copy", lambda: serves("/", "second"))
+                file.write_text(f'{file.read_text()}file_headers = ["/* X-Frame-Options: DENY"]\n')
+                demo.start("n1", file=file)
+                wait_for("the new settings", has_new_header)
+            finally:
+                gateway.terminate()
+    assert not list(temporary.iterdir())

@@ -3,7 +3,8 @@
 Start at `site.py`, which turns a request into a response without touching a socket. `lookup.py` maps URLs to
 files, `private.py` says which files are never served, `negotiation.py` reads the request's headers,
 `content.py` opens files, and `variants.py` hashes, compresses and decodes them. `published.py` stores
-the version from `cs-cluster files publish`, and `peers.py` fetches it from other nodes.
+the version from `cs-cluster files publish`, and `peers.py` fetches it from other nodes. A standalone gateway
+copies with `mirror.py` what a node lists with `served.py`.
 
 WhiteNoise and ServeStatic cannot take this job: their ETags come from a file's modification time and size,
 which reproducible builds keep constant, and they neither honour `If-Range` nor compress on demand.

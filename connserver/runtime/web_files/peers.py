@@ -30,14 +30,20 @@ TRANSFER_TIMEOUT_S: Final = 30.0
 
 
 class GetState(msgspec.Struct, frozen=True, tag=True):
-    """Asks for a `FilesState`. It also tells the node that `source` has the version `offered`."""
+    """Asks for a `FilesState`. It also tells the node that `source` has the version `offered`.
+
+    With `served`, a node without a published version describes its directory. Older releases ignore that.
+    """
 
     offered: Version = Version()
     source: str = ""
+    served: bool = False
 
 
 class GetManifest(msgspec.Struct, frozen=True, tag=True):
-    """Asks for the node's `Manifest`."""
+    """Asks for the node's `Manifest`. For `served`, see `GetState`."""
+
+    served: bool = False
 
 
 class GetChunk(msgspec.Struct, frozen=True, tag=True):
@@ -70,9 +76,9 @@ class Peer:
         """Return what the node serves."""
         return self._ask(request or GetState(), FilesState, STATE_TIMEOUT_S)
 
-    def manifest(self) -> Manifest:
+    def manifest(self, request: GetManifest | None = None) -> Manifest:
         """Return the node's current manifest."""
-        return self._ask(GetManifest(), Manifest, TRANSFER_TIMEOUT_S)
+        return self._ask(request or GetManifest(), Manifest, TRANSFER_TIMEOUT_S)
 
     def fetch(self, entry: FileEntry, offset: int) -> bytes:
         """Return a chunk of a file."""

@@ -8,7 +8,6 @@ one without files means that gateways serve the directory in `[gateway] files` a
 from __future__ import annotations
 
 import fcntl
-import os
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,6 +20,7 @@ import msgspec
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError
 from connserver.runtime.file_transfer import FileEntry, download, target_of
+from connserver.util.files import replace_file
 from connserver.util.quantities import megabytes
 
 FOLDER: Final = "web.d"
@@ -57,9 +57,13 @@ class Manifest(msgspec.Struct, frozen=True, tag=True):
 
 
 class PublishedFiles:
-    """The published files of the host with this configuration. `directory` exists only if there are any."""
+    """The published files of the host with this configuration. `directory` exists only if there are any.
 
-    def __init__(self, config: ClusterConfig) -> None:
+    A mirror (`mirror.py`) accepts older versions too, and its disk has no write-ahead log.
+    """
+
+    def __init__(self, config: ClusterConfig, *, is_mirror: bool = False) -> None:
+        self._is_mirror = is_mirror
         self._folder = config.local.state_dir / config.cluster.name / FOLDER
         self.directory = self._folder / CURRENT / FILES
 
@@ -76,23 +80,20 @@ class PublishedFiles:
         """Download a version and switch to it, unless this host has a newer one.
 
         Reuses unchanged files, and those that an interrupted call has completed. Raises ClusterError or
-        OSError.
+        OSError. Call it as the account that runs the cluster.
         """
-        self._folder.mkdir(exist_ok=True)
+        self._folder.mkdir(parents=self._is_mirror, exist_ok=True)
         with (self._folder / LOCK).open("a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             current = self.manifest()
-            if manifest.version <= current.version:
+            if manifest.version <= current.version and not self._is_mirror:
                 return
             staging = self._folder / f"{manifest.published_ms}-{manifest.version.digest}"
             staging.mkdir(exist_ok=True)
-            try:
-                self._link_unchanged({*manifest.files} & {*current.files}, staging / FILES)
-                self._refuse_full_disk(manifest, staging / FILES)
-                download({target_of(staging / FILES, entry): entry for entry in manifest.files}, fetch, show)
-                (staging / MANIFEST).write_bytes(msgspec.json.encode(manifest))
-            finally:
-                self._give_to_cluster()
+            self._link_unchanged({*manifest.files} & {*current.files}, staging / FILES)
+            self._refuse_full_disk(manifest, staging / FILES)
+            download({target_of(staging / FILES, entry): entry for entry in manifest.files}, fetch, show)
+            replace_file(staging / MANIFEST, msgspec.json.encode(manifest).decode())
             link = self._folder / f"{CURRENT}.new"
             link.unlink(missing_ok=True)
             link.symlink_to(staging.name)
@@ -110,14 +111,7 @@ class PublishedFiles:
 
     def _refuse_full_disk(self, manifest: Manifest, directory: Path) -> None:
         needed = sum(entry.size for entry in manifest.files if not target_of(directory, entry).exists())
-        if needed and needed + SPARE_BYTES > shutil.disk_usage(self._folder).free:
+        if needed and needed + (0 if self._is_mirror else SPARE_BYTES) > shutil.disk_usage(self._folder).free:
             raise ClusterError(
                 f"the disk of {self._folder} has no room for {megabytes(needed)} of files; free some space"
             )
-
-    def _give_to_cluster(self) -> None:
-        """After root has published, the account that runs the cluster must be able to replace the files."""
-        owner = self._folder.parent.stat()
-        if os.geteuid() == 0 and owner.st_uid != 0:
-            for path in (self._folder, *self._folder.rglob("*")):
-                os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

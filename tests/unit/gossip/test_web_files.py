@@ -15,6 +15,7 @@ from connserver.errors import ClusterError
 from connserver.runtime.file_transfer import FileEntry, describe, read_chunk
 from connserver.runtime.web_files.problems import public_files
 from connserver.runtime.web_files.published import Manifest, PublishedFiles
+from connserver.runtime.web_files.served import ServedFiles
 from connserver.runtime.web_files.site import Site
 from connserver.transport import sockets
 from connserver.transport.driver import Port, open_context
@@ -104,3 +105,17 @@ def test_a_node_that_was_down_fetches_the_newest_version_when_it_starts(tmp_path
 
     asyncio.run(run())
     assert served(Site(tmp_path / "none", second), "a") == "new" * 200_000
+
+
+def test_a_node_offers_only_the_public_files_of_its_directory_until_a_version_is_published(
+    tmp_path: Path,
+) -> None:
+    config = machine(tmp_path)
+    (tmp_path / "web").mkdir()
+    for name in ("a", "x.secret"):
+        (tmp_path / "web" / name).write_text("local")
+    files = ServedFiles(config)
+    assert [files.source(entry) for entry in files.manifest().files] == [tmp_path / "web/a"]
+    assert not files.source(describe(tmp_path / "web/x.secret", "x.secret")).exists()
+    publish(config, 1, {"a": "published"})
+    assert [files.source(entry).read_text() for entry in files.manifest().files] == ["published"]
