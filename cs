@@ -122,5 +122,14 @@ fi
 case ${1-} in --install-world | --install-debug) say "connserver[${1#--install-}] is installed"; exit 0 ;; esac
 # Without bytecode, every process would compile all modules again: a second for each start and each command.
 unset PYTHONDONTWRITEBYTECODE
+case " $* " in *" node join "*)
+  # The game arrives with this command, which refuses to join without the extra, and can be repeated.
+  if ! needs_world "$@"; then
+    CONNSERVER_CALLED_AS=$0 "$venv/bin/cs-cluster" "$@" && exit 0 || status=$?
+    [ "$status" = 1 ] && needs_world "$@" || exit "$status"
+    say "this game has a world; adding its libraries, and joining again"
+    exec "$0" "$@"
+  fi ;;
+esac
 ! $own_tests || { shift; cd "$home"; exec "$venv/bin/python" -m pytest "$@"; }
 CONNSERVER_CALLED_AS=$0 exec "$venv/bin/cs-cluster" "$@"

@@ -29,6 +29,7 @@ MACOS: Final = sys.platform == "darwin"
 
 CGROUP: Final = Path("/sys/fs/cgroup")
 """Where a container finds its own limits. The directory does not exist on other systems."""
+CGROUP_MEMBERSHIP: Final = Path("/proc/self/cgroup")
 
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_NAME: Final = 15
@@ -233,6 +234,17 @@ def prctl(option: int, argument: int | bytes) -> None:
         _libc().prctl(option, argument, 0, 0, 0)
 
 
+def switch_account(uid: int, gid: int, groups: list[int]) -> None:
+    """Continue as another account. The process must have started as root, and can switch again."""
+    os.seteuid(0)
+    os.setgroups(groups)
+    os.setregid(gid, gid)
+    if hasattr(os, "setresuid"):  # programs that are started now cannot become root again
+        os.setresuid(uid, uid, 0)
+    else:
+        os.seteuid(uid)
+
+
 def ptrace_scope() -> int:
     """How far Yama restricts reading other processes, from 0 (not at all) to PTRACE_DISABLED."""
     try:
@@ -321,14 +333,28 @@ def thread_count() -> int:
         return 1
 
 
-def usable_cores(quota_file: Path = CGROUP / "cpu.max") -> int:
-    """The CPU cores that this process may use; a container can be limited to some of the machine's."""
+def _cgroups(controller: str, root: Path, membership: Path) -> list[Path]:
+    """The directories that may limit this process: its cgroups and their ancestors, in cgroup v2 and v1."""
+    groups = []
+    with contextlib.suppress(OSError):
+        for line in membership.read_text().splitlines():
+            _, controllers, path = line.split(":", 2)
+            if not controllers or controller in controllers.split(","):
+                mount, own = root / controller if controllers else root, Path(path.lstrip("/"))
+                groups += [mount / group for group in (own, *own.parents)]
+    return groups or [root]
+
+
+def usable_cores(root: Path = CGROUP, membership: Path = CGROUP_MEMBERSHIP) -> int:
+    """The CPU cores that this process may use. A container or a systemd unit can have a quota."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    try:
-        quota, period = map(int, quota_file.read_text().split())
-    except (OSError, ValueError):  # "max": no limit
-        return cores
-    return min(cores, -(-quota // period))
+    for group in _cgroups("cpu", root, membership):
+        for names in (["cpu.max"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]):
+            with contextlib.suppress(OSError, ValueError):  # without a limit, v2 has "max" and v1 has -1
+                quota, period = (int(word) for name in names for word in (group / name).read_text().split())
+                if quota > 0:
+                    cores = min(cores, -(-quota // period))
+    return cores
 
 
 def batch_scheduling_policy() -> int | None:
@@ -381,14 +407,13 @@ def used_memory() -> int:
     return psutil.Process().memory_info().rss
 
 
-def memory_cgroup(root: Path = CGROUP, membership: Path = Path("/proc/self/cgroup")) -> Path:
-    """The cgroup (v2) with this process's lowest memory limit, such as a container or a systemd unit."""
+def memory_cgroup(root: Path = CGROUP, membership: Path = CGROUP_MEMBERSHIP) -> Path:
+    """The cgroup with this process's lowest memory limit, such as a container or a systemd unit."""
     limits = {}
-    with contextlib.suppress(OSError):
-        own = Path(membership.read_text().rpartition("0::/")[2].strip())
-        for group in (own, *own.parents):
-            with contextlib.suppress(OSError, ValueError):  # "max": no limit
-                limits[root / group] = int((root / group / "memory.max").read_text())
+    for group in _cgroups("memory", root, membership):
+        for name in ("memory.max", "memory.limit_in_bytes"):
+            with contextlib.suppress(OSError, ValueError):  # without a limit, v2 has "max" and v1 about 2**63
+                limits[group] = int((group / name).read_text())
     return min(limits, key=limits.__getitem__, default=root)
 
 

@@ -49,7 +49,6 @@ RENAMING_MODULES = {
 CHOWNING_MODULES = {
     "connserver.util.files",
     "connserver.admin.host.service",  # hands existing files to the service's account
-    "connserver.runtime.web_files.published",
     "connserver.storage.embedded",  # in root's own state directory
 }
 

@@ -27,6 +27,8 @@ from connserver.runtime.web_files.peers import FilesState, GetState
 from connserver.runtime.web_files.problems import public_files
 from connserver.runtime.web_files.published import MAX_BYTES, Manifest, PublishedFiles, Version
 from connserver.supervisor.node_settings import read_settings
+from connserver.util.accounts import acting_as
+from connserver.util.files import Owner
 from connserver.util.quantities import counted, megabytes
 
 POLL_INTERVAL_S: Final = 0.2
@@ -103,6 +105,7 @@ class _Cluster:
         self.names = [node.name for node in self.config.nodes]
         self._local = self.names if is_one_machine(first.nodes) else list(running)
         self._files = PublishedFiles(self.config)
+        self._owner = admin.locations.owner
 
     def publish(self, sources: Mapping[str, Path], progress: Progress) -> Publication:
         entries: list[FileEntry] = []
@@ -112,10 +115,14 @@ class _Cluster:
         # Later than every known version, even if this machine's clock is behind.
         known = max(self.state_of(name, GetState()).version for name in self.names)
         manifest = Manifest(max(time.time_ns() // 1_000_000, known.published_ms + 1), tuple(entries))
-        with write_errors(self._files.directory):
-            self._files.install(
-                manifest, lambda entry, offset: read_chunk(sources[entry.path], offset), progress.show
-            )
+        operator = Owner.current()
+
+        def fetch(entry: FileEntry, offset: int) -> bytes:
+            with acting_as(operator):  # the cluster's account may have no access to the build
+                return read_chunk(sources[entry.path], offset)
+
+        with write_errors(self._files.directory), acting_as(self._owner):
+            self._files.install(manifest, fetch, progress.show)
         if entries:
             size = f"{counted(len(entries), 'file')}, {megabytes(manifest.size)}"
             progress.say(f"Version {manifest.version.digest}: {size}")

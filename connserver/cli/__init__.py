@@ -146,7 +146,7 @@ class LazyGroup(click.Group):
 )
 @click.option(
     "--state-dir",
-    type=click.Path(file_okay=False),
+    type=click.Path(file_okay=False, readable=False),
     metavar="FOLDER",
     help="The state directory. Overrides the configured one.",
 )

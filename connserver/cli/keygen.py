@@ -8,7 +8,9 @@ import click
 
 from connserver.admin.cluster_secret import finish_rotation, generate_secret, start_rotation
 from connserver.cli.output import echo, json_option, print_json
-from connserver.config import find_secret_file
+from connserver.config import Overrides, find_secret_file
+from connserver.config.load import host_cluster_dir
+from connserver.util.accounts import owner_of
 
 
 @click.command("keygen")
@@ -36,7 +38,11 @@ def keygen_command(
     """
     if rotate and finish:
         raise click.UsageError("--rotate begins a change and --finish ends it; give one of them")
-    path = find_secret_file(Path(file or context.find_root().obj["cluster"]))
+    options = context.find_root().obj
+    cluster_file = Path(file or options["cluster"])
+    flags = Overrides(state_dir=Path(options["state_dir"]) if options.get("state_dir") else None)
+    cluster_dir = host_cluster_dir(cluster_file, flags)
+    path = find_secret_file(cluster_file, cluster_dir=cluster_dir)
     if rotate:
         secret_file = start_rotation(path)
         steps = (
@@ -47,7 +53,7 @@ def keygen_command(
         secret_file = finish_rotation(path)
         steps = "Copy it to all machines."
     else:
-        secret_file = generate_secret(path)
+        secret_file = generate_secret(path, owner_of(cluster_dir))
         steps = "Copy it to all machines, beside cluster.toml, and start each with `cs-cluster up`."
     if as_json:
         print_json(secret_file)

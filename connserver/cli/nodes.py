@@ -180,7 +180,7 @@ def join(
                 progress=progress,
             )
         if no_start:
-            echo(f"This machine is node {joined.name}. Start it with `cs-cluster up`, or as a service.")
+            echo(f"This machine is node {joined.name}. Start it with `cs-cluster up` or `service install`.")
             return 0
         if not is_running(load(context)):
             echo(f"This machine is node {joined.name}. Starting it, as `cs-cluster up --detach` does.")

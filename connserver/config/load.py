@@ -25,7 +25,7 @@ from connserver.config.local import (
 )
 from connserver.config.positions import Positions, Where, read_toml
 from connserver.config.reading import InvalidValue, Problem, Reader, absolute, did_you_mean
-from connserver.config.schema import ClusterConfig, LocalConfig, SecretFiles
+from connserver.config.schema import ClusterConfig, ClusterSection, LocalConfig, SecretFiles
 from connserver.errors import ConfigError, Fault
 from connserver.transport.security import read_secrets
 from connserver.util.text_file import decode_text, parse_dsn
@@ -139,9 +139,30 @@ def host_state_dir(path: Path, flags: Overrides) -> Path:
     return settings.state_dir or default_state_dir(os.environ)
 
 
-def find_secret_file(path: Path, environ: Mapping[str, str] | None = None) -> Path:
+def host_cluster_dir(path: Path, flags: Overrides) -> Path:
+    """Return the cluster's directory in the state directory, even if cluster.toml is missing or invalid."""
+    document = _read_document(path, Faults())
+    section = (document.values or {}).get("cluster") if document else None
+    name = section.get("name") if isinstance(section, dict) else None
+    return host_state_dir(path, flags) / Path(str(name or ClusterSection().name)).name
+
+
+def find_secret_file(
+    path: Path, environ: Mapping[str, str] | None = None, cluster_dir: Path | None = None
+) -> Path:
     """Return the path of the cluster secret for this cluster.toml, whether or not the files exist."""
-    return host_secrets(path, environ).cluster_secret_file or path.absolute().parent / SECRET_FILE
+    return host_secrets(path, environ).cluster_secret_file or _default_secret_file(path, cluster_dir)
+
+
+def _default_secret_file(path: Path, cluster_dir: Path | None) -> Path:
+    """The secret is beside cluster.toml. If it cannot be created there, as in a container, it is with the
+    state."""
+    beside = path.absolute().parent / SECRET_FILE
+    if cluster_dir is None or os.path.lexists(beside):
+        return beside
+    is_read_only = not os.access(beside.parent, os.W_OK) and os.access(cluster_dir, os.W_OK)
+    with_state = cluster_dir / SECRET_FILE
+    return with_state if is_read_only or os.path.lexists(with_state) else beside
 
 
 def _read_document(path: Path, faults: Faults) -> Document | None:
@@ -210,8 +231,8 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
     """Apply the settings of this host to the configuration that all nodes share."""
     settings = _first_of([source.settings for source in sources], LocalFile())
     secrets = _first_of([source.secrets for source in sources], SecretFiles())
-    secrets = replace(secrets, cluster_secret_file=_cluster_secret_file(config, secrets))
     state_dir = settings.state_dir or default_state_dir(environ)
+    secrets = replace(secrets, cluster_secret_file=_cluster_secret_file(config, secrets, state_dir))
     certificate_file = secrets.tls_certificate_file or config.gateway.tls_certificate_file
     key_file = secrets.tls_key_file or config.gateway.tls_key_file
     level, form = settings.log_level or config.log.level, settings.log_format or config.log.format
@@ -237,13 +258,13 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
     )
 
 
-def _cluster_secret_file(config: ClusterConfig, secrets: SecretFiles) -> Path | None:
+def _cluster_secret_file(config: ClusterConfig, secrets: SecretFiles, state_dir: Path) -> Path | None:
     """Return the cluster secret's path, or None if there is none or the cluster is on one machine."""
-    beside = config.file.parent / SECRET_FILE
     if is_one_machine(config.nodes):
         return None
+    file = _default_secret_file(config.file, state_dir / config.cluster.name)
     # os.path: False without permission; reading cluster.toml then fails
-    return secrets.cluster_secret_file or (beside if os.path.exists(beside) else None)  # noqa: PTH110
+    return secrets.cluster_secret_file or (file if os.path.exists(file) else None)  # noqa: PTH110
 
 
 def _check_node(config: ClusterConfig, sources: list[Source], faults: Faults, document: Document) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import stat
-from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final
@@ -18,6 +17,7 @@ from connserver.config.checks import is_one_machine
 from connserver.config.ports import worker_ports
 from connserver.config.schema import ClusterConfig
 from connserver.errors import ConfigError, Fault
+from connserver.util.accounts import acting_as, owner_of
 from connserver.util.files import Owner, make_directory, resolve
 
 SOCKET_PATH_BYTES: Final = 100
@@ -37,12 +37,7 @@ class Locations:
     @property
     def owner(self) -> Owner:
         """The account that runs the cluster: this process's or, for root, the owner of the state."""
-        for folder in (self._cluster_dir, self._config.local.state_dir):
-            with suppress(OSError):
-                # The link's owner counts first: a link to root's directory must not lend root's permissions.
-                link = folder.lstat()
-                return Owner.inherited(link if link.st_uid else folder.stat())
-        return Owner.current()
+        return owner_of(self._cluster_dir)
 
     @property
     def cluster_dir(self) -> Path:
@@ -79,11 +74,11 @@ class Locations:
         if self._run_dir is None:
             beside = self._cluster_dir / "run"
             if len(os.fsencode(beside / self._longest_socket())) < SOCKET_PATH_BYTES:
-                self._run_dir = _ensure_private_folder(self.cluster_dir / "run")
+                self._run_dir = _ensure_private_folder(self.cluster_dir / "run", self.owner)
             else:
                 name = blake2b(os.fsencode(self._cluster_dir), digest_size=8).hexdigest()
                 self._run_dir = _ensure_private_folder(
-                    self._fallback_dir / f"connserver-{os.geteuid()}-{name}"
+                    self._fallback_dir / f"connserver-{self.owner.uid}-{name}", self.owner
                 )
         return self._run_dir
 
@@ -138,12 +133,12 @@ class Locations:
         return f"tcp://[{host}]:{port}" if ":" in host else f"tcp://{host}:{port}"
 
 
-def _ensure_folder(path: Path, mode: int) -> Path:
+def _ensure_folder(path: Path, mode: int, owner: Owner | None = None) -> Path:
     """Create a folder with this mode; an existing one keeps its mode."""
     try:
         if not path.is_dir():
             resolve(path.parent).mkdir(parents=True, exist_ok=True)
-            make_directory(path, mode)
+            make_directory(path, mode, owner)
     except OSError as error:
         fault = Fault(
             str(path), 0, f"this folder cannot be created: {error.strerror}; choose another with --state-dir"
@@ -152,16 +147,12 @@ def _ensure_folder(path: Path, mode: int) -> Path:
     return path
 
 
-def _ensure_private_folder(path: Path) -> Path:
-    """Create a folder that only this user can open, or check that the existing one belongs to this user.
-
-    Root can also use the folder of a cluster that another account runs.
-    """
+def _ensure_private_folder(path: Path, owner: Owner) -> Path:
+    """Create a folder that only `owner` can open, or check that the existing one belongs to that account."""
     # lstat, not is_dir(): it must not follow a link that another user has made.
-    _ensure_folder(path, 0o700)
+    _ensure_folder(path, 0o700, owner)
     status = path.lstat()
-    owner = os.geteuid() or path.parent.stat().st_uid
-    if not stat.S_ISDIR(status.st_mode) or status.st_uid != owner:
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != owner.uid:
         fault = Fault(
             str(path),
             0,
@@ -169,5 +160,6 @@ def _ensure_private_folder(path: Path) -> Path:
         )
         raise ConfigError([fault])
     if stat.S_IMODE(status.st_mode) != 0o700:
-        path.chmod(0o700)
+        with acting_as(owner):
+            path.chmod(0o700)
     return path

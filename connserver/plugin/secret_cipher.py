@@ -28,7 +28,8 @@ NONCE_BYTES: Final = 12
 
 def key_file(config: ClusterConfig) -> Path:
     """Return the path of the cluster secret. On a single machine, the first `secret set` creates the file."""
-    return config.cluster_secret_file or find_secret_file(config.file)
+    cluster_dir = config.local.state_dir / config.cluster.name
+    return config.cluster_secret_file or find_secret_file(config.file, cluster_dir=cluster_dir)
 
 
 def encrypt(file: Path, name: str, value: str) -> bytes:

@@ -40,10 +40,7 @@ def usable_memory(cgroup: Path | None = None) -> tuple[int, int, str]:
     memory, cgroup = psutil.virtual_memory(), cgroup or memory_cgroup()
     swap = own_swap = free_swap()
     with suppress(OSError, ValueError):  # there is no limit
-        swap_limit, swapped = (
-            int((cgroup / f"memory.swap.{name}").read_text()) for name in ("max", "current")
-        )
-        own_swap = min(swap, swap_limit - swapped)
+        own_swap = min(swap, _cgroup_swap(cgroup))
     own_free, own_limit, own_scope = _cgroup_memory(
         cgroup, ("inactive_file", "active_file", "slab_reclaimable")
     )
@@ -55,12 +52,32 @@ def usable_memory(cgroup: Path | None = None) -> tuple[int, int, str]:
 def _cgroup_memory(cgroup: Path, reclaimable: tuple[str, ...]) -> tuple[int, int, str]:
     """Return a cgroup's free bytes, its limit or 0, and its description. `reclaimable` counts as free."""
     try:
-        limit, used = (int((cgroup / f"memory.{name}").read_text()) for name in ("max", "current"))
+        limit, used = _limit_and_usage(cgroup, "memory")
         stat = dict(line.split() for line in (cgroup / "memory.stat").read_text().splitlines())
-        free = limit - used + sum(int(stat.get(name, 0)) for name in reclaimable)
+        # In cgroup v1, only the totals include the cgroups below this one.
+        free = limit - used + sum(int(stat.get(f"total_{name}", stat.get(name, 0))) for name in reclaimable)
     except (OSError, ValueError):
         return 0, 0, ""
     return free, limit, cgroup.name if cgroup.suffix in (".service", ".slice") else "the container"
+
+
+def _cgroup_swap(cgroup: Path) -> int:
+    """Return how many more bytes a cgroup may swap. Raises OSError or ValueError if it has no limit."""
+    if not _is_v1(cgroup):
+        limit, used = _limit_and_usage(cgroup, "memory.swap")
+        return limit - used
+    limit, used = _limit_and_usage(cgroup, "memory.memsw")  # memory and swap together
+    memory_limit, memory_used = _limit_and_usage(cgroup, "memory")
+    return (limit - used) - (memory_limit - memory_used)
+
+
+def _limit_and_usage(cgroup: Path, counter: str) -> list[int]:
+    names = ("limit_in_bytes", "usage_in_bytes") if _is_v1(cgroup) else ("max", "current")
+    return [int((cgroup / f"{counter}.{name}").read_text()) for name in names]
+
+
+def _is_v1(cgroup: Path) -> bool:
+    return (cgroup / "memory.limit_in_bytes").exists()
 
 
 def disk_full_problem(folder: Path) -> str:

@@ -34,6 +34,7 @@ from connserver.storage.account import ENVIRONMENT, Account, death_signal_progra
 from connserver.storage.lock import StateLock
 from connserver.storage.orphans import names_unknown_process, terminate_orphans
 from connserver.storage.programs import FETCHED_PREFIX, MAJOR, find_programs, initdb_for_nameless
+from connserver.util.accounts import owner_of
 
 USER: Final = "connserver"
 """The only database role. It needs no password, because only its owner can reach the socket."""
@@ -277,7 +278,7 @@ class EmbeddedPostgres:
                 )
 
     def _create_socket_folder(self) -> Path:
-        folder = _socket_folder_path(self.state, self._account)
+        folder = _socket_folder_path(self.state, self._account.uid)
         folder.mkdir(mode=0o700, exist_ok=True)
         status = folder.lstat()
         if not stat.S_ISDIR(status.st_mode) or status.st_uid not in (os.geteuid(), self._account.uid):
@@ -389,15 +390,16 @@ class EmbeddedPostgres:
 
 def embedded_dsn(state_dir: Path) -> str:
     """Return the DSN of the embedded server in this directory, whether or not it is running."""
-    return _dsn(_socket_folder_path(Path(state_dir).resolve(), own_account()))
+    state = Path(state_dir).resolve()
+    return _dsn(_socket_folder_path(state, owner_of(state).uid or own_account().uid))
 
 
-def _socket_folder_path(state: Path, account: Account) -> Path:
+def _socket_folder_path(state: Path, uid: int) -> Path:
     folder = state / "sockets"
     # The path can be too long for a socket, or contain a comma, which would separate hosts in the DSN.
     if len(os.fsencode(folder)) > MAX_SOCKET_FOLDER_BYTES or "," in str(folder):
         name = hashlib.sha256(os.fsencode(state)).hexdigest()[:16]
-        return Path("/tmp") / f"connserver-{account.uid}-{name}"
+        return Path("/tmp") / f"connserver-{uid}-{name}"
     return folder
 
 

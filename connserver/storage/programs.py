@@ -20,6 +20,7 @@ from typing import Final
 
 from connserver.errors import StorageError
 from connserver.storage.account import Account, death_signal_program
+from connserver.util.files import resolve
 
 MAJOR: Final = 18
 """The major version of the embedded server and its data directories."""
@@ -53,7 +54,7 @@ def find_programs(
             return folder
     environment = Path(sysconfig.get_path("data"))
     is_usable = os.access(environment, os.W_OK) and not account.run(["test", "-x", environment]).returncode
-    target = shared if is_usable else own
+    target = shared if is_usable else resolve(own)
     _fetch(target, on_progress)
     if not _is_safe(target):
         raise StorageError(f"{target} belongs to another user; delete it")

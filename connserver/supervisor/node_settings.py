@@ -55,6 +55,7 @@ class NodeConfigs:
         self._folder = locations.cluster_dir
         self._file = ControlFile(self._folder / FILE)
         self._pending: dict[str, ClusterConfig] = {}
+        self._refusal = ""
         self._untested: set[str] = set()
         """Nodes whose gossip process has not yet become ready with its new settings."""
 
@@ -71,7 +72,7 @@ class NodeConfigs:
     def write(self) -> None:
         """Record the nodes' settings. A failure is only logged: it disables just `cs-cluster apply`."""
         try:
-            write_settings(self._folder, {**self._nodes, **self._pending})
+            write_settings(self._folder, {**self._nodes, **self._pending}, self._refusal)
         except OSError as error:
             log.warning("settings.not_written", reason=str(error))
             (self._folder / FILE).unlink(missing_ok=True)
@@ -86,11 +87,14 @@ class NodeConfigs:
     def _read_pending(self) -> None:
         if not self._file.has_changed():
             return
+        self._refusal = ""
         try:
             configs = read_settings(self._folder)
             self._pending = {node: with_dsn(configs[node]) for node in self._nodes if node in configs}
         except ClusterError as error:
             log.error("settings.refused", reason=str(error))
+            self._refusal = str(error)
+            self.write()  # otherwise commands would take the refused settings for those that run
         self.outdated = tuple(node for node in self._nodes if self._differs(node))
 
     def _differs(self, node: str) -> bool:
@@ -214,10 +218,18 @@ def read_settings(folder: Path) -> dict[str, ClusterConfig]:
     )
 
 
-def write_settings(folder: Path, nodes: Mapping[str, ClusterConfig]) -> None:
+def read_refusal(folder: Path) -> str:
+    """Return why the supervisor has refused the settings that a command wrote last, or ""."""
+    try:
+        return str(json.loads((folder / FILE).read_bytes()).get("refusal", ""))
+    except (OSError, ValueError):
+        return ""
+
+
+def write_settings(folder: Path, nodes: Mapping[str, ClusterConfig], refusal: str = "") -> None:
     """Replace the settings file atomically."""
     texts = {node: to_text(without_secrets(config)) for node, config in nodes.items()}
-    document = {"version": release(), "level": KNOWN, "nodes": texts}
+    document = {"version": release(), "level": KNOWN, "nodes": texts, "refusal": refusal}
     replace_file(folder / FILE, json.dumps(document, indent=1) + "\n", sync=False)
 
 

@@ -100,7 +100,7 @@ def open_appending(path: Path) -> IO[bytes]:
     return open(path, "ab", opener=open_file)
 
 
-def make_directory(path: Path, mode: int) -> None:
+def make_directory(path: Path, mode: int, owner: Owner | None = None) -> None:
     """Create a directory with exactly this mode, unless it exists. Its parent must exist."""
     with _directory(path.parent) as parent:
         try:
@@ -111,7 +111,15 @@ def make_directory(path: Path, mode: int) -> None:
             raise
         with _closing(os.open(path.name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)) as created:
             os.fchmod(created, mode)  # the umask has reduced it
-            _give(created, Owner.inherited(os.fstat(parent)))
+            _give(created, owner or Owner.inherited(os.fstat(parent)))
+
+
+def give_file(path: Path, owner: Owner) -> bool:
+    """Change a file's owner, unless a hard link gives it another name. Returns whether it was changed."""
+    with _closing(open_file(path, os.O_RDONLY | os.O_NONBLOCK)) as descriptor:
+        if has_one_name := os.fstat(descriptor).st_nlink == 1:
+            _give(descriptor, owner)
+        return has_one_name
 
 
 def resolve(path: Path, depth: int = 0) -> Path:

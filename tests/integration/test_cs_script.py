@@ -241,6 +241,15 @@ def test_the_debug_extra_is_installed_on_first_use(tree: Tree, command: str) -> 
             assert tree.calls("requirements-debug.lock") == tree.calls("requirements-world.lock") == 1
 
 
+@pytest.mark.parametrize(("module", "status"), [("connserver.world", 0), ("connserver", 1)])
+def test_a_join_that_brings_a_world_is_repeated_with_the_extra(tree: Tree, module: str, status: int) -> None:
+    tree.run("status")
+    join = f'mkdir -p plugin; echo "import {module}" >plugin/main.py; test -e ../.venv/.world'
+    (tree.root / ".venv/bin/cs-cluster").write_text(f"#!/bin/sh\n{join}\n")
+    (tree.root / "empty").mkdir()
+    assert tree.run("node", "join", "host:1", "token", cwd=tree.root / "empty")[0] == status
+
+
 def test_test_dependencies_are_installed_on_first_use(tree: Tree) -> None:
     """This also works while a cluster runs, because nothing that the cluster uses changes."""
     tree.run("status")

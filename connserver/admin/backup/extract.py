@@ -27,7 +27,7 @@ from connserver.admin.output_files import write_errors
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config.reading import InvalidValue, absolute
 from connserver.errors import ClusterError
-from connserver.util.files import TEMPORARY_SUFFIX, replacing
+from connserver.util.files import TEMPORARY_SUFFIX, replacing, resolve
 from connserver.util.text_file import decode_text
 
 if TYPE_CHECKING:
@@ -193,7 +193,7 @@ def _is_vacant(folder: Path) -> bool:
 @contextmanager
 def _new_directory(folder: Path) -> Iterator[Path]:
     """A hidden directory, which is renamed to `folder` unless the block raises."""
-    unfinished = folder.with_name(f".{folder.name}{TEMPORARY_SUFFIX}")
+    unfinished = resolve(folder.parent) / f".{folder.name}{TEMPORARY_SUFFIX}"
     shutil.rmtree(unfinished, ignore_errors=True)  # left by a command that was killed
     unfinished.mkdir(parents=True)
     try:

@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from connserver.admin.client import Admin
+from connserver.admin.host.database import require_database
 from connserver.admin.host.prerequisites import storage_problem
+from connserver.admin.host.secret_access import require_access
 from connserver.admin.host.settings import follow_change, plan_change, propose_change, read_snapshot
 from connserver.admin.host.tasks import HostTask, follow_task, run_detached
 from connserver.admin.operations import Effect, Progress, operation
@@ -25,7 +27,7 @@ from connserver.config import ClusterConfig
 from connserver.config.editing import with_values
 from connserver.config.shared import shared_text, with_shared
 from connserver.errors import ClusterError
-from connserver.storage.connection import Bounds, connect, describe_dsn
+from connserver.storage.connection import describe_dsn
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.relocation import relocate
 from connserver.supervisor.node_settings import read_settings, with_dsn
@@ -63,7 +65,7 @@ def check_move(admin: Admin, dsn: str) -> str:
             "local.toml or CS_DSN_FILE names a DSN file, which would override the move; remove that"
         )
     refuse_unfinished(read_snapshot(admin).status.level)
-    connect(dsn, "move", Bounds()).close()
+    require_database(dsn, "move", admin.locations.owner)
     if fault := storage_problem(replace(admin.config, storage=replace(admin.config.storage, dsn=dsn))).fault:
         raise ClusterError(fault)
     with write_errors(admin.config.file):  # after the copy, it would be too late to find out
@@ -82,6 +84,7 @@ def move_archive(admin: Admin, *, dsn: str, dsn_file: Path | None, progress: Pro
             )
         with write_errors(dsn_file):
             replace_file(dsn_file, f"{dsn}\n", owner=admin.locations.owner)
+    require_access([dsn_file], admin.locations.owner)
     first = OperationRecord(KIND, "archive", 1, 2, COPYING)
     run_detached(admin, first, move_task, [str(dsn_file.absolute())], progress=progress)
 

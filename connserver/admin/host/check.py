@@ -18,6 +18,7 @@ from connserver.admin.host.prerequisites import (
     file_faults,
     provider_problem,
     storage_problem,
+    unreadable_secrets,
 )
 from connserver.admin.host.stored_state import database_problem, missing_nodes_problem, state_problem
 from connserver.admin.operations import ignore
@@ -81,7 +82,7 @@ def validate(config: ClusterConfig) -> list[str]:
     if faults := file_faults(config):
         raise ConfigError(faults)  # the other checks read these files
     checks = (
-        *(certificate_problem, exposed_secrets, storage_problem, provider_problem),
+        *(certificate_problem, exposed_secrets, unreadable_secrets, storage_problem, provider_problem),
         *(state_problem, database_problem, few_nodes, files_problem),
     )
     findings = [check(config) for check in checks]

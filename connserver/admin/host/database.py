@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, StorageError
+from connserver.util.accounts import acting_as, name_of
+from connserver.util.files import Owner
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
@@ -27,16 +29,19 @@ def database_of_stopped(config: ClusterConfig, locations: Locations) -> Iterator
     from connserver.storage.embedded import EmbeddedPostgres
     from connserver.storage.lock import StateLock
 
-    with StateLock(locations.cluster_dir):
-        if config.storage.dsn:
-            yield config.storage.dsn
-            return
-        with StateLock(locations.storage_dir) as lock:
-            server = EmbeddedPostgres(locations.storage_dir, lock=lock)
-            try:
-                yield server.start()
-            finally:
-                server.stop()
+    folder, owner, dsn, stack = locations.cluster_dir, locations.owner, config.storage.dsn, ExitStack()
+    try:
+        with acting_as(owner):
+            stack.enter_context(StateLock(folder))
+            if not dsn:
+                lock = stack.enter_context(StateLock(locations.storage_dir))
+                server = EmbeddedPostgres(locations.storage_dir, lock=lock)
+                stack.callback(server.stop)
+                dsn = server.start()
+        yield dsn
+    finally:
+        with acting_as(owner):
+            stack.close()
 
 
 @contextmanager
@@ -55,6 +60,22 @@ def existing_database(config: ClusterConfig) -> Iterator[str]:
             yield dsn
     else:
         raise ClusterError(f"there is no database in {folder}")
+
+
+def require_database(dsn: str, purpose: str, owner: Owner) -> None:
+    """Raise StorageError unless both this process and the cluster's account can connect.
+
+    The two can differ in peer authentication, ~/.pgpass and access to certificates.
+    """
+    from connserver.storage.connection import Bounds, connect
+
+    connect(dsn, purpose, Bounds()).close()
+    if owner != Owner.current():
+        try:
+            with acting_as(owner):
+                connect(dsn, purpose, Bounds()).close()
+        except StorageError as error:
+            raise StorageError(f"as {name_of(owner)}, the account that runs the cluster: {error}") from None
 
 
 def postgres_programs(account: Account, folder: Path, show: Callable[[str], None]) -> Path:

@@ -11,7 +11,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from connserver.config import ClusterConfig
+from connserver.admin.host.secret_access import access_problem, secret_files
+from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConfigError, Fault, StorageError
 from connserver.runtime.free_space import device_of, disk_full_problem
 from connserver.util.files import replace_file
@@ -92,6 +93,11 @@ def exposed_secrets(config: ClusterConfig) -> Finding:
             if is_exposed(stream.fileno()):
                 notes.append(f"{file}: other users can read this secret: run `chmod 600 {file}`")
     return Finding(note="; ".join(filter(None, notes)))
+
+
+def unreadable_secrets(config: ClusterConfig) -> Finding:
+    """Note the secrets that the cluster's account cannot read, unless its unit gives it more groups."""
+    return Finding(note=access_problem(secret_files(config), Locations(config).owner))
 
 
 def provider_problem(config: ClusterConfig) -> Finding:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import astuple
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -15,7 +15,9 @@ from connserver.admin.host.database import is_running
 from connserver.admin.host.deletions import counting
 from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
+from connserver.config.load import SECRET_FILE
 from connserver.errors import ClusterError, StorageError
+from connserver.util.accounts import acting_as, owner_of
 from connserver.util.quantities import counted, megabytes
 
 if TYPE_CHECKING:
@@ -84,6 +86,7 @@ def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
     configured = [
         *(plugin.path for plugin in config.plugins),
         *astuple(config.local.secrets),
+        folder / SECRET_FILE,
         *(config.gateway.files, config.gateway.tls_certificate_file, config.gateway.tls_key_file),
         *(config.auth.secret_file, config.storage.dsn_file),
     ]
@@ -162,14 +165,20 @@ def _delete(config: ClusterConfig, folder: Path, preserved: Collection[Path]) ->
     from connserver.storage.orphans import terminate_orphans
     from connserver.storage.ownership import drop_archive
 
-    with StateLock(folder) as lock:
+    owner = owner_of(folder)
+    with ExitStack() as stack:
+        with acting_as(owner):
+            lock = stack.enter_context(StateLock(folder))
         if config.storage.dsn:
             cluster_id = _cluster_id(config, folder)
             if cluster_id:  # before the folder, which holds the id that a retry would need
                 drop_archive(config.storage.dsn, cluster_id)
+        stack.enter_context(acting_as(owner))
         terminate_orphans((folder / "storage").glob("pg*"), own_account())
         try:
-            _remove(lock.path, preserved)
+            # A service's account cannot create its folder again, so that one is only emptied.
+            for path in [lock.path] if os.access(lock.path.parent, os.W_OK) else [*lock.path.iterdir()]:
+                _remove(path, preserved)
         except OSError as error:
             raise ClusterError(f"{error.filename}: cannot be deleted ({error.strerror})") from None
 

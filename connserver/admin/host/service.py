@@ -11,8 +11,11 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from connserver.admin.host.secret_access import hand_over_secrets
+from connserver.admin.operations import ignore
 from connserver.admin.output_files import save
 from connserver.errors import ClusterError
+from connserver.util.files import Owner
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
@@ -52,7 +55,7 @@ WantedBy={target}
 
 ORDER: Final = """\
 Wants=network-online.target
-After=network-online.target
+After=network-online.target time-sync.target
 """
 
 OWNER: Final = """\
@@ -75,7 +78,7 @@ def install(config: ClusterConfig, account: str | None, say: Callable[[str], Non
     text = unit(config, account)
     file = unit_file(config, for_user=for_user)
     if account is not None:
-        prepare_account(config, account)
+        prepare_account(config, account, say)
     elif not file.exists():
         from connserver.storage.lock import StateLock
 
@@ -208,8 +211,8 @@ def _refuse_variables() -> None:
 # --- the account --------------------------------------------------------------------------------
 
 
-def prepare_account(config: ClusterConfig, name: str) -> None:
-    """Create the account if it is missing, and make it the owner of the cluster's state.
+def prepare_account(config: ClusterConfig, name: str, say: Callable[[str], None] = ignore) -> None:
+    """Create the account if it is missing, and make it the owner of the cluster's state and secrets.
 
     Raises ClusterError if the account cannot run the program or read the configuration, or if the cluster is
     running.
@@ -225,13 +228,14 @@ def prepare_account(config: ClusterConfig, name: str) -> None:
         if problem:
             raise ClusterError(f"the account {name} cannot be created: {problem}") from None
         account = pwd.getpwnam(name)
+    hand_over_secrets(config, Owner(account.pw_uid, account.pw_gid), say)
     command = [sys.executable, "-P", "-m", "connserver.cli", "--cluster", str(config.file), "check"]
     try:
         check = subprocess.run(
             command,
             user=account.pw_uid,
             group=account.pw_gid,
-            extra_groups=[],
+            extra_groups=os.getgrouplist(name, account.pw_gid),
             cwd="/",
             env={"PATH": os.defpath, "CS_STATE_DIR": str(config.local.state_dir)},
             capture_output=True,

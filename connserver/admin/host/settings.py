@@ -22,6 +22,7 @@ from connserver.admin.host.readiness import (
     processes_of,
     why_not_ready,
 )
+from connserver.admin.host.secret_access import require_access, secret_files
 from connserver.cluster.admin_api.status import GetStatus, Status
 from connserver.cluster.admin_api.topology import (
     ActiveSettings,
@@ -44,7 +45,7 @@ from connserver.config.shared import (
     without_node_in,
 )
 from connserver.errors import ClusterError
-from connserver.supervisor.node_settings import read_settings, write_settings
+from connserver.supervisor.node_settings import read_refusal, read_settings, write_settings
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
@@ -158,6 +159,8 @@ def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_
     """
     folder, number = admin.locations.cluster_dir, change.replaces
     running = read_settings(folder)
+    new_files = secret_files(change.config).difference(*map(secret_files, running.values()))
+    require_access(new_files, admin.locations.owner)
     read_snapshot(admin)  # waits for a local node that an earlier change has restarted since `before`
     # Local state is written first, because local nodes may restart as soon as the cluster has the change.
     with ExitStack() as rollback:
@@ -199,6 +202,11 @@ def follow_change(
     remaining, restarted_at = list(change.nodes), dict[str, float]()
     last_progress, since, is_reported = ("", 0, 0), time.monotonic(), False
     while remaining:
+        if change.locally_changed and (refusal := read_refusal(admin.locations.cluster_dir)):
+            raise ClusterError(
+                f"the supervisor has refused this host's new settings: {refusal}. Correct that, and run this "
+                "command again"
+            )
         snapshot, now = _try_snapshot(admin), time.monotonic()
         waiting_for = NO_ANSWER
         if snapshot is not None and snapshot.settings.number > number and snapshot.settings.text in drained:

@@ -71,7 +71,7 @@ def open_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
     if others:
         _drain_others(admin, load_config, task)
     task.step(2, f"restarting {first.name} to listen on {host}")
-    secret_file = find_secret_file(file)
+    secret_file = find_secret_file(file, cluster_dir=admin.locations.cluster_dir)
     if not secret_file.exists() and not active.cluster.insecure_network:
         generate_secret(secret_file, admin.locations.owner)
     with admin.on_node(first.name) as own:  # the others are about to stop

@@ -21,8 +21,10 @@ from typing import Final, TypeVar
 import msgspec
 import zmq
 
+from connserver.admin.host.database import require_database
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import file_faults
+from connserver.admin.host.secret_access import hand_over_secrets, require_access, secret_files
 from connserver.admin.joining.messages import (
     Admission,
     Admit,
@@ -38,8 +40,9 @@ from connserver.admin.joining.messages import (
 from connserver.admin.joining.token import Token
 from connserver.admin.operations import Progress
 from connserver.admin.output_files import save, write_errors
+from connserver.admin.plugins.check import plugin_problem
 from connserver.cluster.feature_levels import KNOWN
-from connserver.config import ClusterConfig, Endpoint, Overrides, find_secret_file, load_cluster
+from connserver.config import ClusterConfig, Endpoint, Locations, Overrides, find_secret_file, load_cluster
 from connserver.config.editing import with_values
 from connserver.config.load import host_state_dir
 from connserver.errors import ClusterError, ConfigError, StorageError
@@ -130,7 +133,11 @@ def join_cluster(
         welcome = server.ask(Hello(server.credentials, flags.node or "", address, KNOWN), Welcome)
         with write_errors(file.parent):
             _install(file, welcome, server.fetch, progress)
-        _check_machine(load_cluster(file, flags=replace(flags, node=welcome.name), text=welcome.toml))
+        config = load_cluster(file, flags=replace(flags, node=welcome.name), text=welcome.toml)
+        hand_over_secrets(config, Locations(config).owner, progress.say)
+        progress.show("Checking that this machine can run the game")
+        _check_machine(config)
+        progress.show("")
         admission = _wait_for_admission(server, flags.node or "", address, progress.say)
         joined = Joined(admission.name, address, admission.replaces)
         with write_errors(result_file):
@@ -213,8 +220,6 @@ def _set_local(file: Path, section: str, values: dict[str, str], *, keep: bool =
 
 def _check_machine(config: ClusterConfig) -> None:
     """Refuse to join if the node could not start here."""
-    from connserver.storage.connection import Bounds, connect
-
     folder = config.local.state_dir / config.cluster.name
     if stored := next(folder.glob("*/incarnation"), None):
         raise ClusterError(
@@ -224,12 +229,19 @@ def _check_machine(config: ClusterConfig) -> None:
     if faults := file_faults(config):
         raise ConfigError(faults)
     refuse_taken_endpoints(config)
+    owner = Locations(config).owner
+    require_access(secret_files(config), owner)
     try:
-        connect(config.storage.dsn, "join", Bounds()).close()
+        require_database(config.storage.dsn, "join", owner)
     except StorageError as error:
         raise ClusterError(
             f"{error}. Every machine must reach the database; correct that, and run this command again"
         ) from None
+    if config.plugins and (problem := plugin_problem(config)):
+        raise ClusterError(
+            f"this machine cannot load the game's plugins: {problem}\nThe cluster is unchanged. Correct "
+            "that, and run this command again"
+        )
 
 
 def _wait_for_admission(server: _Server, name: str, address: str, say: Callable[[str], None]) -> Admission:

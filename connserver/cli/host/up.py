@@ -13,6 +13,7 @@ from connserver.admin.backup.restore import load_new_world, pending_restore
 from connserver.admin.host.database import is_running
 from connserver.admin.host.detached import PipeReporter, start_detached
 from connserver.admin.host.prerequisites import file_faults, full_disks, other_game
+from connserver.admin.host.service import unit_name
 from connserver.admin.host.supervision import run_supervisor
 from connserver.cli.find import load
 from connserver.cli.host.backup import extract_missing
@@ -25,13 +26,19 @@ from connserver.config import ClusterConfig, Locations, node_of_this_machine
 from connserver.errors import ConfigError, ConnServerError
 from connserver.protocol.records import asdict
 from connserver.runtime import hangup
+from connserver.util.accounts import name_of
 from connserver.util.resolver import RESOLVER
 
 
 @click.command("up")
 @click.argument("file", type=click.Path(dir_okay=False), required=False)
 @click.option("--node", metavar="NAME", help="Run only this node.")
-@click.option("--state-dir", type=click.Path(file_okay=False), metavar="FOLDER", help="The state directory.")
+@click.option(
+    "--state-dir",
+    type=click.Path(file_okay=False, readable=False),
+    metavar="FOLDER",
+    help="The state directory.",
+)
 @click.option("--detach", is_flag=True, help="Run in the background, and return once the cluster is ready.")
 @click.option(
     "--from",
@@ -88,6 +95,10 @@ def up_command(
         _check_start(config, yes=yes)
     if backup is not None:
         is_loaded = load_new_world(config, backup, ChangingText().show, partial(echo, err=True))
+        if (owner := Locations(config).owner).uid != os.geteuid():
+            start = f"`systemctl start {unit_name(config)}`, or `cs-cluster up` as {name_of(owner)}"
+            echo(f"{backup.absolute()} is loaded. Start the cluster with {start}.", err=as_json)
+            return 0
         if is_loaded and not as_json:
             echo(f"{backup.absolute()} is loaded; the cluster starts.")
     companion = pending_restore(config)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import threading
 import time
 import tomllib
@@ -20,6 +21,7 @@ from connserver.admin.joining.inviter import Inviter
 from connserver.admin.joining.join import Joined, join_cluster
 from connserver.admin.joining.messages import MAX_REQUEST_BYTES
 from connserver.admin.joining.token import Token
+from connserver.admin.plugins.check import plugin_problem
 from connserver.cli import group
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.status import OperationStatus
@@ -33,6 +35,7 @@ from connserver.supervisor.node_settings import write_settings
 from connserver.transport import sockets
 from connserver.transport.requests import reply_to
 from connserver.transport.security import key_pair
+from tests.support.source_tree import ROOT
 from tests.support.status import cluster_status, group_status, node_status
 
 FILE = """
@@ -143,6 +146,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, database: Mock) -> 
     monkeypatch.setattr("connserver.admin.nodes.node_list.storage_problem", lambda config: ("", ""))
     monkeypatch.setattr("connserver.admin.host.ports.why_taken", lambda endpoint: "")
     monkeypatch.setattr("connserver.admin.joining.join.POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr("connserver.admin.joining.join.plugin_problem", lambda config: None)
     thread = threading.Thread(target=cluster.serve)
     thread.start()
     yield cluster
@@ -300,3 +304,20 @@ def test_the_operators_files_are_never_replaced(cluster: Cluster) -> None:
 def test_a_file_name_cannot_leave_the_directory(tmp_path: Path, path: str) -> None:
     with pytest.raises(ClusterError, match="not a relative path"):
         target_of(tmp_path, FileEntry(path, 0, ""))
+
+
+@pytest.mark.slow
+def test_a_machine_that_cannot_load_the_plugins_is_not_added(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("connserver.admin.joining.join.plugin_problem", plugin_problem)
+    shutil.copytree(ROOT / "plugins/chat", cluster.folder / "plugin", dirs_exist_ok=True)
+    with (cluster.folder / "plugin/main.py").open("a") as source:
+        source.write("import library_of_the_game\n")
+    token = cluster.invite()
+    with pytest.raises(ClusterError, match=r"cannot load the game's plugins.*library_of_the_game"):
+        cluster.join(token, "second")
+    assert nodes_in(cluster.text) == ("n1",) and not (cluster.root / "second/cluster.toml").exists()
+    (cluster.root / "library_of_the_game.py").touch()
+    monkeypatch.setenv("PYTHONPATH", str(cluster.root))
+    assert cluster.join(token, "second").name == "n2"

@@ -22,6 +22,7 @@ from connserver.config import ClusterConfig, LocalConfig, NodeConfig
 from connserver.config.differences import differences
 from connserver.config.shared import digest_of, shared_text
 from connserver.errors import ClusterError
+from connserver.supervisor.node_settings import write_settings
 from tests.support.admin import FakeAdmin
 from tests.support.status import cluster_status, group_status, process_status, replica_status
 
@@ -194,3 +195,12 @@ def test_a_dry_run_names_the_other_hosts_and_an_applied_change_is_audited(
         "differing": [],
     }
     assert cluster.audited == [("apply", {"file": "new.toml"}, "")]
+
+
+def test_the_command_says_why_the_supervisor_has_refused(cluster: FakeCluster) -> None:
+    before = read_snapshot(cluster)
+    change = plan_change(DEBUG, cluster.settings, before.settings)
+    number = propose_change(cluster, change, before)
+    write_settings(cluster.locations.cluster_dir, {}, "database.secret cannot be read")
+    with pytest.raises(ClusterError, match=r"refused .* database\.secret cannot be read"):
+        follow_change(cluster, change, before, number, print)

@@ -12,7 +12,14 @@ from connserver.config import ClusterConfig, LocalConfig, Locations, NodeConfig,
 from connserver.config.active_settings import store_settings, stored_settings
 from connserver.config.shared import shared_text
 from connserver.errors import ClusterError
-from connserver.supervisor.node_settings import FILE, NodeConfigs, begin_with, read_settings, write_settings
+from connserver.supervisor.node_settings import (
+    FILE,
+    NodeConfigs,
+    begin_with,
+    read_refusal,
+    read_settings,
+    write_settings,
+)
 
 NODES = ("n1", "n2", "n3")
 
@@ -264,3 +271,13 @@ def test_the_next_poll_reports_host_settings_that_another_turn_has_read(
 def test_a_node_never_leaves_the_loopback_address_without_a_secret(host: Host, configs: NodeConfigs) -> None:
     host.bring_into_force(opened(host), *NODES)
     assert not configs.adopt_pending("n1") and configs.of("n1") == host.old
+
+
+def test_commands_learn_of_refused_settings_and_can_repeat_them(host: Host, configs: NodeConfigs) -> None:
+    moved = dict.fromkeys(NODES, replace(host.old, storage=StorageConfig(dsn_file=host.folder / "dsn")))
+    write_settings(host.folder, moved)
+    assert not configs.reload() and "dsn cannot be read" in read_refusal(host.folder)
+    assert read_settings(host.folder)["n1"].storage.dsn_file is None, "`storage move` would seem complete"
+    (host.folder / "dsn").write_text("host=db")
+    write_settings(host.folder, moved)
+    assert configs.reload() and configs.adopt_pending("n1") and not read_refusal(host.folder)

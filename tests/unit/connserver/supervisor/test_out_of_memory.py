@@ -88,3 +88,15 @@ def test_the_limit_of_a_systemd_unit_counts_and_its_page_cache_is_usable(
     for name in ("max", "current"):
         (unit / f"memory.swap.{name}").write_text("0")
     assert free_space.usable_memory(unit) == (310, 1000, "world.service")
+
+
+def test_the_limits_of_cgroup_v1_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    membership, unit = tmp_path / "cgroup", tmp_path / "memory" / "game.service"
+    unit.mkdir(parents=True)
+    membership.write_text("4:memory:/game.service\n0::/\n")
+    (unit.parent / "memory.limit_in_bytes").write_text("9223372036854771712\n")
+    for name, size in {"limit": 1000, "usage": 990, "memsw.limit": 1030, "memsw.usage": 1000}.items():
+        (unit / f"memory.{name}_in_bytes").write_text(f"{size}\n")
+    (unit / "memory.stat").write_text("inactive_file 1\ntotal_inactive_file 100\n")
+    monkeypatch.setattr(free_space, "free_swap", lambda: 50)
+    assert free_space.usable_memory(system.memory_cgroup(tmp_path, membership)) == (130, 1000, "game.service")

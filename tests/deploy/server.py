@@ -1,0 +1,96 @@
+"""A machine on which root owns the game's directory and runs commands, and another account runs the cluster.
+
+It is a network namespace. Each command sees a private /etc/systemd/system and /run, and `systemctl.py`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import pwd
+import shlex
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from connserver.storage.programs import environment_folder
+from tests.deploy.dockerfile import ROOT
+
+ACCOUNT = pwd.getpwnam("nobody")
+AS_ACCOUNT = ["setpriv", f"--reuid={ACCOUNT.pw_uid}", f"--regid={ACCOUNT.pw_gid}", "--clear-groups"]
+WITH_SYSTEMD = (
+    'mount --bind "$0" /etc/systemd && mount -t tmpfs run /run && mkdir -p /run/systemd/system && exec "$@"'
+)
+
+
+def install(folder: Path) -> Path:
+    """Create an installation of this source that every account can run, and return its Python."""
+    name, python = f"python3.{sys.version_info.minor}", folder / "bin/python"
+    for base in filter(Path.exists, (Path(sys.executable), Path("/usr/bin", name))):
+        subprocess.run([base, "-m", "venv", "--clear", "--without-pip", folder], check=True)
+        (folder / "lib" / name / "site-packages/source.pth").write_text(
+            f"{ROOT}\n{sysconfig.get_path('purelib')}\n"
+        )
+        (folder / "lib/connserver").symlink_to(environment_folder().parent)
+        probe = [*AS_ACCOUNT, "env", str(python), "-c", "import connserver, zmq"]
+        if not subprocess.run(probe, capture_output=True, check=False).returncode:
+            return python
+    pytest.skip(f"needs a {name} and a source directory that every account can read")
+
+
+class Server:
+    """The machine whose files are in `folder`. `inside` is the prefix of a command in its network."""
+
+    def __init__(self, folder: Path, inside: list[str], python: Path) -> None:
+        self.python = python
+        self.game, self.state, self.home = folder / "vale", folder / "state", folder / "root"
+        self.units = folder / "systemd/system"
+        self._prefix = [*inside, "unshare", "--mount", "sh", "-c", WITH_SYSTEMD, str(self.units.parent)]
+        self.units.mkdir(parents=True)
+        self.home.mkdir(mode=0o700)
+        systemctl = shlex.join([sys.executable, "-P", str(Path(__file__).with_name("systemctl.py"))])
+        (self.home / "systemctl").write_text(f'#!/bin/sh\nexec {systemctl} "$@"\n')
+        (self.home / "systemctl").chmod(0o755)
+        self.environment = {
+            "PATH": f"{self.home}:{sysconfig.get_path('scripts')}:{os.environ['PATH']}",
+            "HOME": str(self.home),
+            "COLUMNS": "1000",
+            "CS_CLUSTER": str(self.game / "cluster.toml"),
+            "CS_STATE_DIR": str(self.state),
+        }
+
+    def run(self, *command: str | Path, given: str = "", status: int = 0) -> str:
+        """Run a program in root's private home. Returns its output or, if it must fail, its errors."""
+        done = subprocess.run(
+            [*self._prefix, *command],
+            input=given,
+            capture_output=True,
+            text=True,
+            cwd=self.home,
+            env=self.environment,
+            check=False,
+        )
+        assert done.returncode == status, f"{command}:\n{done.stdout}{done.stderr}"
+        return done.stderr if status else done.stdout
+
+    def cs(self, words: str, *, given: str = "", status: int = 0, as_root: bool = True) -> str:
+        """Run `cs-cluster`, and check that it has left nothing of root's in the cluster's state."""
+        account = [] if as_root else ["env", "-C", "/", "HOME=/", *AS_ACCOUNT]
+        command = [*account, str(self.python), "-P", "-m", "connserver.cli", *shlex.split(words)]
+        output = self.run(*command, given=given, status=status)
+        of_root = ["find", str(self.state), "-mindepth", "2", "-user", "root"]
+        assert not subprocess.run(of_root, capture_output=True, text=True, check=False).stdout, words
+        return output
+
+    def ask(self, words: str) -> Any:
+        """Run `cs-cluster` with --json."""
+        return json.loads(self.cs(f"{words} --json"))
+
+    def get(self, address: str) -> str:
+        """Fetch a page from this machine."""
+        fetch = "import sys, urllib.request as web; print(web.urlopen(sys.argv[1]).read().decode(), end='')"
+        return self.run(self.python, "-c", fetch, address)
