@@ -115,10 +115,10 @@ def _common_plugins(
     """Return the plugin set that all `previous` groups run, or None if they have not stored one."""
     chosen, *others = (read_plugin_set(store, groups.firsts[group]) for group in sorted(previous))
     if any(_plugins(plugin_set) != _plugins(chosen) for plugin_set in others):
-        raise ClusterError(f"the groups of the stored world run different plugins; {_remedy(store, groups)}")
+        raise ClusterError(f"the groups in the game data run different plugins; {_remedy(store, groups)}")
     if chosen is not None and chosen.digests - code.keys():
         raise ClusterError(
-            "the code of a plugin in the stored world is damaged, so its groups cannot change; set "
+            "the code of a plugin in the game data is damaged, so its groups cannot change; set "
             f"`partition_groups = {len(groups)}` in `[cluster]`"
         )
     return chosen

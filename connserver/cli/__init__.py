@@ -78,7 +78,7 @@ SECTIONS: Final = {
         ),
     },
     "Back up and recover": {
-        "backup": ("connserver.cli.host.backup", "Write the world to a backup file, or verify one."),
+        "backup": ("connserver.cli.host.backup", "Write the game data to a backup file, or verify one."),
         "dump": ("connserver.cli.host.backup", "Alias of `backup`."),
         "restore": (
             "connserver.cli.host.backup",
@@ -90,7 +90,7 @@ SECTIONS: Final = {
         ),
         "reset": (
             "connserver.cli.host.reset",
-            "Delete the world, so that the next start creates an empty one.",
+            "Delete the game data, so that the cluster starts empty.",
         ),
     },
     "Test under load": {

@@ -44,7 +44,7 @@ MAX_PADDING: Final = 60
 def sql_command(
     context: click.Context, query: str | None, as_csv: bool, limit: int | None, timeout: int, as_json: bool
 ) -> None:
-    """Run a read-only SQL query over the world. It needs `sql_views = true` in [storage].
+    """Run a read-only SQL query over the game data. It needs `sql_views = true` in [storage].
 
     Each kind of object has a view. Without QUERY, the views and their columns are listed. With `-`, the query
     is read from standard input.

@@ -84,7 +84,7 @@ class BackupFile(Struct, frozen=True):
         if len(matching) != 1:
             listing = ", ".join(f"{world.name!r} in the schema {world.namespace}" for world in worlds)
             raise StorageError(
-                f"{path} contains several worlds ({listing}); select one with `name` in cluster.toml, or "
+                f"{path} contains several clusters ({listing}); select one with `name` in cluster.toml, or "
                 "write a new backup"
             )
         (backup,) = matching

@@ -150,7 +150,7 @@ def take_over(
                 raise StorageError("the archive has changed hands meanwhile; run the command again")
             if empty and connection.execute(IS_SPLIT).fetchone() == (True,):
                 raise StorageError(
-                    "a group was divided since the world began, so no group can continue from a log that "
+                    "a group was divided since the first start, so no group can continue from a log that "
                     "replaces what PostgreSQL has: use --archive"
                 )
             if back:

@@ -42,7 +42,7 @@ Positions = dict[int, tuple[int, int]]
 def relocate(source_dsn: str, target_dsn: str, level: int, show: Callable[[str], None]) -> None:
     """Move the archive, unless an earlier call has done so. `level` is the cluster's feature level.
 
-    Raises StorageError, for example if the target has another world.
+    Raises StorageError, for example if the target has other game data.
     """
     with connect(source_dsn, "move", BOUNDS) as source:
         with storage_errors(source_dsn):
@@ -75,7 +75,7 @@ def _check_target(
     is_empty = owner is None and not any(op for _, op in copy.values())
     is_older = owner == cluster_id and all(at <= original.get(group, (0, 0)) for group, at in copy.items())
     if not is_empty and not is_older:
-        raise StorageError(f"PostgreSQL ({where}) has another world; move the archive to an empty database")
+        raise StorageError(f"PostgreSQL ({where}) has other game data; move the archive to an empty database")
     query = f"SELECT version_num FROM {VERSION_TABLE}"
     if source.execute(query).fetchone() != target.execute(query).fetchone():
         raise StorageError(f"PostgreSQL ({where}) has tables of another release; use an empty database")

@@ -81,7 +81,7 @@ class ViewSchemas(Struct, frozen=True):
         """Derive the names from the archive's location, because clusters can share a database or a server."""
         row = connection.execute(READ_LOCATION, (VERSION_TABLE,)).fetchone()
         if row is None:
-            raise StorageError("the database has no world yet; start the cluster first")
+            raise StorageError("the database has no game data yet; start the cluster first")
         views = "world" if row[0] == "public" else _identifier(f"world_{row[0]}")
         return ViewSchemas(views, _identifier(f"{views}_data"), _identifier(f"{views}_reader_{row[1]}"))
 

@@ -166,7 +166,7 @@ def test_a_backup_starts_a_different_cluster(tmp_path: Path) -> None:
         )
         assert second.down() == 0
         refused = second.cli("up", "--from", str(file))
-        assert refused.returncode == 1 and "has a world already" in refused.stderr
+        assert refused.returncode == 1 and "already has game data" in refused.stderr
 
 
 @pytest.fixture
@@ -224,7 +224,7 @@ def test_invalid_backup_files_are_refused(postgres: str, backup: Path, tmp_path:
             (bad, "is damaged"),
             (other, "that is not ConnServer's"),
             (newer, "was written by a newer ConnServer (schema 9999"),
-            (backup, "has a world already"),
+            (backup, "already has game data"),
         ):
             with psycopg.connect(postgres) as connection:
                 connection.execute("UPDATE partition_groups SET archived_op = %s", (int(file is backup),))
@@ -288,9 +288,9 @@ def test_restore_loads_the_world_as_it_was(postgres: str, backup: Path) -> None:
     with new_world(postgres) as (cluster, _):
         answer = cluster.ask("restore", str(backup))
         assert answer.keys() == {"cluster", "file", "fault"}
-        assert "has the world of cluster 'old', not 'test'" in answer["fault"]
+        assert "has the game data of cluster 'old', not 'test'" in answer["fault"]
         again = cluster.cli("restore", str(backup))
-        assert again.returncode == 1 and "has a world already" in again.stderr
+        assert again.returncode == 1 and "already has game data" in again.stderr
     assert ensure_schema(postgres, "old", 3).created is False
 
 
@@ -340,7 +340,7 @@ def test_backup_overwrites_only_backup_files(
             (pipe, "is not a regular file"),
             (tmp_path / "missing" / "file", "there is no directory"),
             (f"{tmp_path}/missing/", "there is no directory"),
-            (backup, "has no world to back up"),
+            (backup, "has no game data to back up"),
         ):
             with pytest.raises(ClusterError, match=reason):
                 back_up(config, target)
@@ -437,7 +437,7 @@ def test_the_configured_world_is_read_from_a_dump_with_several(postgres: str, tm
         ensure_schema(make_conninfo(postgres, options=f"-csearch_path={name}"), name, 1)
     dump_everything(postgres, file := tmp_path / "both.backup")
     assert BackupFile.open(file, programs(tmp_path), "staging").namespace == "staging"
-    with pytest.raises(StorageError, match="several worlds"):
+    with pytest.raises(StorageError, match="several clusters"):
         BackupFile.open(file, programs(tmp_path), "test")
 
 
@@ -449,6 +449,6 @@ def test_a_refused_backup_keeps_the_marker_of_an_interrupted_start(
         with pytest.raises(KeyboardInterrupt):
             load_new_world(config, backup)
         note = (Locations(config).cluster_dir / MARKER_FILE).read_text()
-        with pytest.raises(ClusterError, match="has a world already"):
+        with pytest.raises(ClusterError, match="already has game data"):
             load_new_world(config, Path(shutil.copy(backup, tmp_path / "copy")))
         assert (Locations(config).cluster_dir / MARKER_FILE).read_text() == note

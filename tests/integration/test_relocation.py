@@ -86,6 +86,6 @@ def test_an_interrupted_move_leaves_the_original_writable_and_a_complete_one_nev
 def test_another_world_is_not_overwritten(source: str, postgres: str) -> None:
     ensure_schema(postgres, "world", 2)
     run(postgres, "UPDATE cluster SET id = '00000000000000bb'")
-    with pytest.raises(StorageError, match="has another world"):
+    with pytest.raises(StorageError, match="has other game data"):
         move(source, postgres)
     run(source, WRITE)

@@ -35,10 +35,10 @@ def test_reset_starts_a_new_world(is_external: bool, request: pytest.FixtureRequ
         cluster.down()
         refused = cluster.cli("reset")
         assert refused.returncode == 1 and "Confirm with --yes" in refused.stderr
-        assert re.search(r"The world has [12] objects? and 0 rows of change history", refused.stderr)
+        assert re.search(r"The game data has [12] objects? and 0 rows of change history", refused.stderr)
         assert ("and PostgreSQL (" in refused.stderr) is is_external
         done = cluster.cli("reset", "--yes")
-        assert (done.returncode, done.stdout) == (0, "The world of test is deleted.\n"), done.stderr
+        assert (done.returncode, done.stdout) == (0, "The game data of test is deleted.\n"), done.stderr
         assert list((cluster.folder / "state").iterdir()) == []
         if not is_external:
             give_database(cluster.folder / "state" / "test" / "storage")

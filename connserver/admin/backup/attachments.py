@@ -148,7 +148,7 @@ def open_attachments(file: Path) -> Iterator[Attachments | None]:
     except (BadZipFile, EOFError, NotImplementedError, zlib.error) as error:
         raise ClusterError(
             f"{file} has damaged settings or web files ({error}); use another backup, or restore only its "
-            "world, with your own cluster.toml and web files"
+            "game data, with your own cluster.toml and web files"
         ) from None
 
 

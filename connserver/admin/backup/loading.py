@@ -105,7 +105,7 @@ def _owner(connection: BoundedConnection, dsn: str) -> str | None:
 
 def _has_world(dsn: str) -> ClusterError:
     return ClusterError(
-        f"PostgreSQL ({describe_dsn(dsn)}) has a world already: name an empty database in [storage] dsn, or "
+        f"PostgreSQL ({describe_dsn(dsn)}) already has game data: set an empty database in [storage] dsn, or "
         "move the state folder away if it is the embedded one"
     )
 

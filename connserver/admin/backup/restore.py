@@ -134,7 +134,7 @@ def load_new_world(
     if _is_placed(folder):
         if marked_file is None:
             raise ClusterError(
-                f"the cluster {name!r} has a world already, in {folder}: start it without --from, or write "
+                f"the cluster {name!r} already has game data, in {folder}: start it without --from, or write "
                 f"another `name` in {config.file}"
             )
         if marked_file != file:
@@ -214,8 +214,8 @@ def pending_restore(config: ClusterConfig) -> Companion | None:
         return None
     if not _is_placed(folder):
         raise ClusterError(
-            f"{file} was not loaded completely: repeat `cs-cluster up --from {file}`, or begin an empty "
-            "world after `cs-cluster reset`"
+            f"{file} was not loaded completely: repeat `cs-cluster up --from {file}`, or start over with "
+            "`cs-cluster reset`"
         )
     return lambda supervisor: _start_groups(config, file)
 

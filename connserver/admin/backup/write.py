@@ -64,7 +64,7 @@ def write_backup(
 ) -> WrittenBackup:
     """Back up a running or stopped cluster to a file, or to a new file in a directory.
 
-    It has the world and the active settings, and optionally the change history and the web files. An earlier
+    It has the game data and the active settings, and optionally the change history and web files. An earlier
     backup is replaced only when the new one is complete.
     """
     from connserver.admin.backup.attachments import append_attachments
@@ -76,7 +76,7 @@ def write_backup(
     config, locations = admin.config, admin.locations
     name, folder = config.cluster.name, config.local.state_dir / config.cluster.name
     if not folder.is_dir():
-        raise ClusterError(f"{name} has no world: {folder} does not exist")
+        raise ClusterError(f"{name} has no game data: {folder} does not exist")
     path = backup_path(file, name)
     if size := replaced_bytes(path, locations.storage_dir, progress.show):
         progress.say(f"This replaces the earlier backup in {path} ({megabytes(size)}).")
@@ -221,7 +221,7 @@ def dump_database(
         tables = own_tables(connection)
     if not tables:
         raise ClusterError(
-            f"PostgreSQL ({describe_dsn(dsn)}) has no world to back up; start the cluster first, or correct "
+            f"PostgreSQL ({describe_dsn(dsn)}) has no game data to back up; start the cluster, or correct "
             "[storage] dsn"
         )
     selection = [f"--table={qualified}" for qualified in tables.values()]

@@ -145,8 +145,8 @@ def other_game(config: ClusterConfig) -> str:
     except (OSError, ValueError):
         return ""
     return (
-        f"This continues the world of {last}, because both clusters are called {config.cluster.name!r}. "
-        "Another `name` under [cluster] gives this one a world of its own."
+        f"This continues the game data of {last}, because both clusters are called {config.cluster.name!r}. "
+        "Another `name` under [cluster] gives this one its own game data."
     )
 
 

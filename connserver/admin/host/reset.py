@@ -39,7 +39,7 @@ class ResetResult(AdminRecord, omit_defaults=True):
 def reset_world(
     config: ClusterConfig, approve: Callable[[str], None] | None = None, show: Callable[[str], None] = ignore
 ) -> ResetResult:
-    """Delete the world of a stopped cluster.
+    """Delete the game data of a stopped cluster.
 
     `approve` first receives a question that says what will be deleted, and raises to cancel. There is no
     audit entry, because the audit log is deleted too.
@@ -121,14 +121,14 @@ def _question(
     try:
         with counting(config, show) as connection:
             if config.storage.dsn and not is_owned_by(connection, cluster_id):
-                amount = f"{places.pop()} does not have this world, and is not changed."
+                amount = f"{places.pop()} does not have this game data, and is not changed."
             else:
                 contents = count_contents(connection)
                 objects, rows = counted(contents.objects, "object"), counted(contents.history_rows, "row")
-                amount = f"The world has {objects} and {rows} of change history."
+                amount = f"The game data has {objects} and {rows} of change history."
     except (ClusterError, StorageError) as error:  # a broken database is a reason to reset
         amount = f"The objects could not be counted: {error}."
-    return f"{amount} Delete the world of {config.cluster.name}, which is in {' and '.join(places)}?"
+    return f"{amount} Delete the game data of {config.cluster.name}, which is in {' and '.join(places)}?"
 
 
 def _cluster_id(config: ClusterConfig, folder: Path) -> str:

@@ -91,12 +91,12 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
     where = f"PostgreSQL ({describe_dsn(dsn)})"
     if stored.get("name", name) != name:
         return Finding(
-            f"{where} has the world of cluster {stored['name']!r}, not {name!r}: write that `name`, or use "
+            f"{where} has the game data of cluster {stored['name']!r}, not {name!r}: set that `name`, or use "
             "another database"
         )
     if stored.get("partition_groups", groups) != groups:
         return Finding(
-            f"{where} has a world with partition_groups = {stored['partition_groups']}, and cluster.toml has "
+            f"{where} has game data with partition_groups = {stored['partition_groups']}; cluster.toml has "
             f"{groups}: write that number, which cannot change after the first start"
         )
     placement, owner = _placement(config.local.state_dir / name), stored.get("id")
@@ -154,7 +154,7 @@ def _other_name(config: ClusterConfig) -> str:
             if path.read_text() == file:
                 return (
                     f"`name` was {path.parent.name!r} at the last start with this file. {name!r} begins a "
-                    f"new world; the old one stays in {path.parent}"
+                    f"new cluster; the old game data stays in {path.parent}"
                 )
         except (OSError, ValueError):
             continue

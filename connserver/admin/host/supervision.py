@@ -228,7 +228,7 @@ class _Monitor:
             self._reporter.alive()
             await asyncio.sleep(FOLDER_CHECK_INTERVAL_S)
         self._failure = (
-            f"{lock.path} was deleted while the cluster ran; the next start will begin with an empty world"
+            f"{lock.path} was deleted while the cluster ran; the next start will have no game data"
         )
         self._stop()
 

@@ -39,9 +39,9 @@ def backup_command(
 
     \b
     Examples:
-      cs-cluster backup world.backup
+      cs-cluster backup game.backup
       cs-cluster backup --history /srv/backups/
-      cs-cluster backup check world.backup
+      cs-cluster backup check game.backup
     """
     match words:
         case ["check"]:
@@ -90,10 +90,10 @@ def _back_up(
     if as_json:
         print_json(backup)
     elif backup.complete:
-        echo(f"{backup.file} has the whole world of {backup.cluster}.")
+        echo(f"{backup.file} has all game data of {backup.cluster}.")
     else:
         when = f"as of {backup.as_of} UTC" if backup.as_of else "as it is now"
-        echo(f"{backup.file} has the world of {backup.cluster} {when}. Later changes are not in it.")
+        echo(f"{backup.file} has the game data of {backup.cluster} {when}. Later changes are not in it.")
 
 
 def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
@@ -106,7 +106,7 @@ def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
         return
     plugins = ", ".join(f"{name} {version}" for name, version in contents.plugins.items()) or "no plugins"
     kinds = "".join(f"\n  {kind}: {count:,}" for kind, count in contents.objects.items())
-    echo(f"{file} opens. It has the world of {contents.cluster} with {plugins}:")
+    echo(f"{file} opens. It has the game data of {contents.cluster} with {plugins}:")
     echo(f"  rooms: {contents.rooms:,}\n  sessions: {contents.sessions:,}{kinds}")
     if contents.damaged:
         echo(f"  {contents.damaged:,} objects were damaged before, and cannot be read")
@@ -136,7 +136,7 @@ def dump_command(context: click.Context, file: str, as_json: bool) -> None:
 
     \b
     Example:
-      cs-cluster dump world.dump
+      cs-cluster dump game.dump
     """
     _back_up(context, file, as_json=as_json)
 
@@ -153,7 +153,7 @@ def restore_command(context: click.Context, file: Path, as_json: bool) -> None:
 
     \b
     Example:
-      cs-cluster restore world.backup
+      cs-cluster restore game.backup
     """
     from connserver.admin.backup.restore import restore_backup
 

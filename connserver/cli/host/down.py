@@ -43,6 +43,6 @@ def down_command(context: click.Context, file: str | None, as_json: bool) -> Non
         echo(
             f"Warning: PostgreSQL lacks the last changes of groups {', '.join(map(str, result.not_archived))}"
             f"{f' ({why})' if why else ''}. The logs of the nodes have them, and write them there after the "
-            "next start. Do not move the world or delete state folders before.",
+            "next start. Do not move the game data or delete state folders before.",
             err=True,
         )

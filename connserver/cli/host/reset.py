@@ -1,4 +1,4 @@
-"""`cs-cluster reset`: deletes the world, so that the next start creates an empty one."""
+"""`cs-cluster reset`: deletes the game data, so that the cluster starts empty."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from connserver.cli.output import ChangingText, echo, json_option, print_json
 @json_option
 @click.pass_context
 def reset_command(context: click.Context, yes: bool, as_json: bool) -> None:
-    """Delete the world, so that the next start creates an empty one.
+    """Delete the game data, so that the cluster starts empty.
 
     Deletes all objects, users and rooms (also from an external database), and the logs. It says how much that
     is before it asks. cluster.toml, plugins, secret files and backups are kept. Stop the cluster first. If it
@@ -33,8 +33,8 @@ def reset_command(context: click.Context, yes: bool, as_json: bool) -> None:
     if as_json:
         print_json(result)
     elif not result.deleted:
-        echo(f"{result.cluster} has no world: {result.folder} does not exist.")
+        echo(f"{result.cluster} has no game data: {result.folder} does not exist.")
     else:
-        echo(f"The world of {result.cluster} is deleted.")
+        echo(f"The game data of {result.cluster} is deleted.")
         for path in result.kept:
             echo(f"{path} was kept.")

@@ -22,7 +22,7 @@ def storage_command() -> None:
 
     \b
     Example:
-      cs-cluster storage move "host=10.77.0.10 user=connserver dbname=world"
+      cs-cluster storage move "host=10.77.0.10 user=connserver dbname=game"
     """
 
 
@@ -43,7 +43,7 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
 
     \b
     Examples:
-      cs-cluster storage move "host=10.77.0.10 user=connserver dbname=world"
+      cs-cluster storage move "host=10.77.0.10 user=connserver dbname=game"
       cs-cluster storage move --dsn-file database.secret
     """
     from connserver.admin.host.archive_move import check_move, follow_running_move, has_moved_to, move_archive

@@ -45,7 +45,7 @@ from connserver.util.resolver import RESOLVER
     "backup",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="BACKUP",
-    help="Restore the world from this file, written by `cs-cluster backup`.",
+    help="Restore the game data from this file, written by `cs-cluster backup`.",
 )
 @click.option("--report-fd", type=int, hidden=True)
 @yes_option
@@ -80,7 +80,7 @@ def up_command(
       cs-cluster up cluster.toml
       cs-cluster up cluster.toml --detach
       cs-cluster up cluster.toml --node n2
-      cs-cluster up cluster.toml --from world.backup
+      cs-cluster up cluster.toml --from game.backup
     """
     if not detach:
         hangup.hold()

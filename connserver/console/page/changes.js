@@ -35,7 +35,7 @@ const CurrentChanges = ({ changes, jobs }) => html`
 
 const Buttons = () => {
   const backup = {
-    title: "Back up the world?", button: "Start backup", text: "The cluster stays online during the backup.",
+    title: "Back up the game data?", button: "Start backup", text: "The cluster stays online during the backup.",
     fields: [{ name: "file", title: "File", hint: "An absolute path on the machine that runs the console. "
       + "An earlier backup in that file is replaced; a directory gets a new file." }],
   };

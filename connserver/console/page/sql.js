@@ -1,4 +1,4 @@
-/* Read-only SQL queries over the world, with CSV export. */
+/* Read-only SQL queries over the game data, with CSV export. */
 
 import { Answer } from "./answer.js";
 import { call } from "./api.js";

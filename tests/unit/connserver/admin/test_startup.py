@@ -131,7 +131,7 @@ def test_two_games_with_one_name_are_noticed(tmp_path: Path) -> None:
     (tmp_path / "gems").mkdir()
     remember_file(first, tmp_path / "gems")
     assert not other_game(first)
-    assert f"continues the world of {files[0]}, because both clusters are called 'gems'" in other_game(second)
+    assert f"game data of {files[0]}, because both clusters are called 'gems'" in other_game(second)
     files[0].unlink()
     assert not other_game(second)
 
