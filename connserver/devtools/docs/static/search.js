@@ -7,10 +7,10 @@
 const MAX_RESULTS = 30;
 const EXCERPT_CHARS = 220;
 const WORD = /[\p{L}\p{N}]+/gu;
-/* Pages about internals, and the API references, rank below guides that contain the same words. */
+/* Pages about internals, and the reference, rank below guides that contain the same words. */
 const WEIGHTS = [
-  [/^(ARCHITECTURE|CHANGELOG|CONTRIBUTING|docs\/(testing|internals|failures|formats))/, 0.3],
-  [/^docs\/([\w-]+-)?api\.html/, 0.6],
+  [/^(ARCHITECTURE|CHANGELOG|CONTRIBUTING|docs\/internals\/)/, 0.3],
+  [/^docs\/reference\//, 0.6],
 ];
 const STOP_WORDS = new Set(
   "a an and are as at be by can do does for how i if in is it my of on or that the this to what with".split(" "),
