@@ -61,7 +61,7 @@ for address in sys.argv[1:]:
 during a failover. Logins need a token."""
 READS_SECRET = """
 @plugin.method("secret.length")
-def secret_length(ctx):
+def secret_length(ctx, me):
     from connserver import secret
     return {"length": len(secret("PAY"))}
 """

@@ -110,18 +110,20 @@ def test_the_gateway_serves_the_nodes_web_files_and_follows_changes(tmp_path: Pa
         return serves("/", "DENY")
 
     with first_of_three(f"[gateway]\nfiles = '{tmp_path}'\n") as (demo, file, command):
+        demo.start("n2", "n3", file=file)  # a gateway of an incomplete cluster sends its clients away
         env = {**os.environ, "TMPDIR": str(temporary)}
         with subprocess.Popen([*command, f"127.0.0.1:{port}"], env=env) as gateway:
             try:
                 wait_for("the page", lambda: serves("/", "first"))
                 page.write_text("second")
                 wait_for("the edited page", lambda: serves("/", "second"))
-                demo.children["n1"].kill()
+                for node in demo.children.values():
+                    node.kill()
                 page.unlink()
-                wait_for("its own copy", lambda: serves("/", "second"))
                 file.write_text(f'{file.read_text()}file_headers = ["/* X-Frame-Options: DENY"]\n')
-                demo.start("n1", file=file)
+                demo.start(file=file)
                 wait_for("the new settings", has_new_header)
+                assert serves("/", "second"), "it keeps its copy if no node has files"
             finally:
                 gateway.terminate()
     assert not list(temporary.iterdir())
