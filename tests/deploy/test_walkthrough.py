@@ -85,6 +85,7 @@ def test_daily_work_and_an_upgrade(servers: tuple[Server, Server]) -> None:
             "gateway remove 0.0.0.0:9001",
         ),
         *(f"types {server.game}/web/types.d.ts", "profile --seconds 1", "group split 0 --yes"),
+        "bench --load echo --clients 1 --rate 10 --seconds 1 --chart bench.html",
     ):
         server.cs(words)
 
@@ -161,9 +162,15 @@ def test_growth_to_another_machine(servers: tuple[Server, Server], pytestconfig:
         first.run("systemctl", "restart", UNIT)
         first.cs("secret set PAY", given="sesame-sesame")
         assert_healthy(second)
-        for words in ("node remove n2 --yes", "node invite --yes", "node invite --revoke"):
+        for words in (
+            "node invite --yes",
+            "node invite --revoke",
+            "node add n3 10.77.2.3 --yes --detach",
+            "node remove n3 --yes",
+            "node replace n2 n4 10.77.2.4 --yes --detach",
+        ):
             first.cs(words)
-        assert_healthy(first)
+        assert "n4" in (first.game / "cluster.toml").read_text()
 
 
 def test_a_container_keeps_the_key_for_secrets_in_its_volume(servers: tuple[Server, Server]) -> None:
