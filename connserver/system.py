@@ -39,6 +39,7 @@ PTRACE_DISABLED: Final = 3
 
 # Linux's numbers, the same on x86-64 and Arm.
 _CLOCK_BOOTTIME: Final = 7
+_M_ARENA_MAX: Final = -8
 _TCP_USER_TIMEOUT: Final = 18
 _TCP_NOTSENT_LOWAT: Final = 25
 _SYS_PIDFD_OPEN: Final = 434
@@ -396,6 +397,22 @@ def remove_memory_limit() -> None:
     if LINUX:
         _, hard = resource.getrlimit(resource.RLIMIT_DATA)
         resource.setrlimit(resource.RLIMIT_DATA, (hard, hard))
+
+
+def limit_library_threads() -> None:
+    """Have numerical libraries that are imported later use one thread, unless the environment says otherwise.
+
+    By default they start a thread per CPU core. OpenBLAS, which numpy loads, allocates 40 MiB for each.
+    """
+    for library in ("OPENBLAS", "OMP", "MKL", "BLIS", "NUMEXPR", "NUMBA", "RAYON"):
+        os.environ.setdefault(f"{library}_NUM_THREADS", "1")
+    os.environ.setdefault("VECLIB_MAXIMUM_THREADS", "1")
+
+
+def limit_malloc_arenas(count: int) -> None:
+    """Limit the heaps of glibc's malloc, which allows eight per CPU core, unless the environment does."""
+    if LINUX and "MALLOC_ARENA_MAX" not in os.environ and hasattr(_libc(), "mallopt"):
+        _libc().mallopt(_M_ARENA_MAX, count)
 
 
 def used_memory() -> int:

@@ -6,12 +6,23 @@ On Linux the kernel refuses what exceeds it, so that an allocation raises Memory
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 from connserver import system
 from partition.objects.memory import MemoryLimit
 
+MALLOC_ARENAS = 8
+EXECUTOR_THREADS = 6
 _SPARE_BYTES = 100_000
+
+
+def ignore_core_count(loop: asyncio.AbstractEventLoop) -> None:
+    """Fix the sizes that default to a multiple of the CPU cores, so that one limit fits every machine."""
+    system.limit_library_threads()
+    system.limit_malloc_arenas(MALLOC_ARENAS)
+    loop.set_default_executor(ThreadPoolExecutor(EXECUTOR_THREADS, "asyncio"))
 
 
 def limit_memory(mebibytes: int, what: str) -> tuple[MemoryLimit | None, Callable[[], None]]:

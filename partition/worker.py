@@ -59,7 +59,7 @@ from partition.metrics import primary_samples
 from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
 from partition.plugin_commands import PLUGIN_COMMANDS, PluginCommands
-from partition.process_memory import limit_memory
+from partition.process_memory import ignore_core_count, limit_memory
 from partition.promotion import ActivePrimary, WorkerServices, promote
 from partition.report import report
 from partition.role_rules import Action, WorkerStatus, next_action
@@ -590,6 +590,7 @@ class Worker:
 def main(options: ProcessOptions) -> int:
     """Run a worker until it is stopped; returns the exit status of the process."""
     loop = create_process_loop()
+    ignore_core_count(loop)
     memory, remove_limit = limit_memory(options.config.limits.worker_memory_mb, f"group {options.group}")
     end_after_exceptions(loop, remove_limit)
     end_after_memory_errors(remove_limit)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import importlib
-import os
 import subprocess
 import sys
 from typing import Final
 
+from connserver import system
 from connserver.errors import PluginLoadError
 from connserver.util.extras import install_command
 
@@ -19,9 +19,7 @@ _missing: list[str | None] = []
 
 def import_libraries() -> None:
     """Import the extra's libraries. Raises `PluginLoadError` if one is not installed."""
-    # Importing numpy would start a thread with 40 MB of buffers per CPU core, all of which count against a
-    # worker's memory limit. Maps use no linear algebra.
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    system.limit_library_threads()  # maps are also used outside of workers, and need no linear algebra
     # A worker retries while pip installs. A half-installed numpy can never be imported again by the process
     # that has tried it, so after a failure another process tries first.
     if not _missing or _imports_in_subprocess():
