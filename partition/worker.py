@@ -1,6 +1,6 @@
 """The worker process of one partition group on one node.
 
-It loads the plugins and the group's state, applies the group's log as a backup, and executes requests while
+It loads the group's state and its plugins, applies the group's log as a backup, and executes requests while
 it has a grant. `role_rules` decides what it does when its role changes, `promotion` builds what runs on a
 primary, and `serving.primary` executes.
 
@@ -55,6 +55,7 @@ from partition.gossip_link import GrantedLog, WorkerGossipLink
 from partition.half_done import end_after_exceptions, end_after_memory_errors
 from partition.listener import WorkerListener
 from partition.load_guard import LoadGuard
+from partition.main_thread import run_in_main_thread
 from partition.metrics import primary_samples
 from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
@@ -143,10 +144,9 @@ class Worker:
         self._load_guard = LoadGuard(self._loop, self._lifeline, self._access, self._group, limit)
 
     def start(self) -> None:
-        """Load the configured plugins, listen, and connect to the gossip process."""
+        """Listen, and connect to the gossip process."""
         folder = self._options.locations.node_dir(self._options.node)
         self._plugins = new_version_manager(self._config, folder, self._group)
-        self._plugins.load_configured()
         self._listen()
 
     def _listen(self) -> None:
@@ -254,7 +254,7 @@ class Worker:
         """Load the plugins that the state names; PluginLoadError. Called in a thread."""
         since = self._unserved_since
         last_resort = since > 0 and self._loop.time() - since >= PLUGIN_FALLBACK_DELAY_S
-        self._plugins.load_from(store, last_resort=last_resort)
+        run_in_main_thread(self._loop, lambda: self._plugins.load_from(store, last_resort=last_resort))
         table = self._plugins.current.table
         table.refuse_unreadable(store)
         store.bind(table.kinds)
@@ -601,9 +601,6 @@ def main(options: ProcessOptions) -> int:
         worker.guard_load()
         worker.start()
         return loop.run_until_complete(worker.stopped)
-    except PluginLoadError as error:
-        log.error("plugin.refused", error=str(error))
-        return 1
     finally:
         worker.close()
         loop.close()

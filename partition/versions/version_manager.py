@@ -134,15 +134,14 @@ class VersionManager:
     def __init__(
         self, group: int, initial_groups: Groups, loader: PluginLoader, configured: Sequence[tuple[Path, int]]
     ) -> None:
-        self.current: LoadedPlugins = no_plugins()
+        self.current = self._placeholder = no_plugins()
         self.problem = ""
         self._group = group
         self._initial_groups = initial_groups
         self._loader = loader
         self._configured = configured
-        self._configured_set = PluginSet()
+        self._configured_set: PluginSet | None = None
         self._configured_code: dict[str, bytes] = {}
-        self._configured_error: PluginLoadError | None = None
         self._requested: PluginSet | None = None
         """The plugin set of the latest call of `load`."""
         self._last_image: Image | None = None
@@ -155,32 +154,34 @@ class VersionManager:
 
     # --- the plugins of cluster.toml ---
 
-    def load_configured(self) -> None:
+    def _load_configured(self) -> LoadedPlugins:
         """Load the plugins of cluster.toml, with which a new group starts.
 
-        An error is deferred: `load` raises it only if the group has no stored plugin set.
+        Only a group without a stored plugin set reads these folders. Later they may contain anything, such as
+        the version that has just ended this worker's predecessor.
         """
-        try:
-            plugin_set = PluginSet()
-            for path, timeout_ms in self._configured:
-                folder = path.resolve()
-                package = pack(folder)
-                copy = self._loader.stage(package.data, str(folder))
-                version = Version(copy.manifest.version, package.digest, str(folder))
-                plugin_set = plugin_set.attached(copy.manifest.name, version, timeout_ms)
-                self._configured_code[package.digest] = package.data
-            self._configured_set = PluginSet(0, plugin_set.plugins)
-            self.current = self._load_configured_set()
-        except (PluginLoadError, OSError) as error:
-            self._configured_error = PluginLoadError(str(error))
-
-    def _load_configured_set(self) -> LoadedPlugins:
+        if self._configured_set is None:
+            try:
+                self._configured_set = self._read_configured()
+            except OSError as error:
+                raise PluginLoadError(str(error)) from None
         return self._loader.load(self._configured_set, self._configured_code, running=False)
+
+    def _read_configured(self) -> PluginSet:
+        plugin_set = PluginSet()
+        for path, timeout_ms in self._configured:
+            folder = path.resolve()
+            package = pack(folder)
+            copy = self._loader.stage(package.data, str(folder))
+            version = Version(copy.manifest.version, package.digest, str(folder))
+            plugin_set = plugin_set.attached(copy.manifest.name, version, timeout_ms)
+            self._configured_code[package.digest] = package.data
+        return PluginSet(0, plugin_set.plugins)
 
     @property
     def configuration_failed(self) -> bool:
         """Whether the plugins that failed to load come from cluster.toml, not from a stored plugin set."""
-        return self._configured_error is not None and self._requested is None
+        return bool(self.problem) and self._requested is None
 
     # --- the stored plugin set ---
 
@@ -202,12 +203,15 @@ class VersionManager:
     def stored_plugin_set(self, store: Store) -> tuple[PluginSet | None, dict[str, bytes]]:
         """Return the arguments for `load`: the stored plugin set and, unless it is loaded, its code."""
         plugin_set = read_plugin_set(store, self._first_partition(store))
-        loaded = plugin_set is None or plugin_set.plugins == self.current.plugin_set.plugins
+        loaded = plugin_set is None or self._has_loaded(plugin_set)
         return plugin_set, {} if loaded else read_code(store)
 
+    def _has_loaded(self, plugin_set: PluginSet) -> bool:
+        # An empty set needs a table too, which the placeholder of a starting worker does not provide.
+        return self.current is not self._placeholder and plugin_set.plugins == self.current.plugin_set.plugins
+
     def load_from(self, store: Store, *, last_resort: bool = False) -> None:
-        """Load the stored plugin set, or set `problem` and raise PluginLoadError. Blocks: call it in a
-        thread.
+        """Load the stored plugin set, or set `problem` and raise PluginLoadError.
 
         `last_resort` says that no node can load the set. The group then has no primary, so no command can
         change the set. The current content of the plugins' folders is loaded instead, in case an operator has
@@ -262,11 +266,9 @@ class VersionManager:
             self._requested = plugin_set
             try:
                 if plugin_set is None:
-                    if self._configured_error is not None:
-                        raise self._configured_error
-                    if self.current.plugin_set.plugins != self._configured_set.plugins:
-                        self.current = self._load_configured_set()
-                elif plugin_set.plugins != self.current.plugin_set.plugins:
+                    if self.problem or self.current.plugin_set != self._configured_set:
+                        self.current = self._load_configured()
+                elif not self._has_loaded(plugin_set):
                     self.current = self._loader.load(plugin_set, code)
                     self._loader.drop_unused(plugin_set.digests | self._planned_digests)
                 else:

@@ -48,9 +48,7 @@ def load_as_workers_do(config: ClusterConfig, staging_folder: Path) -> None:
         for group in range(config.cluster.partition_groups)
     }
     for group in group_by_plugin_set.values():
-        versions = new_version_manager(config, staging_folder, group)
-        versions.load_configured()
-        versions.load(None, {})
+        new_version_manager(config, staging_folder, group).load(None, {})
 
 
 def summarize(error: PluginLoadError) -> str:

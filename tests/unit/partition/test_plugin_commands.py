@@ -79,7 +79,6 @@ class Primary:
 
     def start_versions(self, store: Store) -> VersionManager:
         versions = new_version_manager(load_cluster(self.folder / "cluster.toml"), self.folder / "n1", 0)
-        versions.load_configured()
         versions.load_from(store)
         return versions
 

@@ -79,7 +79,7 @@ def test_time_limits_of_cluster_toml_apply_by_plugin_and_group(tmp_path: Path) -
     )
     desks = [new_version_manager(load_cluster(file), tmp_path / "state", group) for group in range(2)]
     for versions in desks:
-        versions.load_configured()
+        versions.load(None, {})
     time_limits = desks[0].current.time_limits
     assert time_limits.shortest == 0.05
     assert time_limits.of("slow") == 2.0

@@ -57,7 +57,6 @@ class World:
     def started(self) -> VersionManager:
         """The version manager of a worker that starts from the current state."""
         versions = new_version_manager(self.config, self.node, 0)
-        versions.load_configured()
         versions.load_from(self.store)
         return versions
 
@@ -107,7 +106,6 @@ def test_a_group_without_a_plugin_set_uses_cluster_toml(world: World, tmp_path: 
     again = world.started()
     assert again.current.table.plugins == {"pets": "1.0"}  # edited files change nothing
     fresh = new_version_manager(world.config, tmp_path / "another", 0)
-    fresh.load_configured()
     fresh.load_from(world.store)  # a new node gets the code with the state
     assert fresh.current.table.plugins == {"pets": "1.0"}
     assert fresh.describe_plugins()[0]["folder"] == str(tmp_path / "pets")
@@ -117,17 +115,21 @@ def test_a_stored_plugin_set_does_not_depend_on_cluster_toml(world: World, tmp_p
     (tmp_path / "pets" / "main.py").write_text("def broken(:")
     assert world.started().current.table.plugins == {"pets": "1.0"}
     versions = new_version_manager(world.config, tmp_path / "n9", 0)
-    versions.load_configured()
     with pytest.raises(PluginLoadError, match=r"pets/main.py:1: SyntaxError"):
         versions.load_from(Store())
     assert versions.configuration_failed
+
+
+def test_a_restarted_worker_does_not_import_edited_files(world: World, tmp_path: Path) -> None:
+    plugin_folder(tmp_path / "pets", "pets", f"open({str(tmp_path / 'imported')!r}, 'w').close()")
+    assert world.started().current.table.plugins == {"pets": "1.0"}
+    assert not (tmp_path / "imported").exists()
 
 
 def test_time_limits_of_cluster_toml_apply_after_a_split(world: World, tmp_path: Path) -> None:
     (plugin,) = world.config.plugins
     config = replace(world.config, plugins=(replace(plugin, groups=(0,), handler_timeout_ms=900),))
     after_split = new_version_manager(config, tmp_path / "n9", 4)
-    after_split.load_configured()
     after_split.load(world.manager.current.plugin_set, read_code(world.store))
     assert after_split.current.table.plugins == {"pets": "1.0"}
     assert after_split.current.time_limits.of("pets") == 0.9
@@ -247,7 +249,6 @@ def test_a_stored_object_that_cannot_be_migrated_refuses_the_change(world: World
 @pytest.mark.slow
 def test_a_backup_loads_a_new_plugin_set_or_reports_why_not(world: World, tmp_path: Path) -> None:
     backup = new_version_manager(world.config, tmp_path / "n2", 0)
-    backup.load_configured()
     backup.load_from(world.store)
     assert not backup.plugin_set_changed(world.store)
     newer = plugin_folder(tmp_path / "pets", "pets", pets(1), version="1.1")
@@ -279,7 +280,6 @@ def test_an_unloadable_plugin_set_is_reloaded_from_its_folders(world: World, tmp
     world.change("reload", "pets", folder)
     needed.unlink()
     starts = new_version_manager(world.config, tmp_path / "n2", 0)
-    starts.load_configured()
     for last_resort in (False, True):
         with pytest.raises(PluginLoadError, match="needed"):
             starts.load_from(world.store, last_resort=last_resort)
@@ -418,7 +418,6 @@ def test_a_backup_that_follows_a_change_keeps_the_code_of_the_next_one(
 ) -> None:
     """The next change is checked on the backup while it still loads the one before."""
     backup = new_version_manager(world.config, tmp_path / "n2", 0)
-    backup.load_configured()
     backup.load_from(world.store)
     toys = plugin_folder(tmp_path / "toys", "toys", "")
     world.change("attach", folder=toys)
