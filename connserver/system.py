@@ -17,6 +17,7 @@ import select
 import socket
 import sys
 import time
+from collections.abc import Iterator
 from functools import cache, partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
@@ -440,6 +441,17 @@ def free_swap() -> int:
         return int(Path("/proc/meminfo").read_text().partition("SwapFree:")[2].split()[0]) << 10
     except (OSError, IndexError):
         return 0
+
+
+@contextlib.contextmanager
+def first_oom_victim(setting: Path = Path("/proc/self/oom_score_adj")) -> Iterator[None]:
+    """Have the kernel kill this process rather than another, if memory runs out during the block."""
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):
+            before = setting.read_bytes()
+            setting.write_bytes(b"1000")
+            stack.callback(setting.write_bytes, before)
+        yield
 
 
 def oom_kills(statistics: Path = Path("/proc/vmstat")) -> int:

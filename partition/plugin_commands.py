@@ -1,4 +1,4 @@
-"""Executes the admin commands that list, check or change the plugins of a group.
+"""Executes the admin commands that list, check, preload or change the plugins of a group.
 
 The group keeps serving meanwhile: plugins are tested in a separate process and loaded in a thread, and only
 the switch happens in the event loop, between two calls. A change is answered when the switch has committed.
@@ -7,7 +7,9 @@ the switch happens in the event loop, between two calls. A change is answered wh
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Callable, Coroutine
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,10 +20,12 @@ from connserver.cluster.admin_api.plugins import (
     CheckPluginChange,
     ListGroupPlugins,
     PluginChanged,
+    PreloadPluginChange,
 )
 from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
+from connserver.runtime.memory_needs import mebibytes, spare_for_plugins
 from partition.objects.kinds import Kinds
 from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
@@ -31,11 +35,13 @@ from partition.versions.loading import LoadedPlugins
 from partition.versions.plugin_set import PluginSet
 from partition.versions.version_manager import PlannedChange, PluginChange, VersionManager
 
-PLUGIN_REQUESTS: Final = (ListGroupPlugins, CheckPluginChange, ChangePlugin)
+PLUGIN_REQUESTS: Final = (ListGroupPlugins, CheckPluginChange, PreloadPluginChange, ChangePlugin)
 PLUGIN_COMMANDS: Final = frozenset(request.command.name for request in PLUGIN_REQUESTS)
 
 INDEX_BATCH_OBJECTS = 256
 """The number of objects that are indexed in one turn, which takes a few milliseconds."""
+PRELOAD_KEPT_S = 300.0
+"""A preloaded version that the group has not switched to is unloaded after this time."""
 
 log = telemetry.get_logger(__name__)
 
@@ -47,6 +53,7 @@ class PluginCommands:
     * `active()` returns the primary, or None on a backup.
     * `refused(reason)` is called if this worker cannot load its group's plugin set.
     * `changed()` is called when the plugins have changed, so that a new report is sent.
+    * `time_limit()` is entered while a new version is imported.
     """
 
     def __init__(
@@ -60,8 +67,10 @@ class PluginCommands:
         refused: Callable[[str], None],
         changed: Callable[[], None],
         memory: MemoryLimit | None = None,
+        time_limit: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         self._memory = memory
+        self._time_limit = time_limit
         self._loop = loop
         self._versions = versions
         self._backup = backup
@@ -70,6 +79,9 @@ class PluginCommands:
         self._refused = refused
         self._changed = changed
         self._busy = False
+        self._unload_timer: asyncio.TimerHandle | None = None
+        self._imported: set[str] = set()
+        """The digests of the last plugin set that was imported for a change."""
         self._last_plan: tuple[PluginChange, PlannedChange] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -126,29 +138,74 @@ class PluginCommands:
     async def _apply_change(
         self, message: AdminRequest, request: CheckPluginChange | ChangePlugin, change: PluginChange
     ) -> None:
+        if self._unload_timer is not None:
+            self._unload_timer.cancel()
+            self._unload_timer = None
         try:
-            plan = await self._plan(change, only_check=isinstance(request, CheckPluginChange))
-            if isinstance(request, CheckPluginChange):
-                self._reply(AdminReply(message.number, request.encode_result(plan.describe()), ""))
+            if isinstance(request, ChangePlugin):
+                await self._change(message, request, change)
                 return
-            new = await asyncio.to_thread(self._versions.prepare, plan)
-            await self._read_indexes(new.table.kinds, self._memory)
-            active = self._active()
-            if active is None:
-                raise Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}")
-            active.primary.run_command(
-                message.number, lambda: request.encode_result(self._switch(active, plan, new))
-            )
+            if isinstance(request, PreloadPluginChange):
+                plan = await self._preload(change)
+            else:
+                self._unload()  # an abandoned version must not count against this one's memory
+                plan = await self._plan(change, only_check=True)
+            self._reply(AdminReply(message.number, request.encode_result(plan.describe()), ""))
         except PluginLoadError as error:
             self._refuse(message, ClusterError(str(error)))
         except Retryable as error:
             self._refuse(message, error)
         finally:
             self._busy = False
-            self._versions.drop_unused()
+            if self._unload_timer is None:  # later, because an exception still refers to the version
+                self._unload_timer = self._loop.call_later(0, self._unload)
             backup = self._backup()
             if backup is not None:
                 backup.store.drop_unused_indexes()
+
+    async def _preload(self, change: PluginChange) -> PlannedChange:
+        before, code, _ = self._versions.plan_input(self._store())
+        plan = await asyncio.to_thread(self._versions.untested_plan, change, before, code)
+        await self._import(plan)
+        self._unload_timer = self._loop.call_later(PRELOAD_KEPT_S, self._unload)
+        return plan
+
+    async def _change(self, message: AdminRequest, request: ChangePlugin, change: PluginChange) -> None:
+        plan = await self._plan(change, only_check=False)
+        new = await self._import(plan)
+        await self._read_indexes(new.table.kinds, self._memory)
+        active = self._active()
+        if active is None:
+            raise Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}")
+        active.primary.run_command(
+            message.number, lambda: request.encode_result(self._switch(active, plan, new))
+        )
+
+    async def _import(self, plan: PlannedChange) -> LoadedPlugins:
+        """Load the new plugins into this process. Raises PluginLoadError if they leave too little memory."""
+        # If the plugin ends the process silently, the supervisor reports this as the last line.
+        log.info("plugins.loading", name=plan.name)
+        self._imported = plan.plugin_set.digests
+        memory = self._memory
+        with self._time_limit():
+            spare, before = (memory.spare(), memory.measure()) if memory else (0, 0)
+            new = await asyncio.to_thread(self._versions.prepare, plan)
+        if memory and (used := memory.measure() - before) > spare:
+            raise PluginLoadError(f"plugin {plan.name} took {mebibytes(used)}; {spare_for_plugins(spare)}")
+        return new
+
+    def _unload(self) -> None:
+        """Free the versions that the group does not use."""
+        self._versions.drop_unused()
+        if self._imported - self._versions.current.plugin_set.digests:
+            gc.collect()  # modules are cyclic garbage, and full collections are rare in a worker
+        self._imported = set()
+
+    def _store(self) -> Store:
+        backup = self._backup()
+        if backup is None:
+            raise Retryable(f"the worker is loading the group's state: {TRY_AGAIN}")
+        return backup.store
 
     async def _read_indexes(self, kinds: Kinds, memory: MemoryLimit | None = None) -> None:
         """Build new indexes in small steps, so that the first lookup does not block the worker.
@@ -166,16 +223,14 @@ class PluginCommands:
             await asyncio.sleep(0)
 
     async def _plan(self, change: PluginChange, *, only_check: bool) -> PlannedChange:
-        backup = self._backup()
-        if backup is None:
-            raise Retryable(f"the worker is loading the group's state: {TRY_AGAIN}")
-        plan_input = self._versions.plan_input(backup.store)
+        plan_input = self._versions.plan_input(self._store())
         last, self._last_plan = self._last_plan, None
         key = replace(change, revision=None)
         # A check never reuses a plan: objects may have been created since an earlier `plugin check`.
         if not only_check and last is not None and last[0] == key and last[1].before == plan_input[0]:
             return last[1]  # the preceding check has tested this very change
-        plan = await asyncio.to_thread(self._versions.plan, change, plan_input)
+        spare = self._memory.spare() if self._memory else None
+        plan = await asyncio.to_thread(self._versions.plan, change, plan_input, spare)
         self._last_plan = key, plan
         return plan
 

@@ -12,6 +12,8 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from errno import EADDRINUSE
 from typing import TYPE_CHECKING, Any
 
@@ -40,7 +42,7 @@ from connserver.cluster.messages import (
 )
 from connserver.cluster.route_feed import RouteFeed
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
-from connserver.limits import PLUGIN_FALLBACK_DELAY_S, PLUGIN_RETRY_S
+from connserver.limits import PLUGIN_CHECK_S, PLUGIN_FALLBACK_DELAY_S, PLUGIN_RETRY_S
 from connserver.protocol.ids import Groups
 from connserver.runtime.clock import ClusterClock
 from connserver.runtime.metrics import MetricsSocket, Sample
@@ -187,6 +189,7 @@ class Worker:
             refused=lambda why: self._stop(f"the group's plugins cannot be loaded: {why}", RESTART_STATUS),
             changed=lambda: self._gossip.report_now(),
             memory=self._memory,
+            time_limit=nullcontext if self._config.local.debug else self._import_time_limit,
         )
         self._attachment = Attachment(self._group, os.getpid(), self._listener.endpoint)
         self._gossip = WorkerGossipLink(
@@ -259,6 +262,19 @@ class Worker:
         table.refuse_unreadable(store)
         store.bind(table.kinds)
         store.read_indexes(table.kinds, len(store))
+
+    @contextmanager
+    def _import_time_limit(self) -> Iterator[None]:
+        """End the process if the import of a new version hangs, because its thread cannot be interrupted."""
+        reason = f"the plugin was not loaded within {PLUGIN_CHECK_S:g} s"
+        timer = self._loop.call_later(PLUGIN_CHECK_S, self._stop, reason, 1)
+        self._watchdog.start()  # the timer cannot fire while C code holds the GIL
+        try:
+            yield
+        finally:
+            timer.cancel()
+            if self._active is None:
+                self._watchdog.close()
 
     def _on_plugins_refused(self, why: str) -> None:
         """The state is loaded, but not the plugins that it names."""

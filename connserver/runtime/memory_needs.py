@@ -60,6 +60,14 @@ def over_limit(group: int, objects_memory: int, limit: int) -> str:
     )
 
 
+def spare_for_plugins(spare: int) -> str:
+    """Explain how much memory a worker has for a new version of a plugin."""
+    return (
+        f"the worker can spare {mebibytes(spare)} for a new version, which is loaded beside the running one; "
+        "if it needs more, raise `worker_memory_mb` in `[limits]` and run `cs-cluster apply` first"
+    )
+
+
 def over_host(group: int, objects_memory: int, total: int, scope: str, *, is_killed: bool = False) -> str:
     """Explain that a group does not fit into the `total` memory of `scope`, such as "this machine"."""
     needed = f"about {mebibytes(EMPTY_WORKER_RESIDENT_BYTES + objects_memory)}, " if objects_memory else ""

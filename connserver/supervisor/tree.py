@@ -105,7 +105,7 @@ class _Process(Struct):
     reason: str = ""
     reason_code: str = ""
     last_end: str = ""
-    """The reason of the last crash."""
+    """How its previous run ended, if it failed."""
     starts: int = 0
     started_at: float = float("-inf")
     is_waiting: bool = False
@@ -280,6 +280,7 @@ class ProcessTree:
         elif has_failed:
             self._hold_for_memory(process, reason, now)
         elif stopped or (requested and self._may_restart_at_once(process, reason, now)):
+            process.last_end = reason if event.out_of_memory else ""
             self._set_state(process, ProcessState.PENDING)
         else:
             self._count_crash(process, reason, now)

@@ -44,6 +44,8 @@ class Watchdog:
 
     def start(self) -> None:
         """Watch the event loop until `close`."""
+        if self._timer is not None:
+            self._timer.cancel()
         self._timer = self._loop.call_later(REARM_S, self.start)
         self.heartbeat()
 

@@ -77,6 +77,14 @@ class MemoryLimit:
         """Measure, and return whether half of the reserve is gone, so that optional work must stop."""
         return self.limit - self.measure() < self._reserve // 2
 
+    def spare(self) -> int:
+        """Measure, and return how much new plugin code may use: all but half of the reserve.
+
+        A full worker offers half of what it has left, because the new version may be what frees memory.
+        """
+        rest = max(0, self.limit - self.measure())
+        return rest - min(rest, self._reserve) // 2
+
     @property
     def is_near(self) -> bool:
         """Whether less than twice the reserve is left."""

@@ -7,13 +7,17 @@ output is JSON: {"error": the reason or "", "invisible": […], "resets": […],
 
 from __future__ import annotations
 
+import importlib
 import json
 import os
+import re
 import resource
 import signal
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -27,15 +31,19 @@ from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField
+from connserver.runtime.memory_needs import spare_for_plugins
 from connserver.runtime.process import describe_exit
 from partition.callbacks.assembly import assemble
 from partition.callbacks.live_data import LiveSample
 from partition.callbacks.loader import load_plugin
+from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import Declared, StoredData, examine, find_resets
 from partition.versions.staging import StagedPlugin, with_source_paths
 
 MAX_STDERR_CHARS = 600
 """How much of a crashed process's standard error a message quotes."""
+MEMORY_ERRORS = re.compile(r"memory|alloc|failed to map|new thread|SIGSEGV|SystemError", re.IGNORECASE)
+"""The ways in which Python, the dynamic linker and C libraries fail when an allocation is refused."""
 
 
 class DryRunResult(Struct, frozen=True):
@@ -50,17 +58,26 @@ class DryRunResult(Struct, frozen=True):
     resets: tuple[ResetField, ...]
 
 
+class MemoryBudget(Struct, frozen=True):
+    """The bytes that a worker can `spare`. The `libraries` and plugin `folders` that it has cost nothing."""
+
+    spare: int
+    libraries: list[str]
+    folders: list[str]
+
+
 def dry_load(
     copies: Sequence[tuple[StagedPlugin, StagedPlugin | None]],
     stored: StoredData,
     *,
     needs_login: bool = False,
     running: Sequence[str] = (),
+    budget: MemoryBudget | None = None,
 ) -> DryRunResult:
     """Load these plugins, each with its `newer` version, in a separate process.
 
     Raises PluginLoadError if they cannot be used. Blocks for at most PLUGIN_CHECK_S. `running` is passed to
-    `assemble`.
+    `assemble`. `budget` is None if the worker has no memory limit.
     """
     request = {
         "plugins": [str(copy.manifest.folder) for copy, _ in copies],
@@ -74,6 +91,7 @@ def dry_load(
         "key_scopes": stored.key_scopes,
         "needs_login": needs_login,
         "running": list(running),
+        "budget": budget and asdict(budget),
     }
     try:
         process = subprocess.run(
@@ -94,7 +112,10 @@ def dry_load(
         ) from None
     result = _read_result(process)
     if result["error"]:
-        raise PluginLoadError(with_source_paths(result["error"], copies))
+        reason = with_source_paths(result["error"], copies)
+        if budget is not None and MEMORY_ERRORS.search(reason):
+            reason += f"; {spare_for_plugins(budget.spare)}"
+        raise PluginLoadError(reason)
     return DryRunResult(
         tuple(map(InvisibleField.of, result.get("invisible", []))),
         result.get("kept_s", {}),
@@ -123,12 +144,33 @@ def _read_result(process: subprocess.CompletedProcess[bytes]) -> dict[str, Any]:
 # --- in the separate process ------------------------------------------------------------------------------
 
 
+def _load(request: dict[str, Any]) -> PluginTable:
+    """Import what the worker already has, and then the rest within the memory that it can spare."""
+    load = cache(lambda folder: load_plugin(Path(folder)))
+    spare = PLUGIN_CHECK_MEMORY_BYTES
+    if request["budget"] is not None:
+        budget = MemoryBudget(**request["budget"])
+        for folder in request["plugins"] + request["newer"]:
+            if folder in budget.folders:
+                load(folder)
+        for name in budget.libraries:
+            with suppress(Exception):  # if the new version needs it, its own import reports the error
+                importlib.import_module(name)
+        spare = min(spare, budget.spare)
+    used = system.used_memory()
+    ceiling = used + PLUGIN_CHECK_MEMORY_BYTES
+    system.set_memory_limit(used + spare)
+    try:
+        plugins, newer = ([load(folder) for folder in request[key]] for key in ("plugins", "newer"))
+        return assemble(plugins, newer, request["running"])
+    finally:
+        system.set_memory_limit(ceiling)  # the worker does not decode the samples
+
+
 def check(request: dict[str, Any]) -> dict[str, Any]:
     """Load the plugins and read the samples; returns the result for `dry_load`."""
     try:
-        plugins = [load_plugin(Path(folder)) for folder in request["plugins"]]
-        newer = [load_plugin(Path(folder)) for folder in request["newer"]]
-        table = assemble(plugins, newer, request["running"])
+        table = _load(request)
         if request["needs_login"]:
             table.require_login()
         stored = StoredData(
@@ -162,7 +204,8 @@ def main() -> None:
     system.set_memory_limit(PLUGIN_CHECK_MEMORY_BYTES)
     signal.alarm(int(PLUGIN_CHECK_S) + 1)  # ends this process even if the worker has crashed
     request = msgpack.unpackb(sys.stdin.buffer.read(), strict_map_key=False)
-    os.write(output, json.dumps(check(request)).encode() + b"\n")
+    with system.first_oom_victim():
+        os.write(output, json.dumps(check(request)).encode() + b"\n")
     os._exit(0)  # also ends threads that a plugin has started
 
 

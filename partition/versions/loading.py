@@ -61,6 +61,12 @@ class PluginLoader:
         self._staging_folder = staging_folder
         self._configured_ms = configured_ms
         self._plugins: dict[str, tuple[StagedPlugin, Plugin]] = {}
+        self.libraries: list[str] = []
+        """The modules that plugins have imported from outside their folders. They are never unloaded."""
+
+    def imported_folders(self) -> list[str]:
+        """The folders of the copies that are imported."""
+        return [str(copy.manifest.folder) for copy, _ in self._plugins.values()]
 
     def stage(self, data: bytes, source: str) -> StagedPlugin:
         """Copy a package to this node. Raises PluginLoadError if it is invalid."""
@@ -118,11 +124,15 @@ class PluginLoader:
         loaded = self._plugins.get(copy.digest)
         if loaded is not None:
             return loaded[1]
+        before = set(sys.modules)
         try:
             plugin = load_manifest(copy.manifest)
         except PluginLoadError as error:
             forget_modules(copy.manifest.folder)
             raise PluginLoadError(with_source_path(str(error), copy.manifest.folder, copy.source)) from None
+        finally:
+            new = (name for name in list(sys.modules) if name not in before)
+            self.libraries += [name for name in new if not name.startswith(PACKAGE)]
         self._plugins[copy.digest] = copy, plugin
         return plugin
 

@@ -1,9 +1,9 @@
 """Decides which plugins a worker runs: loads its group's plugin set, and carries out changes to it.
 
 The plugin set is part of the group's state; cluster.toml applies only until a group has stored one. A change
-is tested in a separate process (`plan`), loaded alongside the running plugins (`prepare`), and activated
-between two calls (`switch`). A worker that cannot load its group's plugin set reports the error and does not
-become primary.
+is tested in a separate process (`plan`), loaded alongside the running plugins by one replica after another
+(`prepare`), and activated between two calls (`switch`). A worker that cannot load its group's plugin set
+reports the error and does not become primary.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from connserver import system
 from connserver.cluster.admin_api.plugins import (
     ATTACHED,
     MAX_FOLDER_CHARS,
@@ -45,7 +46,7 @@ from partition.callbacks.stored_data import StoredData, stored_data
 from partition.group.system_objects import SystemObjects
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
-from partition.versions.dry_load import dry_load
+from partition.versions.dry_load import MemoryBudget, dry_load
 from partition.versions.loading import (
     DEFAULT_HANDLER_TIMEOUT_MS,
     LoadedPlugins,
@@ -91,7 +92,7 @@ class PluginChange(Struct, frozen=True):
 
 
 class PlannedChange(Struct, frozen=True):
-    """A change that has passed its dry run: the plugin sets before and after it, and the code it needs.
+    """A change: the plugin sets before and after it, the code it needs, and what its dry run found.
 
     `invisible` lists the stored fields that the new plugins no longer declare, and `resets` the fields that
     lose their values. `shorter_kept_s` lists each room kind whose empty rooms are deleted sooner, with the
@@ -221,6 +222,8 @@ class VersionManager:
         plugin_set, code = self.stored_plugin_set(store)
         if plugin_set is not None and plugin_set == self._unloadable:
             return
+        if plugin_set == self.current.plugin_set and not self.problem:
+            return  # without the lock, so that a promotion does not wait for the import of a new version
         try:
             self.load(plugin_set, code)
         except PluginLoadError:
@@ -317,13 +320,40 @@ class VersionManager:
         return plugin_set, read_code(store), stored
 
     def plan(
-        self, change: PluginChange, plan_input: tuple[PluginSet, dict[str, bytes], StoredData]
+        self,
+        change: PluginChange,
+        plan_input: tuple[PluginSet, dict[str, bytes], StoredData],
+        spare: int | None = None,
     ) -> PlannedChange:
-        """Compute a change and test it in a separate process.
+        """Compute a change and test it in a separate process, where new code may use `spare` bytes.
 
         Raises PluginLoadError if it is refused. Blocks: call it in a thread.
         """
         before, code, stored = plan_input
+        plan = self.untested_plan(change, before, code)
+        after = plan.plugin_set
+        with self._lock:
+            copies = self._loader.staged(after, code)
+            libraries, folders = list(self._loader.libraries), self._loader.imported_folders()
+        budget = None if spare is None else MemoryBudget(spare, libraries, folders)
+        check_needs(copy.manifest for copy, _ in copies)
+        running = [plugin.name for plugin in after.plugins if plugin.chosen.digest in before.digests]
+        if change.action == "rollback":
+            # Moved routes must not block it: the previous version cannot be edited, and finds its own keys.
+            stored = replace(stored, key_scopes=())
+        dry_run = dry_load(
+            copies, stored, needs_login=self._loader.needs_login, running=running, budget=budget
+        )
+        kept_s = {kind: room.declared.kept_s for kind, room in self.current.table.rooms.items()}
+        shorter = [
+            (kind, kept_s[kind], new) for kind, new in dry_run.kept_s.items() if new < kept_s.get(kind, 0)
+        ]
+        return replace(
+            plan, invisible=dry_run.invisible, shorter_kept_s=tuple(shorter), resets=dry_run.resets
+        )
+
+    def untested_plan(self, change: PluginChange, before: PluginSet, code: dict[str, bytes]) -> PlannedChange:
+        """Compute a change without running its code, or raise PluginLoadError. Call it in a thread."""
         if change.revision is not None and change.revision > before.revision:
             raise Retryable(f"this replica has not applied the last change of plugins yet: {TRY_AGAIN}")
         if change.revision is not None and change.revision != before.revision:
@@ -336,18 +366,7 @@ class VersionManager:
             sensitive = self.current.table.kinds.sensitive_fields()
             after = replace(after, once_sensitive=before.once_sensitive | sensitive)
             self._planned_digests = frozenset(after.digests)
-            copies = self._loader.staged(after, code)
-        check_needs(copy.manifest for copy, _ in copies)
-        running = [plugin.name for plugin in after.plugins if plugin.chosen.digest in before.digests]
-        if change.action == "rollback":
-            # Moved routes must not block it: the previous version cannot be edited, and finds its own keys.
-            stored = replace(stored, key_scopes=())
-        dry_run = dry_load(copies, stored, needs_login=self._loader.needs_login, running=running)
-        kept_s = {kind: room.declared.kept_s for kind, room in self.current.table.rooms.items()}
-        shorter = [
-            (kind, kept_s[kind], new) for kind, new in dry_run.kept_s.items() if new < kept_s.get(kind, 0)
-        ]
-        return PlannedChange(before, after, code, name, dry_run.invisible, tuple(shorter), dry_run.resets)
+        return PlannedChange(before, after, code, name)
 
     def _apply(
         self, change: PluginChange, before: PluginSet, code: dict[str, bytes]
@@ -370,7 +389,7 @@ class VersionManager:
 
     def prepare(self, plan: PlannedChange) -> LoadedPlugins:
         """Load the new plugins alongside the running ones, or raise PluginLoadError. Call it in a thread."""
-        with self._lock:
+        with self._lock, system.first_oom_victim():
             return self._loader.load(plan.plugin_set, plan.code)
 
     def switch(

@@ -23,6 +23,7 @@ from websockets.typing import Origin, Subprotocol
 
 from tests.support.browser import CHROMIUM, PAGE_S, Browser
 from tests.support.cluster import START_S, STOP_S, wait_for
+from tests.support.plugin_folders import in_workers
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.integration
@@ -213,6 +214,11 @@ def test_saving_a_plugin_reloads_it_without_a_disconnect(dev: Dev, game: Path, p
     file.write_text("def broken(:\n")
     report = dev.next(10)["reload"]
     assert report.startswith("plugin/main.py:1: SyntaxError") and "not reloaded" in report
+    assert wait_for("a call", lambda: collect().get("stars"))
+
+    file.write_text(text + in_workers("os._exit(9)", "w-"))
+    report = dev.next(40)["reload"]
+    assert "exit status 9" in report and "not reloaded" in report
     assert wait_for("a call", lambda: collect().get("stars"))
 
     file.write_text(text.replace("member.key] += 1", "member.key] += one"))

@@ -99,6 +99,7 @@ def _check_plugins(admin: Admin, plugin: Path) -> None:
         plugins.ListPlugins(),
         plugins.ListGroupPlugins(group=0),
         plugins.CheckPluginChange(group=0, node=node, action="reload", name=plugin.name, code=code),
+        plugins.PreloadPluginChange(group=0, node=node, action="reload", name=plugin.name, code=code),
         plugins.ReleaseQuarantine(group=0, incident="none"),
         plugins.ListSecrets(group=0),
         *(plugins.RemoveSecret(group=group, name="API_KEY") for group in admin.groups),

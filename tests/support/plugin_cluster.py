@@ -9,13 +9,15 @@ from msgspec.structs import replace
 
 from connserver.admin.plugins.change import GroupPlugin
 from connserver.cluster.admin_api.status import RoutingTable
+from connserver.cluster.feature_levels import KNOWN
 from connserver.errors import OUTCOME_UNKNOWN_CHECK_FIRST, ClusterError, OutcomeUnknown
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.protocol.ids import even_groups
 from tests.support.admin import FakeAdmin
-from tests.support.status import NODES, cluster_status, node_status, route
+from tests.support.status import NODES, cluster_status, node_status, process_status, route
 
 LIST, CHECK, SWITCH = "worker.plugin.rows", "replica.plugin.check", "worker.plugin.set"
+PRELOAD = "replica.plugin.preload"
 RESET = {"kind": "toy", "field": "parts", "text": "kind toy: the current values of parts do not fit"}
 
 
@@ -30,6 +32,13 @@ class PluginCluster(FakeAdmin):
             for group in range(2)
         ]
         self.revision = 4
+        self.level = KNOWN
+        self.grant = 1
+        self.workers = {
+            (group, node): process_status(f"w-{node}-{group}", node=node)
+            for group in range(3)
+            for node in NODES
+        }
         self.is_changing = False
         self.first_partitions = even_groups(2).firsts
         self.dead_nodes: set[str] = set()
@@ -38,7 +47,7 @@ class PluginCluster(FakeAdmin):
         self.plan_extras: dict[str, object] = {}
         """Optional keys of a plan, which workers of release 4ef248e do not send."""
         self.requests: list[tuple[str, int, str]] = []
-        """The command, group and node of each check and switch."""
+        """The command, group and node of each check, preload and switch."""
         self.rejects: set[tuple[str, int, str]] = set()
         self.crashes_at: tuple[str, int] | None = None
         self.crashes_left = 99
@@ -48,17 +57,21 @@ class PluginCluster(FakeAdmin):
     def switched_groups(self) -> list[int]:
         return [group for command, group, _ in self.requests if command == SWITCH]
 
+    def set_worker(self, group: int, node: str, **fields: object) -> None:
+        self.workers[group, node] = replace(self.workers[group, node], **fields)
+
     def set_folder(self, name: str, folder: object) -> None:
         self.plugins = [replace(row, folder=str(folder)) if row.name == name else row for row in self.plugins]
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
         if command == "status":
             nodes = [node_status(name, "dead" if name in self.dead_nodes else "alive") for name in NODES]
-            return cluster_status(nodes=nodes)
+            return cluster_status(nodes=nodes, processes=list(self.workers.values()), level=self.level)
         if command == "routes":
             firsts = enumerate(self.first_partitions)
             return RoutingTable(
-                [route(n, node=NODES[n], first_partition=first) for n, first in firsts], version=1
+                [route(n, node=NODES[n], first_partition=first, grant=self.grant) for n, first in firsts],
+                version=1,
             )
         group = arguments["group"]
         request = command, group, arguments.get("node", NODES[group])

@@ -20,6 +20,15 @@ def plugin_folder(place: Path, name: str, code: str, version: str = "1.0", needs
     return place
 
 
+def in_workers(statement: str, *names: str) -> str:
+    """Code that runs a statement at import, but only in processes whose name contains one of `names`."""
+    return (
+        "import ctypes, os, pathlib, signal\n"
+        f"if any(name in pathlib.Path('/proc/self/comm').read_text() for name in {names!r}):\n"
+        f"    {statement}\n"
+    )
+
+
 def pets(schema: int, more: str = "") -> str:
     """A plugin with one kind; its method returns the version."""
     field = "loud: bool = True" if schema > 1 else "noise: int = 1"

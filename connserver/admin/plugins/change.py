@@ -2,8 +2,10 @@
 
 * Every primary, and one backup per node, checks the change before the first group switches. If any of them
   rejects it, nothing is changed.
-* If a worker crashes during the switch, its successor is asked whether the change committed, and makes it if
-  not.
+* Then every worker imports the new version, one at a time and backups first. A version that ends a worker
+  despite the check therefore ends only one, and has not been stored when that worker restarts.
+* If a worker crashes during the switch, its successor is asked whether the change committed. If not, only a
+  detach is sent again, because the new version's migrations may have caused the crash.
 * If the change fails or is interrupted after some groups have switched, the error names those groups and the
   command that completes the change.
 * If a group splits before it has switched, the new group gets the change as well.
@@ -23,6 +25,7 @@ from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
 from connserver.admin.operations import ignore
+from connserver.admin.plugins.workers import describe_loss, ready_workers, worker_of
 from connserver.admin.polling import until
 from connserver.admin.status import route_of
 from connserver.cluster.admin_api.plugins import (
@@ -33,8 +36,10 @@ from connserver.cluster.admin_api.plugins import (
     PluginChanged,
     PluginPlan,
     PluginRow,
+    PreloadPluginChange,
 )
-from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.admin_api.status import GetStatus, ProcessStatus, Route
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import OUTCOME_UNKNOWN, ClusterError, OutcomeUnknown, Retryable
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.plugin.package import Package
@@ -45,7 +50,7 @@ UNCHANGED: Final = "; nothing was changed"
 """The end of the message of an error that left all groups as they were."""
 
 MAX_CRASHES: Final = 1
-"""How many worker crashes a request is retried after. The plugin itself may be causing them."""
+"""How many worker crashes a request is retried after, if it runs no new code in the worker."""
 FAILOVER_TIMEOUT_S: Final = 10.0
 RETRY_INTERVAL_S: Final = 0.05
 
@@ -272,6 +277,45 @@ def _unchanged(error: ClusterError, where: str) -> ClusterError:
     return ClusterError(f"{reason} ({where}){UNCHANGED}")
 
 
+# --- preloading ---
+
+
+def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: Callable[[str], None]) -> None:
+    """Have each worker of a group import the new version, and stop at the first that cannot."""
+    if change.action == "detach" or admin.call(GetStatus()).level < FeatureLevel.CLUSTER_TIME:
+        return
+    arguments = asdict(change.request(group, plan.revision))
+    loaded: set[tuple[str, int]] = set()
+    where = f"group {group}"
+
+    def load_next() -> bool:
+        nonlocal where
+        where = f"group {group}"
+        waiting = [each for each in ready_workers(admin, group) if (each.node, each.pid) not in loaded]
+        if not waiting:
+            return False
+        worker, sent_at = waiting[0], time.monotonic()
+        if any(node == worker.node for node, _ in loaded):  # a thread of the version may have ended it
+            raise ClusterError(
+                f"worker {worker.name} was restarted just after it had loaded the new version. See "
+                f"`cs-cluster logs --process {worker.name}`; if the plugin was not the cause, try again"
+            )
+        where += f" on {worker.node}"
+        show(f"loading the new version in {where}")
+        try:
+            admin.call(PreloadPluginChange(node=worker.node, **arguments))
+        except OutcomeUnknown:
+            raise ClusterError(describe_loss(admin, group, worker, time.monotonic() - sent_at)) from None
+        loaded.add((worker.node, worker.pid))
+        return True
+
+    try:
+        while _with_retries(admin, group, load_next):
+            pass
+    except ClusterError as error:
+        raise _unchanged(error, where) from None
+
+
 # --- switching ---
 
 
@@ -282,6 +326,8 @@ def _switch_all(
 
     `group_count` is the number of groups before the check. Newer groups that lack the change join `plans`.
     """
+    for group, plan in plans.items():
+        _preload(admin, change, group, plan, show)
     switched: list[PluginChanged] = []
     while len(switched) < len(plans):
         groups = list(plans)
@@ -290,6 +336,8 @@ def _switch_all(
                 f"switching group {group} ({len(switched) + 1} of {len(groups)}), once its indexes are built"
             )
             try:
+                if group >= group_count:
+                    _preload(admin, change, group, plans[group], show)
                 switched.append(_switch(admin, change, group, plans[group]))
             except KeyboardInterrupt as interrupt:
                 unknown = OutcomeUnknown("Interrupted; `cs-cluster plugin list` shows what runs")
@@ -320,14 +368,24 @@ def _add_split_groups(admin: Admin, plans: dict[int, PluginPlan], group_count: i
 def _switch(admin: Admin, change: Change, group: int, plan: PluginPlan) -> PluginChanged:
     """Make the change in one group exactly once. Workers reject it unless they have the plan's revision."""
     was_sent = False
+    lost: tuple[Route, ProcessStatus] | None = None
 
     def attempt() -> PluginChanged:
-        nonlocal was_sent
+        nonlocal was_sent, lost
         # The worker may have crashed between the commit and its reply.
         if was_sent and _has_committed(_wait_for_change(admin, group), plan):
             return PluginChanged(**asdict(plan), way_back="", paths=[])
+        route = route_of(admin, group)
+        if lost is not None and (lost[0].node, lost[0].grant) != (route.node, route.grant):
+            raise ClusterError(describe_loss(admin, group, lost[1]))
+        worker = worker_of(admin.call(GetStatus()), route.node, group)
         was_sent = True
-        return admin.call(change.request(group, plan.revision))
+        try:
+            return admin.call(change.request(group, plan.revision))
+        except OutcomeUnknown:
+            if worker is not None and change.action != "detach":
+                lost = route, worker
+            raise
 
     try:
         return _with_retries(admin, group, attempt)

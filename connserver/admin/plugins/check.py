@@ -12,11 +12,15 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from connserver import system
 from connserver.config import ClusterConfig
 from connserver.config.serialization import from_text, to_text
 from connserver.errors import PluginLoadError
+from connserver.runtime.process import describe_exit
 
 LOAD_TIMEOUT_S: Final = 30.0
+LOADED: Final = "connserver: the plugins are loaded"
+"""Printed on success, because a plugin can end the process with status 0."""
 
 
 def plugin_problem(config: ClusterConfig) -> str | None:
@@ -33,22 +37,29 @@ def plugin_problem(config: ClusterConfig) -> str | None:
         )
     except subprocess.TimeoutExpired:
         return f"loading the plugins took more than {LOAD_TIMEOUT_S:g} s"
-    if process.returncode == 0:
+    if process.returncode == 0 and LOADED in process.stdout:
         return None
     lines = process.stderr.strip().splitlines()
-    return lines[-1] if lines else f"loading the plugins failed with exit status {process.returncode}"
+    return (
+        lines[-1] if lines else f"loading the plugins ended the process: {describe_exit(process.returncode)}"
+    )
 
 
 def load_as_workers_do(config: ClusterConfig, staging_folder: Path) -> None:
-    """Load each group's plugins into this process, from staged copies. Raises PluginLoadError."""
+    """Load each group's plugins into this process, under `worker_memory_mb`. Raises PluginLoadError."""
     from partition.versions.version_manager import new_version_manager
 
     group_by_plugin_set = {
         tuple(plugin.in_group(group) for plugin in config.plugins): group
         for group in range(config.cluster.partition_groups)
     }
+    system.limit_library_threads()
+    limit, empty = config.limits.worker_memory_mb << 20, system.used_memory()
     for group in group_by_plugin_set.values():
-        new_version_manager(config, staging_folder, group).load(None, {})
+        if limit:  # the plugins of other groups do not count
+            system.set_memory_limit(limit + system.used_memory() - empty)
+        with system.first_oom_victim():
+            new_version_manager(config, staging_folder, group).load(None, {})
 
 
 def summarize(error: PluginLoadError) -> str:
@@ -64,3 +75,4 @@ if __name__ == "__main__":
             load_as_workers_do(from_text(sys.stdin.read()), Path(temporary_folder))
     except PluginLoadError as load_error:
         sys.exit(summarize(load_error))
+    print(LOADED, file=sys.__stdout__)

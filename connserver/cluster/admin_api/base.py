@@ -127,6 +127,7 @@ class Request(AdminRecord, Generic[ResultT], omit_defaults=True):
     """The arguments of a command whose result is a `ResultT`."""
 
     command: ClassVar[Command]
+    __orig_bases__: ClassVar[tuple[object, ...]]
 
     def arguments(self) -> dict[str, Any]:
         """Return the arguments as they are sent."""
@@ -149,7 +150,7 @@ class Request(AdminRecord, Generic[ResultT], omit_defaults=True):
 
     def parse_result(self, result: object) -> ResultT:
         """Convert a result as it was received. Raises ValueError if it does not have the declared type."""
-        (result_type,) = get_args(vars(type(self))["__orig_bases__"][0])
+        (result_type,) = get_args(self.__orig_bases__[0])
         parsed: ResultT = convert(result, result_type)
         return parsed
 

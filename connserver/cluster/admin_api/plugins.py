@@ -144,6 +144,14 @@ class CheckPluginChange(Request[PluginPlan]):
     revision: Revision | None = None
 
 
+class PreloadPluginChange(CheckPluginChange):
+    """Import a checked change into one worker, without making it. Needs `FeatureLevel.CLUSTER_TIME`."""
+
+    command = Command(
+        "replica.plugin.preload", RunsOn.REPLICA_WORKER, mutates=False, timeout_s=CHANGE_TIMEOUT_S
+    )
+
+
 class PluginChanged(PluginPlan, kw_only=True):
     """A change that has committed."""
 

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from connserver.cluster.activity_page import ActivityWriter
-from connserver.cluster.admin_api.plugins import ChangePlugin, CheckPluginChange
+from connserver.cluster.admin_api.plugins import ChangePlugin, CheckPluginChange, PreloadPluginChange
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import AdminReply, AdminRequest, Entry, Image
 from connserver.config import load_cluster
@@ -114,7 +114,9 @@ class Primary:
             memory=self.memory,
         )
         commands.execute(request)
-        return await reply
+        await reply
+        await asyncio.sleep(0)  # unused versions are unloaded in the next iteration
+        return reply.result()
 
     def recover(self, images: list[Image]) -> TestWorld:
         """Start another primary on this log, with the plugins that the log names."""
@@ -195,6 +197,25 @@ def test_a_reload_is_refused_whole_if_a_waiting_input_creates_an_unreadable_obje
     reply = primary.reload(FIRST_VERSION.replace('"trophy"', '"trophy", schema=2'))
     assert "@plugin.migrate('trophy', to=2) is missing; nothing was changed" in reply.error
     assert primary.start_versions(primary.group.store).current.table.plugins == {"hockey": "1.0"}
+
+
+def test_a_preloaded_version_is_imported_once_and_does_not_run(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    primary = Primary(tmp_path)
+    for _ in range(2):
+        assert not primary.reload("print('imported')", PreloadPluginChange.command.name).error
+    assert capsys.readouterr().out.count("imported\n") == 1
+    assert primary.versions.current.table.plugins == {"hockey": "1.0"}
+
+
+@pytest.mark.slow
+def test_a_version_that_takes_the_reserve_of_a_worker_is_refused_and_unloaded(tmp_path: Path) -> None:
+    primary, imported = Primary(tmp_path), tmp_path / "imported"
+    primary.memory = MemoryLimit(256 << 20, lambda: (250 if imported.exists() else 100) << 20, "group 0")
+    reply = primary.reload(f"open({str(imported)!r}, 'w').close()", PreloadPluginChange.command.name)
+    assert "took 150 MiB; the worker can spare 140 MiB" in reply.error
+    assert len(list(tmp_path.glob("n1/plugins/0/hockey/*"))) == 1
 
 
 def test_the_dry_run_reports_a_field_whose_values_do_not_fit(tmp_path: Path) -> None:

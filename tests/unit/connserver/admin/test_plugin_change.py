@@ -10,14 +10,16 @@ from msgspec.structs import replace
 
 from connserver.admin.plugins.change import Change, parse_groups, roll_out
 from connserver.admin.plugins.folders import describe_pending_reloads, pack_folder, plan_reload
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.plugin.invisible_fields import InvisibleField
-from tests.support.plugin_cluster import CHECK, LIST, SWITCH, PluginCluster
+from tests.support.plugin_cluster import CHECK, LIST, PRELOAD, SWITCH, PluginCluster
 from tests.support.plugin_folders import plugin_folder
 
 BOTH_GROUPS = (0, 1)
 DETACH = Change(action="detach", name="toys")
+ROLLBACK = Change(action="rollback", name="toys")
 
 
 def test_every_node_and_group_checks_a_change_before_the_first_switches() -> None:
@@ -59,6 +61,56 @@ def test_routes_are_reported_as_unreachable_if_only_some_groups_get_the_plugin()
     assert roll_out(PluginCluster(), attach, [1]).unreachable_routes == ["POST /ring"]
     assert roll_out(PluginCluster(), attach, BOTH_GROUPS).unreachable_routes == []
     assert roll_out(PluginCluster(toys="d"), DETACH, [1]).unreachable_routes == []
+
+
+def preloads(cluster: PluginCluster) -> list[str]:
+    return [f"{node}-{group}" for command, group, node in cluster.requests if command == PRELOAD]
+
+
+def test_every_live_worker_imports_a_version_before_the_first_switch_and_backups_first() -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.dead_nodes = {"n3"}
+    roll_out(cluster, ROLLBACK, BOTH_GROUPS)
+    assert preloads(cluster) == ["n2-0", "n1-0", "n1-1", "n2-1"]
+    assert [command for command, _, _ in cluster.requests[-2:]] == [SWITCH, SWITCH]
+
+
+def test_nothing_is_preloaded_by_a_dry_run_or_during_an_upgrade() -> None:
+    cluster = PluginCluster(toys="d")
+    roll_out(cluster, ROLLBACK, BOTH_GROUPS, dry_run=True)
+    cluster.level = FeatureLevel.INPUTS
+    roll_out(cluster, ROLLBACK, BOTH_GROUPS)
+    assert not preloads(cluster)
+
+
+@pytest.mark.parametrize(("fatal", "node"), [(PRELOAD, "n2"), (SWITCH, "n1")])
+def test_a_version_that_ends_a_worker_is_not_sent_again(fatal: str, node: str) -> None:
+    cluster = PluginCluster(toys="d")
+
+    def crash(command: str, arguments: dict[str, Any]) -> None:
+        if command == fatal:
+            cluster.set_worker(0, node, pid=8, last_end="killed by SIGSEGV")
+            cluster.grant += 1
+            raise OutcomeUnknown("the worker exited before it answered")
+
+    cluster.on_request = crash
+    with pytest.raises(ClusterError, match=f"w-{node}-0 ended .*SIGSEGV.* is back on the stored version"):
+        roll_out(cluster, ROLLBACK, BOTH_GROUPS)
+    assert [request for request in cluster.requests if request[0] == fatal] == cluster.requests[-1:]
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"), [({"state": "backoff"}, "is not ready"), ({"pid": 8}, "was restarted just after")]
+)
+def test_no_second_worker_is_risked_after_one_went_down(
+    monkeypatch: pytest.MonkeyPatch, fields: dict[str, object], reason: str
+) -> None:
+    monkeypatch.setattr("connserver.admin.plugins.change.FAILOVER_TIMEOUT_S", 0)
+    cluster = PluginCluster(toys="d")
+    cluster.on_request = lambda command, _: command == PRELOAD and cluster.set_worker(0, "n2", **fields)
+    with pytest.raises(ClusterError, match=f"w-n2-0 {reason}.*nothing was changed"):
+        roll_out(cluster, ROLLBACK, BOTH_GROUPS)
+    assert preloads(cluster) == ["n2-0"]
 
 
 def test_dead_nodes_are_ignored() -> None:

@@ -6,6 +6,7 @@ import re
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -50,6 +51,7 @@ class World:
 
     def __init__(self, config: ClusterConfig, node: Path) -> None:
         self.config, self.node = config, node
+        self.spare: int | None = None
         self.store = Store()
         self.system_objects = SystemObjects(self.store, TurnBuilder())
         self.manager = self.started()
@@ -65,7 +67,7 @@ class World:
         if folder is not None:
             more |= {"code": pack(folder).data, "folder": str(folder)}
         order = parse_change({"action": action, "name": name, **more})
-        plan = self.manager.plan(order, self.manager.plan_input(self.store))
+        plan = self.manager.plan(order, self.manager.plan_input(self.store), self.spare)
         return to_document(
             self.manager.switch(plan, self.manager.prepare(plan), self.store, self.system_objects)
         )
@@ -180,6 +182,27 @@ def test_a_plugin_that_hangs_while_it_is_loaded_is_refused(
     monkeypatch.setattr("partition.versions.dry_load.PLUGIN_CHECK_S", 1.0)
     bad = plugin_folder(tmp_path / "bad", "bad", "import time\ntime.sleep(60)")
     assert "not loaded within 1 s" in world.refused("attach", folder=bad)
+
+
+@pytest.mark.slow
+def test_only_what_a_version_adds_must_fit_into_the_spare_memory(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    large = "DATA = bytes(40 << 20)\n"
+    (tmp_path / "large_library.py").write_text(large)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    world.change("attach", folder=plugin_folder(tmp_path / "data", "data", large))
+    world.change("reload", "pets", plugin_folder(tmp_path / "pets", "pets", "import large_library"))
+    world.spare = 20 << 20
+    world.change("reload", "pets", plugin_folder(tmp_path / "pets", "pets", "import large_library", "2.0"))
+    refusal = world.refused("reload", "pets", plugin_folder(tmp_path / "pets", "pets", large))
+    assert "MemoryError" in refusal and "can spare 20 MiB" in refusal
+
+
+def test_a_promotion_does_not_wait_for_the_import_of_a_new_version(world: World) -> None:
+    with ThreadPoolExecutor(1) as pool, world.manager._lock:
+        pool.submit(world.manager.load_from, world.store).result(timeout=30)
 
 
 def stored(world: World, schema: int, **fields: Any) -> None:
