@@ -73,11 +73,9 @@ def _host() -> Open:
 
 
 def _read(path: Path) -> bytes:
-    with path.open("rb") as file:
-        data = file.read(NATIVE_LIBRARY_BYTES + 1)
-    if len(data) > NATIVE_LIBRARY_BYTES:
+    if path.stat().st_size > NATIVE_LIBRARY_BYTES:
         raise ValueError(f"the library is larger than {NATIVE_LIBRARY_BYTES} bytes")
-    return data
+    return path.read_bytes()
 
 
 def _refuse_collisions(elf: Elf, title: str, folder: Path) -> None:
