@@ -270,7 +270,7 @@ PLUGIN_PART_BYTES = 768 << 10
 PLUGIN_CODE_SLOTS = 4_096
 """Objects in which a group stores the code of its plugins: enough for 1,000 versions of the largest size."""
 PLUGIN_CHECK_S = 12.0
-"""How long a plugin may take to load in a separate process before it is attached."""
+"""How long a new version of a plugin may take to load, during its validation and in each worker."""
 PLUGIN_CHECK_MEMORY_BYTES = 2 << 30
 """Memory limit of the process that checks a plugin, so that loading it cannot starve the group."""
 PLUGIN_SAMPLE_OBJECTS = 64

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import http.client
-import json
 import shutil
 from collections.abc import Iterator
 from getpass import getuser
 from pathlib import Path
-from typing import Any
-from urllib.parse import urlsplit
 
 import pytest
 
 from tests.support.admin_api import check_declarations
 from tests.support.cluster import PATIENT, ROOT, Cluster, new_cluster, wait_for
+from tests.support.console_page import Page
 from tests.support.voices import login
 
 pytestmark = pytest.mark.integration
@@ -26,39 +23,6 @@ def running() -> Iterator[Cluster]:
         started.up()
         yield started
         assert started.down() == 0
-
-
-class Page:
-    """Calls operations like the page in the browser."""
-
-    def __init__(self, cluster: Cluster, *arguments: str) -> None:
-        address = urlsplit(cluster.ask("console", *arguments)["address"])
-        self.host, self.headers = address.netloc, {"Content-Type": "application/json"}
-        self.headers["Origin"] = f"http://{self.host}"
-        login = self.call("login", token=address.fragment.removeprefix("token="))
-        self.headers["Authorization"] = f"Bearer {login['pass']}"
-
-    def ask(self, name: str, /, **given: Any) -> tuple[int, Any]:
-        connection = http.client.HTTPConnection(self.host, timeout=90)
-        connection.request("POST", f"/api/{name}", json.dumps(given), self.headers)
-        response = connection.getresponse()
-        answer = json.loads(response.read())
-        connection.close()
-        return response.status, answer
-
-    def call(self, name: str, /, **given: Any) -> Any:
-        status, answer = self.ask(name, **given)
-        assert status == 200, answer
-        return answer["result"]
-
-    def finished(self, job: int) -> Any:
-        """The job, once it has ended."""
-
-        def look() -> Any:
-            row = next(row for row in self.call("live")["jobs"] if row["id"] == job)
-            return row if row["state"] != "running" else None
-
-        return wait_for(f"the end of job {job}", look, 60)
 
 
 @pytest.fixture(scope="module")

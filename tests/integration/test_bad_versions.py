@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from connserver.admin.plugins.change import running_plugins
-from tests.console.test_running import Page
 from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
+from tests.support.console_page import Page
 from tests.support.native import KEPT_APART, library
 from tests.support.plugin_folders import in_workers, plugin_folder
 from tests.support.voices import login
@@ -90,7 +90,6 @@ def refused(cluster: Cluster, *arguments: str) -> tuple[str, list[str]]:
     with refusal(cluster) as ended:
         done = cluster.cli("plugin", *arguments)
         assert done.returncode == 1, done.stdout
-    print(done.stderr)
     return " ".join(done.stderr.split()), ended
 
 
