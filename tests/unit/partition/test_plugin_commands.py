@@ -136,7 +136,7 @@ class Primary:
             config=load_cluster(self.folder / "cluster.toml"),
             group=0,
             plugins=self.start_versions(store),
-            clock=lambda: self.world.now,
+            clock=Mock(return_value=self.world.now, world_offset=0.0),
             note=ActivityWriter(self.folder / "w-0.running"),
             memory=None,
             archive=None,
