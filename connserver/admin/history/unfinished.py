@@ -12,7 +12,7 @@ from connserver.protocol.records import record_reader
 from connserver.storage.outbox_state import CURSOR, OUTBOX_MESSAGE
 from partition.callbacks.effects import Caller
 from partition.group.messaging.calls import Continuation
-from partition.group.messaging.operations import Return, read_operation
+from partition.group.messaging.operations import CallEntity, Return, read_operation
 from partition.objects.store import Store
 from partition.regrouping import calls_in_flight
 
@@ -31,6 +31,8 @@ def unfinished_actions(history: HistoryReader, parked: Iterable[int]) -> set[UUI
         operation = read_operation(body)
         if isinstance(operation, Return):
             callers.append(_caller_of(history, operation.continuation))
+        elif isinstance(operation, CallEntity):
+            callers.append(operation.call.caller)
         else:
             callers.append(getattr(operation, "caller", None))
     return {UUID(bytes=caller.action) for caller in callers if caller is not None and caller.action}
