@@ -48,13 +48,12 @@ DETECT_LOST_CLIENTS: Final = (
     "SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3;"
     "SET tcp_user_timeout = 25000"
 )
-"""Makes the server end the session of an unreachable client within 30 s, which releases its locks."""
+"""Makes the server end the session of an unreachable client within 30 s, which releases its locks. Behind a
+connection pooler, the server's client is the pooler; see `Bounds.idle_ms`."""
 OVERRIDE_DEFAULTS: Final = (
-    "SET datestyle = ISO; SET intervalstyle = postgres; SET bytea_output = hex; SET extra_float_digits = 1;"
-    "SET idle_session_timeout = 0"
+    "SET datestyle = ISO; SET intervalstyle = postgres; SET bytea_output = hex; SET extra_float_digits = 1"
 )
-"""Undoes settings of the server, database or role that would make values unreadable or inexact, or end the
-idle sessions that hold the cluster's locks."""
+"""Undoes settings of the server, database or role that would make values unreadable or inexact."""
 PREFER_OWN_SCHEMA: Final = (
     "SELECT set_config('search_path', relnamespace::regnamespace || ', ' || current_setting('search_path'), "
     "false) FROM pg_class WHERE oid = to_regclass('connserver_schema') "
@@ -71,6 +70,9 @@ class Bounds(Struct, frozen=True):
     lock_ms: int = 3_000
     idle_in_transaction_ms: int = 5_000
     transaction_ms: int = 60_000
+    idle_ms: int = 0
+    """The longest time between two transactions, or 0 for no limit. A session that keeps a lock between them
+    needs one, because a connection pooler can take hours to notice that a client has lost power."""
 
     def settings(self) -> str:
         """The statements that set the limits, overriding defaults of the role and the database.
@@ -83,6 +85,7 @@ class Bounds(Struct, frozen=True):
             " WHERE current_setting('synchronous_commit') = 'off';"
             f"SET statement_timeout = {self.statement_ms}; SET lock_timeout = {self.lock_ms};"
             f"SET idle_in_transaction_session_timeout = {self.idle_in_transaction_ms};"
+            f"SET idle_session_timeout = {self.idle_ms};"
             f"SELECT set_config('transaction_timeout', '{self.transaction_ms}', false)"
             " WHERE current_setting('transaction_timeout', true) IS NOT NULL"
         )

@@ -10,7 +10,7 @@ or a restore.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 
@@ -19,20 +19,28 @@ from psycopg.sql import SQL, Composable, Identifier, Literal
 
 from connserver import telemetry
 from connserver.cluster.messages import Image
-from connserver.protocol.ids import format_oid, from_bigint
+from connserver.protocol.ids import format_oid, from_bigint, to_bigint
 from connserver.storage.connection import BoundedConnection, Bounds
 from connserver.storage.outbox_state import CURSOR, OUTBOX_MESSAGE
 from connserver.storage.ranges import stored_groups
 from connserver.storage.view_schemas import IN_FLIGHT_VIEW, SNAPSHOT_VIEW, ViewSchemas
 from partition.sql_views.definitions import OBJECT_COLUMNS, View
-from partition.sql_views.in_flight import calls_in_flight
+from partition.sql_views.in_flight import calls_in, entities_in, operations_in_flight
 
 log = telemetry.get_logger(__name__)
 
 BOUNDS: Final = Bounds(
-    statement_ms=600_000, lock_ms=45_000, idle_in_transaction_ms=120_000, transaction_ms=86_400_000
+    statement_ms=600_000,
+    lock_ms=45_000,
+    idle_in_transaction_ms=120_000,
+    transaction_ms=86_400_000,
+    idle_ms=45_000,
 )
-"""Long, because the first refresh decodes every object. Replacing a view outwaits a console's query."""
+"""Long, because the first refresh decodes every object. Replacing a view outwaits a console's query.
+`idle_ms` exceeds the longest pause between two refreshes."""
+IN_TRANSIT: Final = "0"
+"""The version of an entity that was decoded from a handover. No archived row has it, so the next refresh
+replaces the row, even if an earlier release performs it."""
 BATCH_ROWS: Final = 5_000
 BATCH_BYTES: Final = 8 << 20
 
@@ -123,14 +131,14 @@ class Refresher:
         self.as_of: datetime | None = None
         """The time of the snapshot that this session has last written."""
 
-    def refresh(self) -> None:
-        """Make the views show the archive's snapshot, unless they do already or it has none."""
+    def refresh(self) -> bool:
+        """Make the views show the archive's snapshot, unless they do. Returns whether it has one."""
         connection = self._connection
         with connection.transaction():
             connection.execute(BEGIN)
             as_of = snapshot_time(connection)
             if as_of is None or as_of == self.as_of:
-                return
+                return as_of is not None
             views = self._read_views(connection)
             tables, view_names = self._relations(self._schemas.tables), self._relations(self._schemas.views)
             for view in views:
@@ -139,14 +147,15 @@ class Refresher:
             self._write_differences(views)
             if not view_names >= {SNAPSHOT_VIEW, IN_FLIGHT_VIEW}:
                 self._create_snapshot_views()
+            self._write_in_flight(views)
             # Views change last, because their locks block readers until the commit.
             self._switch_views(
                 [view for view in views if view.table not in tables or view.name not in view_names],
                 tables - {"snapshot", "in_flight", *(view.table for view in views)},
             )
-            self._write_in_flight()
             self._write_snapshot(as_of, views)
         self.as_of = as_of
+        return True
 
     def _relations(self, schema: str) -> set[str]:
         return {name for (name,) in self._connection.execute(READ_RELATIONS, (schema,))}
@@ -259,32 +268,47 @@ class Refresher:
                 yield batch
 
     def _write_rows(self, view: View, differences: Sequence[Difference]) -> None:
-        connection, table = self._connection, self._table(view.table)
-        if outdated := [each.id for each in differences if each.has_row]:
-            connection.execute(SQL("DELETE FROM {} WHERE id = ANY(%b::bigint[])").format(table), (outdated,))
+        self._delete(view, [each.id for each in differences if each.has_row])
         ids = [each.id for each in differences if each.size is not None]
-        archived = connection.execute(READ_OBJECTS, (ids,), binary=True).fetchall()
+        archived = self._connection.execute(READ_OBJECTS, (ids,), binary=True).fetchall()
+        self._insert(view, ((Image(from_bigint(oid), *rest), version) for oid, version, *rest in archived))
+
+    def _delete(self, view: View, ids: list[int]) -> None:
+        if ids:
+            statement = SQL("DELETE FROM {} WHERE id = ANY(%b::bigint[])").format(self._table(view.table))
+            self._connection.execute(statement, (ids,))
+
+    def _insert(self, view: View, objects: Iterable[tuple[Image, str]]) -> None:
+        """Decode objects, each given with its version, into a view's table."""
         unreadable = []
-        with connection.cursor().copy(SQL("COPY {} FROM STDIN").format(table)) as copy:
-            for number, version, kind, schema, data in archived:
-                row = view.row(Image(from_bigint(number), kind, schema, data))
-                copy.write_row((number, version, row.is_unreadable, row.named, *row.cells))
+        with self._connection.cursor().copy(
+            SQL("COPY {} FROM STDIN").format(self._table(view.table))
+        ) as copy:
+            for image, version in objects:
+                row = view.row(image)
+                copy.write_row((to_bigint(image.oid), version, row.is_unreadable, row.named, *row.cells))
                 if row.is_unreadable:
-                    unreadable.append(from_bigint(number))
+                    unreadable.append(image.oid)
         if unreadable:
             log.warning(
                 "sql.unreadable", view=view.name, objects=len(unreadable), oid=format_oid(unreadable[0])
             )
 
-    def _write_in_flight(self) -> None:
+    def _write_in_flight(self, views: Sequence[View]) -> None:
         connection, table = self._connection, self._table("in_flight")
         rows = connection.execute(READ_OUTBOXES, ([OUTBOX_MESSAGE, CURSOR],), binary=True)
         images = [Image(from_bigint(oid), *rest) for oid, *rest in rows]
-        calls = list(calls_in_flight(images, stored_groups(connection)))
+        operations = list(operations_in_flight(images, stored_groups(connection)))
         connection.execute(SQL("DELETE FROM {}").format(table))
         with connection.cursor().copy(SQL("COPY {} FROM STDIN").format(table)) as copy:
-            for call in calls:
+            for call in calls_in(operations):
                 copy.write_row(call)
+        entities = entities_in(operations)
+        for view in views:
+            if shown := [image for image in entities if image.kind in view.stored_kinds]:
+                # If `recover` has rolled back only an entity's home, that has a body with the same ID.
+                self._delete(view, [to_bigint(image.oid) for image in shown])
+                self._insert(view, ((image, IN_TRANSIT) for image in shown))
 
     def _write_snapshot(self, as_of: datetime, views: Sequence[View]) -> None:
         counts: list[Composable] = [Literal(0)]

@@ -293,7 +293,7 @@ def test_the_settings_of_a_database_do_not_disturb(postgres: str, tmp_path: Path
         archive.store(ANN, "player", {"speed": 0.1 + 0.2, "avatar": b"a"})
         archive.refresh()
         assert archive.rows("select speed, avatar from player") == [[0.1 + 0.2, "\\x61"]]
-        assert connection.execute("SHOW idle_session_timeout").fetchone() == ("0",)
+        assert connection.execute("SHOW idle_session_timeout").fetchone() == ("45s",)
 
 
 def test_the_command_reads_and_writes_unicode(archive: Archive, monkeypatch: pytest.MonkeyPatch) -> None:
