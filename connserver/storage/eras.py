@@ -14,7 +14,9 @@ from connserver.errors import StorageError
 from connserver.storage.connection import BoundedConnection, Bounds, connect, describe_dsn, storage_errors
 from connserver.storage.ownership import ArchiveAccess, Owner, read_owner
 
-BOUNDS: Final = Bounds(statement_ms=3_000, lock_ms=2_000, idle_in_transaction_ms=3_000, transaction_ms=5_000)
+BOUNDS: Final = Bounds(
+    statement_ms=3_000, lock_ms=2_000, idle_in_transaction_ms=3_000, transaction_ms=5_000, idle_ms=60_000
+)
 """Short, because an operator is waiting; a failed attempt is retried."""
 
 

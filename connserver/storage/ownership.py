@@ -31,7 +31,7 @@ WATCH_S: Final = 8.0
 within this time.
 """
 POLL_INTERVAL_S: Final = 0.25
-TAKEOVER_BOUNDS: Final = Bounds(statement_ms=120_000, lock_ms=10_000, transaction_ms=600_000)
+TAKEOVER_BOUNDS: Final = Bounds(statement_ms=120_000, lock_ms=10_000, transaction_ms=600_000, idle_ms=60_000)
 """Long, because a single statement deletes all objects of a group."""
 
 CLAIM: Final = (
@@ -101,8 +101,7 @@ class ArchiveAccess(Struct):
     def _enter(self, connection: BoundedConnection) -> None:
         # A connection pooler may hand over a session that still holds an earlier client's locks.
         connection.execute("SELECT pg_advisory_unlock_all()")
-        with suppress(psycopg.errors.InsufficientPrivilege):  # an administrator can revoke the function
-            connection.execute(END_STALLED, (f"connserver {self.cluster_id} ", STALLED_S))
+        end_stalled(connection, f"{self.cluster_id} ", STALLED_S)
         connection.execute("SELECT pg_advisory_lock_shared(%s)", (_lock_key(self.cluster_id),))
         owner = connection.execute("SELECT id FROM cluster").fetchone()
         if owner == (None,):
@@ -110,6 +109,12 @@ class ArchiveAccess(Struct):
             owner = connection.execute("SELECT id FROM cluster").fetchone()
         if owner != (self.cluster_id,):
             raise ForeignArchive(_refusal_message(read_owner(connection, self.dsn, self.cluster_id)))
+
+
+def end_stalled(connection: BoundedConnection, name: str, after_s: float) -> None:
+    """End the sessions whose names begin with `name`, if a statement has waited this long for its client."""
+    with suppress(psycopg.errors.InsufficientPrivilege):  # an administrator can revoke the function
+        connection.execute(END_STALLED, (f"connserver {name}", after_s))
 
 
 def read_owner(connection: BoundedConnection, dsn: str, caller_id: str) -> Owner:

@@ -146,7 +146,7 @@ class ViewSchemas(Struct, frozen=True):
 
 def remove_views(dsn: str) -> bool:
     """Drop the views, if there are any. Returns False while a process still maintains them."""
-    with connect(dsn, "sql removal", Bounds()) as connection, storage_errors(dsn):
+    with connect(dsn, "sql removal", Bounds(idle_ms=45_000)) as connection, storage_errors(dsn):
         schemas = ViewSchemas.of(connection)
         if not schemas.existing(connection):
             return True

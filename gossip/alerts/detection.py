@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
+from connserver.cluster.sql_states import CURRENT, FAILING
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from gossip.alerts.registry import AFTER_S, Alert, AlertName
 from gossip.membership.cluster_state import LIVING, ClusterState
@@ -30,6 +31,7 @@ def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[
     alerts += [*_memory(cluster), *_damaged_objects(cluster), *_behind(cluster)]
     if cluster.is_isolated:
         return [_isolation(cluster), *alerts]
+    alerts += _sql_views(cluster)
     alerts += _cuts(cluster, routes)
     for entry in routes:
         if entry.state == UNAVAILABLE:
@@ -130,6 +132,18 @@ def _processes(cluster: ClusterState) -> Iterable[Alert]:
         elif row.role == "supervisor" and row.reason:
             text = f"Node {row.node} is losing log lines: {row.reason}."
             yield Alert("log-lines-lost", f"node:{row.node}", text)
+
+
+def _sql_views(cluster: ClusterState) -> Iterable[Alert]:
+    """Views that none of the running `sql` processes keeps up to date."""
+    states = [row.endpoint for row in cluster.processes if row.role == "sql" and row.state == "ready"]
+    if states and not any(state.startswith(CURRENT) for state in states):
+        errors = (state.removeprefix(FAILING) for state in states if state.startswith(FAILING))
+        text = (
+            f"The SQL views are stale: {next(errors, 'no refresh has finished for a minute')}. See the sql "
+            "processes in `cs-cluster status`, and `cs-cluster logs --process sql`."
+        )
+        yield Alert("sql-stale", "sql", text)
 
 
 def _workers(cluster: ClusterState) -> Iterable[tuple[str, WorkerRecord]]:

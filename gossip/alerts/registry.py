@@ -59,6 +59,7 @@ WarningAlertName = Literal[
     "plugin-quarantined",
     "storage-lagging",
     "storage-behind",
+    "sql-stale",
     "clients-refused",
 ]
 AlertName = CriticalAlertName | WarningAlertName
@@ -80,6 +81,7 @@ AFTER_S: Final[dict[AlertName, float]] = {
     "operation-blocked": 30.0,
     "storage-lagging": 3.0,  # the archiver of a former primary notices the next one before its worker does
     "group-moving": 300.0,
+    "sql-stale": 60.0,  # another machine takes over within 50 s
 }
 """How long a cause must last before it raises an alert, so that a graceful restart does not. The default is
 0."""

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from math import inf
 
 import psycopg
+from msgspec.structs import replace
 
 from connserver.cluster.messages import Cause, Image
 from connserver.errors import StorageError
@@ -34,6 +35,8 @@ from partition.archive.outcomes import (
     Write,
 )
 
+LOST_S = 60.0
+"""PostgreSQL ends a session whose next statement is this late, so that its lock does not block a takeover."""
 CHECK_S = 2.0
 """The interval at which an idle session is checked. The session's lock shows other clusters that this one is
 running, and the check also reads the current round.
@@ -238,7 +241,8 @@ class Archiver:
 
     def _open(self) -> None:
         self._disconnect()
-        connection = self._access.connect(f"archive of group {self._group}", sql.WRITE_BOUNDS)
+        bounds = replace(sql.WRITE_BOUNDS, idle_ms=round(1000 * (self._interval_s + LOST_S)))
+        connection = self._access.connect(f"archive of group {self._group}", bounds)
         with self._changed:
             connection.give_up_at = self._give_up_at
             self._connection = connection

@@ -39,7 +39,9 @@ from partition.objects.patches import make_patch
 
 log = telemetry.get_logger(__name__)
 
-BOUNDS: Final = Bounds(statement_ms=120_000, idle_in_transaction_ms=60_000, transaction_ms=300_000)
+BOUNDS: Final = Bounds(
+    statement_ms=120_000, idle_in_transaction_ms=60_000, transaction_ms=300_000, idle_ms=300_000
+)
 LOCK: Final = 0x6373_7075_7267_65
 """The advisory lock that lets one purge run at a time, because two could rewrite the same rows."""
 SCAN_PAGES: Final = 2_000

@@ -118,7 +118,9 @@ WHOLE_BOUNDS: Final = Bounds(
 )
 """For statements that read or write millions of rows."""
 ID_BATCH_ROWS: Final = 10_000
-SNAPSHOT_BOUNDS: Final = Bounds(statement_ms=60_000, idle_in_transaction_ms=60_000, transaction_ms=600_000)
+SNAPSHOT_BOUNDS: Final = Bounds(
+    statement_ms=60_000, idle_in_transaction_ms=60_000, transaction_ms=600_000, idle_ms=60_000
+)
 """For loading a group: between two batches the worker builds the objects."""
 
 

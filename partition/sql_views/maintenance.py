@@ -8,15 +8,17 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from connserver import telemetry
+from connserver.cluster.sql_states import CURRENT, FAILING
 from connserver.errors import PluginLoadError, StorageError
 from connserver.storage.connection import BoundedConnection, connect, storage_errors
-from connserver.storage.ownership import is_owned_by
+from connserver.storage.ownership import end_stalled, is_owned_by
 from connserver.storage.view_schemas import ViewSchemas
 from partition.sql_views.declared_kinds import DeclaredKinds
 from partition.sql_views.refresh import BOUNDS, Refresher
 
 log = telemetry.get_logger(__name__)
 
+SESSION: Final = "sql views"
 MIN_PAUSE_S: Final = 1.0
 MAX_PAUSE_S: Final = 30.0
 PAUSE_RATIO: Final = 9.0
@@ -39,11 +41,11 @@ class ViewMaintainer:
         """Maintain the views until the process exits. Failures are reported and retried."""
         while True:
             try:
-                with connect(self._dsn, "sql views", BOUNDS) as connection, storage_errors(self._dsn):
+                with connect(self._dsn, SESSION, BOUNDS) as connection, storage_errors(self._dsn):
                     self._maintain(connection)
             except (StorageError, PluginLoadError) as error:
                 log.warning("sql.delayed", reason=str(error))
-                self._on_state(f"not updating: {error}")
+                self._on_state(f"{FAILING}{error}")
             time.sleep(RETRY_S)
 
     def _maintain(self, connection: BoundedConnection) -> None:
@@ -54,6 +56,8 @@ class ViewMaintainer:
         schemas = ViewSchemas.of(connection)
         while not schemas.try_lock(connection):
             self._on_state("standby")
+            # No timeout ends the session of a machine that lost power during a COPY through a pooler.
+            end_stalled(connection, SESSION, BOUNDS.idle_in_transaction_ms / 1000)
             time.sleep(RETRY_S)
         schemas.create_reader(connection)
         refresher = Refresher(connection, schemas, self._kinds.views, self._on_progress)
@@ -61,8 +65,7 @@ class ViewMaintainer:
             started = time.monotonic()
             schemas.create(connection)
             schemas.grant_access(connection)  # an administrator can create the role at any time
-            refresher.refresh()
-            self._on_state(f"schema {schemas.views}" if refresher.as_of else "waiting for the archive")
+            self._on_state(CURRENT + schemas.views if refresher.refresh() else "waiting for the archive")
             time.sleep(min(max(PAUSE_RATIO * (time.monotonic() - started), MIN_PAUSE_S), MAX_PAUSE_S))
 
     def _on_progress(self, objects: int) -> None:

@@ -19,7 +19,7 @@ REPLY_TIMEOUT_S: Final = 2.0
 REPORT_DELAY_S: Final = 3.0
 """What a node is waiting for is reported once it has been unchanged for this long."""
 NO_ANSWER: Final = "no gossip process of this host answers"
-WAITING_ALERTS: Final = ("settings-differ", "settings-wait", "operation-blocked")
+WAITING_ALERTS: Final = ("settings-differ", "settings-wait", "operation-blocked", "sql-stale")
 """Alerts about work that may itself be waiting for the restarted node."""
 
 

@@ -14,10 +14,13 @@ from typing import Final
 
 from connserver import telemetry
 from connserver.admin.host.stored_state import stored_cluster_id
+from connserver.cluster.sql_states import FAILING
 from connserver.runtime.process import STATUS_REASON_CHARS, Lifeline, ProcessOptions, run_spawned
 
 NICENESS: Final = 10
 """Workers and gateways get the CPU first."""
+STALLED_S: Final = 90.0
+"""A maintainer that reports nothing for this long is stuck, for example in a plugin's migration."""
 
 log = telemetry.get_logger(__name__)
 
@@ -29,8 +32,17 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
     exit_status: asyncio.Queue[int] = asyncio.Queue()
     lifeline = Lifeline(loop, options, lambda reason: exit_status.put_nowait(0))
 
+    report_stall = partial(lifeline.ready, f"{FAILING}a refresh has made no progress for {STALLED_S:g} s")
+    watchdog = loop.call_later(STALLED_S, report_stall)
+
+    def show(state: str) -> None:
+        nonlocal watchdog
+        watchdog.cancel()
+        watchdog = loop.call_later(STALLED_S, report_stall)
+        lifeline.ready(state[:STATUS_REASON_CHARS])
+
     def report(state: str) -> None:
-        loop.call_soon_threadsafe(lifeline.ready, state[:STATUS_REASON_CHARS])
+        loop.call_soon_threadsafe(show, state)
 
     def maintain() -> None:
         folder = options.locations.node_dir(options.node) / "plugins" / "sql"

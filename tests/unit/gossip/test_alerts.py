@@ -157,3 +157,18 @@ def test_low_memory_is_detected_before_the_oom_killer_acts(tmp_path: Path) -> No
     assert "the container is free" in shortages.low_memory(tmp_path)
     (tmp_path / "memory.max").write_text("max")
     assert shortages.low_memory(tmp_path) == ""
+
+
+def test_sql_views_that_no_process_refreshes_are_stale(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(AFTER_S, "sql-stale", 0.0)
+
+    def report(*states: str) -> list[tuple[str, str]]:
+        for name, state in zip(mesh.names, states, strict=False):
+            row = ProcessRecord(name, "sql", "sql", 7, "ready", 0, state, "")
+            mesh.local(name, b"supervisor:1", ProcessTable(name, [row], {}))
+        mesh.run(0.6)
+        return names(mesh)
+
+    assert report("standby", "standby") == [("sql-stale", "sql")]
+    assert report("standby", "not updating: the disk is full") and "the disk is full" in mesh.alerts("n1")[0]
+    assert report("not updating: no route", "schema world") == []
