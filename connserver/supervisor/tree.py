@@ -12,6 +12,7 @@
   its group, so the retries become rare.
 * Stopping goes by rank, gateways first: SIGTERM, then SIGKILL after a grace period. A stop at once kills
   processes that have nothing to save.
+* A restart of several processes also stops gateways first, because they need the others to drain.
 
     PENDING ──needs met──▶ STARTING ──────▶ READY
        ▲                      │ crash         │ crash     stop or restart of STARTING, READY
@@ -55,6 +56,8 @@ from connserver.supervisor.events import (
 from connserver.supervisor.plan import FORK_SERVER, STOP_RANKS, STORAGE, WORKER, ProcessSpec
 from connserver.util.backoff import Backoff
 
+DRAIN_LEAD_S = 1.0
+"""How long a restart keeps the other processes running for gateways that are draining."""
 CRASH_LIMIT = 5
 """Crashes within CRASH_WINDOW_S after which a process has failed."""
 CRASH_WINDOW_S = 60.0
@@ -112,6 +115,8 @@ class _Process(Struct):
     """Whether it has reported, since its start, that it is waiting for something."""
     due: float | None = None
     """BACKOFF, FAILED: when to start again; STOPPING: when to kill."""
+    awaits_drain: bool = False
+    """STOPPING: it gets its SIGTERM once the gateways have exited, or else at `due`."""
     crashes: list[float] = field(default_factory=list)
     quick_restarts: list[float] = field(default_factory=list)
     """Times of the restarts that it has requested within the last CRASH_WINDOW_S."""
@@ -168,6 +173,7 @@ class ProcessTree:
                 self._on_process_event(self._processes[name], event, now)
             case _:
                 assert_never(event)
+        self._terminate_after_drain(now)
         self._kill_overdue(now)
         if self._stopping:
             self._stop_next_rank(now)
@@ -344,7 +350,7 @@ class ProcessTree:
     def _restart(self, process: _Process, now: float) -> None:
         match process.state:
             case ProcessState.STARTING | ProcessState.READY:
-                self._terminate(process, now)
+                self._terminate(process, now, awaits_drain=process.spec.role != "gateway")
             case ProcessState.BACKOFF | ProcessState.FAILED:
                 process.crashes.clear()
                 process.quick_restarts.clear()
@@ -415,6 +421,13 @@ class ProcessTree:
             if at_once and process.pid and process.due is not None:
                 self._kill(process)
 
+    def _terminate_after_drain(self, now: float) -> None:
+        stopping = [each for each in self._processes.values() if each.state is ProcessState.STOPPING]
+        is_draining = any(process.spec.role == "gateway" for process in stopping)
+        for process in stopping:
+            if process.awaits_drain and process.due is not None and (not is_draining or process.due <= now):
+                self._terminate(process, now)
+
     def _kill_overdue(self, now: float) -> None:
         for process in self._processes.values():
             if process.state is ProcessState.STOPPING and process.due is not None and process.due <= now:
@@ -426,12 +439,13 @@ class ProcessTree:
             self._effects.append(Signal(process.spec.name, process.pid, hard=True))
             self._effects.append(LogNote("process.killed", process.spec.name, "did not stop in time"))
 
-    def _terminate(self, process: _Process, now: float) -> None:
-        process.due = now + STOP_GRACE_S
+    def _terminate(self, process: _Process, now: float, *, awaits_drain: bool = False) -> None:
+        process.awaits_drain = awaits_drain
+        process.due = now + (DRAIN_LEAD_S if awaits_drain else STOP_GRACE_S)
         process.endpoint = ""
         process.reason, process.reason_code = "stopping", ""
         self._set_state(process, ProcessState.STOPPING)
-        if process.pid:
+        if process.pid and not awaits_drain:
             self._effects.append(Signal(process.spec.name, process.pid, hard=False))
 
     def _clear(self, process: _Process) -> None:

@@ -43,7 +43,9 @@ def open_to_network(
     if reason := why_taken(Endpoint(host, first.gossip_port)):
         raise ClusterError(f"{first.name} cannot listen on {Endpoint(host, first.gossip_port)}: {reason}")
     effects = [
-        f"{first.name} restarts to listen on {host}. Players wait for a few seconds, and stay logged in."
+        f"{first.name} restarts to listen on {host}, and again when the second and the third machine join. "
+        "Players stay logged in, and wait each time until it has loaded the game data: about a second in a "
+        "small game."
     ]
     if others:
         names = listed([node.name for node in others])

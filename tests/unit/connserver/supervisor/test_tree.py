@@ -34,6 +34,7 @@ from connserver.supervisor.tree import (
     BACKOFF_S,
     CRASH_LIMIT,
     CRASH_WINDOW_S,
+    DRAIN_LEAD_S,
     QUICK_RESTART_LIMIT,
     RETRY_S,
     SHORTAGE_LIMIT,
@@ -420,6 +421,13 @@ class TestRestartAndPlan:
             assert running.crash("w0", "exit status 0") == [Spawn("w0")]
             running.start("w0")
         assert next(record for record in running.tree.records() if record.name == "w0").restarts == 10
+
+    @pytest.mark.parametrize("is_slow", [False, True])
+    def test_a_gateway_drains_before_its_workers_restart(self, running: Host, is_slow: bool) -> None:
+        """With a new cluster secret it cannot reach their successors, and would hold its port for 5 s."""
+        assert signalled(running.handle(RestartRequested(("g", "w0", "gw")))) == [("gw", False)]
+        effects = running.wait(DRAIN_LEAD_S) if is_slow else running.crash("gw", "exit status 0")
+        assert signalled(effects) == [("g", False), ("w0", False)]
 
     def test_a_restart_kills_a_process_that_does_not_stop(self, running: Host) -> None:
         running.handle(RestartRequested(("w0",)))
