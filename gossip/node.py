@@ -246,7 +246,10 @@ class GossipNode:
 
     def receive_local(self, identity: bytes, message: Any, now: float) -> list[NodeEffect]:
         """Handle a message from a process of this node, or from an administrator."""
+        task = self.local_processes.reports.task
         self.local_processes.receive(identity, message, now)
+        if self.local_processes.reports.task != task:
+            self._update_settings(now)  # an upgrade must not see its new step with the previous one's turn
         return self._finish_event(now)
 
     def not_sent(self, message: Any, now: float) -> list[NodeEffect]:

@@ -170,6 +170,7 @@ def _node(cluster: ClusterState, name: str) -> NodeStatus:
         turn=settings.turn if settings else "",
         waits=settings.waits if settings else "",
         version=last_known.release if last_known else "",
+        level=last_known.level if last_known else 0,
     )
 
 

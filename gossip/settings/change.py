@@ -65,7 +65,9 @@ class SettingsChange:
         is_outdated = self.tracker.is_outdated or self._node in local.reports.outdated
         named = self.tracker.named or cluster.states
         newest = self.tracker.in_force.digest
-        is_other_turn = self.rollout.update(cluster, routes, newest, named, is_outdated=is_outdated, now=now)
+        is_other_turn = self.rollout.update(
+            cluster, routes, newest, named, is_outdated=is_outdated, task=local.reports.task, now=now
+        )
         for group in self.rollout.to_move(routes, now):
             if self.rollout.phase is RestartPhase.RESTARTING:
                 self._logs.resign(group, None)
@@ -94,7 +96,8 @@ class SettingsChange:
 
     def use(self) -> SettingsUse:
         """The settings part of this node's record."""
-        turn = RestartPhase.FAILED if self.tracker.known.is_failed else self.rollout.phase
+        is_failed = self.tracker.known.is_failed and not self.rollout.is_for_upgrade
+        turn = RestartPhase.FAILED if is_failed else self.rollout.phase
         return self.tracker.use(turn.value, self.rollout.reason)
 
     def alerts(self, cluster: ClusterState) -> Iterable[Alert]:

@@ -1,6 +1,7 @@
-"""Decides when this node restarts with new settings: one node at a time, while the others serve. No I/O.
+"""Decides when this node restarts, with new settings or for an upgrade: one node at a time. No I/O.
 
     NONE ──outdated──▶ REQUESTED ──seen by all others──▶ RESTARTING ──restart──▶ RETURNING ──▶ NONE
+    NONE ──claimed───▶ REQUESTED ──seen by all others──▶ UPGRADING ──restart, catch up──▶ NONE
 
 There is no lock and no leader. While all other nodes serve, an outdated node publishes a request in its
 record, and waits until all their heartbeats show that they have that record. From then on none of them
@@ -8,7 +9,12 @@ starts a restart. Among simultaneous requests, the node that comes first in the 
 its groups off and then has the supervisor restart its processes. Once it is fully operational it takes its
 groups back, and the next node makes its request.
 
-Invariant: two nodes never restart at once. If one does not come back, the others keep their settings.
+An upgrade replaces the supervisor too, so a task of the host performs the handoffs and the restart
+(`connserver.admin.host.upgrade_turn`). That task publishes a *claim*, which holds back restarts for new
+settings, and waits for UPGRADING. The nodes of one host are upgraded together.
+
+Invariant: two nodes never restart at once, nor one while another replays its log. If one does not come back,
+the others keep their settings.
 """
 
 from __future__ import annotations
@@ -17,11 +23,17 @@ from collections.abc import Collection, Iterable, Sequence
 from enum import Enum
 from typing import Final
 
-from connserver.cluster.admin_api.status import is_restarting_host
-from connserver.cluster.messages import Heartbeat, NodeRecord, RouteEntry
+from connserver.cluster.admin_api.status import (
+    UPGRADE_CLAIMS,
+    UPGRADE_RESTARTS,
+    UPGRADE_TURN,
+    is_restarting_host,
+)
+from connserver.cluster.messages import Heartbeat, NodeRecord, OperationRecord, RouteEntry
 from connserver.runtime.process import ENTRY_MODULES
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.table import READY
+from gossip.settings.replay import Replays
 
 RETRY_INTERVAL_S: Final = 2.5
 """The retry interval for handoffs, which are cancelled after two seconds, and for the restart request."""
@@ -38,6 +50,8 @@ class RestartPhase(Enum):
     REQUESTED = "asks"
     RESTARTING = "turn"
     RETURNING = "returns"
+    UPGRADING = UPGRADE_TURN
+    """Earlier releases do not know this value, and wait as they do for any phase but NONE and REQUESTED."""
     FAILED = "failed"
     """The node could not start with the active settings, and is using the previous ones."""
 
@@ -55,7 +69,10 @@ class Rollout:
         self.led = frozenset(led)
         self.phase = RestartPhase.RETURNING if self.led else RestartPhase.NONE
         self.reason = ""
+        self.is_for_upgrade = False
+        """Whether `phase` belongs to an upgrade."""
         self._node = node
+        self._replays = Replays()
         self._request: Version | None = None
         """The version of this node's first record that shows its request."""
         self._known: dict[str, tuple[Version, Version]] = {}
@@ -80,19 +97,61 @@ class Rollout:
         named: Collection[str],
         *,
         is_outdated: bool,
+        task: OperationRecord | None,
         now: float,
     ) -> bool:
         """Advance the state machine. Returns whether `phase` has changed, which must be published at once.
 
         `newest` is the digest of the active settings, and `named` are the nodes that they list.
+        `task` is the one that runs on this host.
         """
         before = self.phase
-        if not is_outdated and before is RestartPhase.NONE:
-            self.reason = ""
-            return False
+        claim = task if task is not None and is_restarting_host(task) and before.value not in AWAY else None
+        if self.is_for_upgrade != (claim is not None):
+            # Peers that have acknowledged an earlier request may not have seen the claim.
+            self.is_for_upgrade = claim is not None
+            self._enter(RestartPhase.NONE)
+        if claim is not None:
+            self._advance_upgrade(cluster, claim)
+        elif not is_outdated and self.phase is RestartPhase.NONE:
+            self.reason, self._replays = "", Replays()
+        elif now - self._restarted_at >= RETRY_INTERVAL_S:
+            # Until then the supervisor may be stopping this node, so no other must get the turn.
+            self._advance_settings(cluster, routes, newest, named, is_outdated=is_outdated, now=now)
+        return self.phase is not before
+
+    def _advance_upgrade(self, cluster: ClusterState, claim: OperationRecord) -> None:
+        replaying = self._replays.update(cluster)
+        if claim.step > UPGRADE_CLAIMS:
+            self.reason = unready_reason(cluster, self._node) or replaying.get(self._node, "")
+            is_away = claim.step == UPGRADE_RESTARTS or self.reason
+            self._enter(RestartPhase.UPGRADING if is_away else RestartPhase.NONE)
+            return
+        others = [name for name in self._peers(cluster) if _claim_of(cluster, name) != claim.subject]
+        blockers = (_upgrade_blocker(cluster, name) or replaying.get(name, "") for name in others)
+        self.reason = next(filter(None, blockers), "")
+        if self.reason or not _claim_of(cluster, self._node):
+            self._enter(RestartPhase.NONE)
+        elif self.phase is RestartPhase.NONE:
+            self._enter(RestartPhase.REQUESTED)
+        elif self._is_acknowledged(cluster, others):
+            self._enter(RestartPhase.UPGRADING)
+
+    def _advance_settings(
+        self,
+        cluster: ClusterState,
+        routes: Sequence[RouteEntry],
+        newest: str,
+        named: Collection[str],
+        *,
+        is_outdated: bool,
+        now: float,
+    ) -> None:
+        replaying = self._replays.update(cluster)
         others = [name for name in self._peers(cluster) if name in named]
         blockers = (
-            restart_blocker(cluster, name, newest, is_named=name in named) for name in self._peers(cluster)
+            restart_blocker(cluster, name, newest, is_named=name in named) or replaying.get(name, "")
+            for name in self._peers(cluster)
         )
         self.reason = next(filter(None, blockers), "") or _upgrade_in_progress(cluster)
         if self.phase is RestartPhase.RESTARTING and now - self._begun_at >= RESTART_TIMEOUT_S:
@@ -100,19 +159,14 @@ class Rollout:
         if not is_outdated or self.reason:
             if self.phase in (RestartPhase.REQUESTED, RestartPhase.RESTARTING):
                 self._enter(RestartPhase.RETURNING if self.led else RestartPhase.NONE)
-            if self.phase is RestartPhase.RETURNING:
+            if self.phase is RestartPhase.RETURNING and self._node not in replaying:
                 self._return(cluster, routes, now)
         elif self.phase in (RestartPhase.NONE, RestartPhase.RETURNING):
             self._enter(RestartPhase.REQUESTED)
-        elif (
-            self.phase is RestartPhase.REQUESTED
-            and self._is_request_published(cluster)
-            and all(self._yields(cluster, name) for name in others)
-        ):
+        elif self._is_acknowledged(cluster, others):
             self._enter(RestartPhase.RESTARTING)
             self._begun_at = now
             self.led |= {*self._leads(routes)}
-        return self.phase is not before
 
     def to_move(self, routes: Sequence[RouteEntry], now: float) -> list[int]:
         """The groups to hand off now: to other nodes before this one restarts, or back to it afterwards."""
@@ -169,6 +223,14 @@ class Rollout:
         """The groups that this node serves now and could hand off."""
         return [row.group for row in self._shared(routes) if row.node == self._node and row.state == READY]
 
+    def _is_acknowledged(self, cluster: ClusterState, others: Iterable[str]) -> bool:
+        """Whether this node has requested the turn, and all these nodes let it go first."""
+        return (
+            self.phase is RestartPhase.REQUESTED
+            and self._is_request_published(cluster)
+            and all(self._yields(cluster, name) for name in others)
+        )
+
     def _is_request_published(self, cluster: ClusterState) -> bool:
         """Whether this node's record shows its request yet."""
         record = cluster.current(self._node)
@@ -188,7 +250,9 @@ class Rollout:
             return False
         names = [*cluster.states]
         is_first = names.index(self._node) < names.index(name)
-        return _phase_of(record) in (RestartPhase.NONE.value, *[RestartPhase.REQUESTED.value] * is_first)
+        if (phase := _phase_of(record)) == RestartPhase.REQUESTED.value:
+            return is_first
+        return phase in (RestartPhase.NONE.value, RestartPhase.FAILED.value)
 
     def _enter(self, phase: RestartPhase) -> None:
         if phase is not self.phase:
@@ -209,6 +273,8 @@ def restart_blocker(cluster: ClusterState, name: str, newest: str, *, is_named: 
     may_be_away = phase in AWAY or (phase and cluster.states[name] != "alive")  # it may be restarting by now
     if phase == RestartPhase.FAILED.value and is_named:
         return f"node {name} could not start with them, and uses the former ones"
+    if phase == RestartPhase.UPGRADING.value and is_named:
+        return f"node {name} is being upgraded"
     if may_be_away and is_named:
         return f"node {name} restarts with other settings"
     if record is not None and record.settings is not None and record.settings.running == newest:
@@ -246,11 +312,27 @@ def _unready_replica(cluster: ClusterState, name: str, groups: Collection[int]) 
 
 def _upgrade_in_progress(cluster: ClusterState) -> str:
     """Name a node, which may be this one, whose upgrade is about to restart it or has just done so."""
-    for name, state in cluster.states.items():
-        record = cluster.current(name) if state in LIVING else None
-        if record is not None and record.task is not None and is_restarting_host(record.task):
-            return f"node {name} is being upgraded"
-    return ""
+    return next((f"node {name} is being upgraded" for name in cluster.states if _claim_of(cluster, name)), "")
+
+
+def _upgrade_blocker(cluster: ClusterState, name: str) -> str:
+    """Why a node of another host prevents this one's upgrade, or "".
+
+    Unlike in `restart_blocker`, failed settings and processes do not, because the upgrade may be their fix.
+    """
+    if _claim_of(cluster, name):
+        return f"node {name} is being upgraded"
+    if _phase_of(cluster.records.get(name)) in AWAY:
+        return f"node {name} restarts with other settings"
+    if (placement := cluster.placement) is None:
+        return ""
+    return _unready_replica(cluster, name, placement.groups_of(cluster.node) & placement.groups_of(name))
+
+
+def _claim_of(cluster: ClusterState, name: str) -> str:
+    """The subject of the upgrade for which a live node's host claims the turn, or ""."""
+    record = cluster.current(name) if cluster.states[name] in LIVING else None
+    return record.task.subject if record and record.task and is_restarting_host(record.task) else ""
 
 
 def absence(cluster: ClusterState, name: str) -> str:

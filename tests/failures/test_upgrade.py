@@ -12,7 +12,9 @@ from typing import Any
 import psycopg
 import pytest
 
+from connserver.cluster.admin_api.status import UPGRADE_RESTARTS
 from connserver.cluster.release import release
+from connserver.supervisor.task_file import running_task
 from tests.compatibility.releases import RELEASES, Release
 from tests.failures import trial
 from tests.failures.faults import Fault
@@ -70,15 +72,26 @@ def shows(world: World, *versions: str) -> None:
 
 
 class UpgradeFromRelease(Upgrade):
-    """Switches each node from the code that it runs to the current code."""
+    """Switches all nodes from the code that they run to the current code, with commands started together."""
 
     def strike(self, world: World) -> None:
-        for node in world.nodes.values():
-            assert "PYTHONPATH" in node.process.environ()
-            node.python = sys.executable
-            upgrade(node, self.new)
-            assert "PYTHONPATH" not in node.process.environ()
-        assert "use all that is new" in run(node, "upgrade", "--finish")
+        def are_done() -> bool:
+            tasks = [running_task(node.state / "failures") for node in world.nodes.values()]
+            assert sum(task is not None and task.step >= UPGRADE_RESTARTS for task in tasks) <= 1, tasks
+            return all(command.done() for command in commands)
+
+        with ThreadPoolExecutor() as pool:
+            commands = [pool.submit(self._switch, node) for node in world.nodes.values()]
+            wait_for("the upgrades", are_done, 240)
+        for command in commands:
+            command.result()
+        assert "use all that is new" in run(world.nodes["n3"], "upgrade", "--finish")
+
+    def _switch(self, node: Node) -> None:
+        assert "PYTHONPATH" in node.process.environ()
+        node.python = sys.executable
+        upgrade(node, self.new)
+        assert "PYTHONPATH" not in node.process.environ()
 
 
 @contextmanager

@@ -6,9 +6,10 @@ Functions named `why_…` return what is still missing, for the operator, or "" 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from itertools import chain
 from typing import Final
 
-from connserver.cluster.admin_api.status import GroupStatus, ProcessStatus, Status
+from connserver.cluster.admin_api.status import UPGRADE_TURN, GroupStatus, ProcessStatus, Status
 from connserver.runtime.process import ENTRY_MODULES
 
 READY_TIMEOUT_S: Final = 300.0
@@ -75,7 +76,7 @@ def why_not_ready(status: Status, node: str) -> str:
 
 
 def why_not_recovered(before: Status, now: Status, node: str) -> str:
-    """Like `why_not_ready`, but also name unserved groups and new alerts, except WAITING_ALERTS."""
+    """Like `why_not_ready`, but also name replays, unserved groups and new alerts except WAITING_ALERTS."""
     unserved = (f"group {group.id}: {group.reason}" for group in now.groups if group.state != "ready")
     old_alerts = {(alert.name, alert.about) for alert in before.alerts}
     new_alerts = (
@@ -83,7 +84,12 @@ def why_not_recovered(before: Status, now: Status, node: str) -> str:
         for alert in now.alerts
         if alert.name not in WAITING_ALERTS and (alert.name, alert.about) not in old_alerts
     )
-    return why_not_ready(now, node) or next(unserved, "") or next(new_alerts, "")
+    replays = (
+        each.waits or "it is catching up"
+        for each in now.nodes
+        if (each.name, each.turn) == (node, UPGRADE_TURN)
+    )
+    return why_not_ready(now, node) or next(chain(unserved, new_alerts, replays), "")
 
 
 def why_needed(status: Status, node: str) -> str:

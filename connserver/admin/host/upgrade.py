@@ -30,7 +30,14 @@ from connserver.admin.host.upgrade_turn import WAITING, take_turn
 from connserver.admin.operations import Effect, Progress, ignore, operation
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.cluster.admin_api.status import UPGRADE_STEPS, GetStatus, Status
+from connserver.cluster.admin_api.status import (
+    UPGRADE_RESTARTS,
+    UPGRADE_RETURNS,
+    UPGRADE_STEPS,
+    UPGRADE_WAITS,
+    GetStatus,
+    Status,
+)
 from connserver.cluster.admin_api.topology import FinishUpgrade
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import OperationRecord
@@ -143,7 +150,7 @@ def upgrade_host(
         if not plan.config.storage.dsn:
             # Any download happens now, while the previous version still serves.
             postgres_programs(own_account(), admin.locations.storage_dir, progress.show)
-        first = OperationRecord("upgrade", listed(plan.nodes), 1, UPGRADE_STEPS, STARTING)
+        first = OperationRecord("upgrade", listed(plan.nodes), UPGRADE_WAITS, UPGRADE_STEPS, STARTING)
         run_detached(admin, first, upgrade_task, progress=progress)
         status = try_status(admin) or status
     level = admin.call(FinishUpgrade()).level if finish else status.level
@@ -152,7 +159,7 @@ def upgrade_host(
 
 def upgrade_task(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
     """Restart this host with this version, in the process of a detached task."""
-    task.step(1, WAITING)
+    task.step(UPGRADE_WAITS, WAITING)
     restart_host(admin, plan_upgrade(admin, finish=False, warn=task.say), task)
 
 
@@ -162,9 +169,9 @@ def restart_host(admin: Admin, plan: UpgradePlan, task: HostTask) -> None:
         return
 
     def restart_and_report() -> None:
-        task.step(3, f"restarting with version {release()}")
+        task.step(UPGRADE_RESTARTS, f"restarting with version {release()}")
         restart_supervisor()
-        task.step(4, "catching up, and taking its groups back")
+        task.step(UPGRADE_RETURNS, "catching up, and taking its groups back")
 
     rolling = RollingRestart(admin, task.say, task.checkpoint)
     restart: Callable[[], None] = restart_and_report

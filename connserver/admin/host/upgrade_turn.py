@@ -1,57 +1,89 @@
-"""Keeps two hosts from restarting at once when their upgrades are started together.
+"""Obtains a host's turn in a rolling restart, for its upgrade.
 
-This is the one-bit mutual exclusion algorithm of Burns and Lamport. A host's bit is its *claim*: any step of
-its upgrade after the first. A host withdraws its claim while one that sorts earlier has a claim, and then
-keeps it while it waits for the later ones.
+The upgrade publishes a *claim*: any step after the first. Its nodes then request the turn, and grant it once
+all others have acknowledged that (`gossip.settings.rollout`). Of two simultaneous claims, the one that sorts
+later is withdrawn, as release 537f38ed expects.
 
-A claim goes unnoticed if it takes longer than GOSSIP_DELAY_S to spread, or if one of the two hosts still runs
-release 4ef248e. Groups then pause until one of the hosts is back, and lose nothing.
+The host still runs the previous release at this point. Nodes of 537f38ed publish claims but grant no turns,
+so `acknowledgements` stands in for them. Nodes of 4ef248e do neither: if two such hosts restart together,
+groups pause until one is back, and lose nothing.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from connserver.admin.client import Admin
-from connserver.admin.host.readiness import NO_ANSWER, POLL_INTERVAL_S, why_needed
-from connserver.admin.host.rolling import RollingRestart, try_status
+from connserver.admin.host.acknowledgements import wait_for_acknowledgements
+from connserver.admin.host.readiness import why_needed
+from connserver.admin.host.rolling import RollingRestart
 from connserver.admin.host.tasks import HostTask
-from connserver.admin.polling import until
-from connserver.cluster.admin_api.status import Status, is_restarting_host
+from connserver.cluster.admin_api.status import (
+    UPGRADE_CLAIMS,
+    UPGRADE_TURN,
+    UPGRADE_WAITS,
+    Status,
+    is_restarting_host,
+)
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.config.differences import listed
 
-REPORT_TIMEOUT_S: Final = 1.5
-"""The supervisor passes a step on to its nodes within a second."""
-GOSSIP_DELAY_S: Final = 0.3
 WAITING: Final = "waiting until the other nodes can serve its groups"
 HANDING_OFF: Final = "handing its groups to other nodes"
+UNACKNOWLEDGED: Final = "the other nodes have not acknowledged its turn yet"
 
 
 def take_turn(admin: Admin, nodes: Sequence[str], task: HostTask) -> None:
     """Return once this host may restart its `nodes`. Raises ClusterError if that takes too long."""
-    subject, has_claim = listed(nodes), False
-
-    def is_claim_published() -> bool:
-        return (status := try_status(admin)) is not None and subject in _claims(status)
+    turn = UpgradeTurn(nodes, partial(wait_for_acknowledgements, admin))
 
     def advance(status: Status) -> str:
-        nonlocal has_claim
-        if not has_claim and not _blocker(status, nodes):
-            task.step(2, HANDING_OFF)
-            until(is_claim_published, REPORT_TIMEOUT_S, POLL_INTERVAL_S)
-            time.sleep(GOSSIP_DELAY_S)
-            has_claim = True
-            if (latest := try_status(admin)) is None:
-                return NO_ANSWER
-            status = latest
-        problem = _blocker(status, nodes)
-        has_claim &= not problem or min(_claims(status) - {subject}, default="") > subject
-        task.step(2 if has_claim else 1, WAITING if problem else HANDING_OFF, problem)
+        problem = turn.advance(status)
+        task.step(turn.step, WAITING if problem else HANDING_OFF, problem)
         return problem
 
     RollingRestart(admin, task.say, task.checkpoint).wait_until_dispensable(nodes[0], advance)
+
+
+class UpgradeTurn:
+    """Decides which `step` an upgrade publishes, and when it may restart its host's `nodes`.
+
+    `confirm` is for hosts that grant no turns. It returns whether all nodes have the claim in a status.
+    """
+
+    def __init__(self, nodes: Sequence[str], confirm: Callable[[Status], bool]) -> None:
+        self.step = UPGRADE_WAITS
+        self._nodes = nodes
+        self._confirm = confirm
+        self._confirmed_for = ""
+        """The local node that knows what all others had decided when they saw the claim."""
+
+    def advance(self, status: Status) -> str:
+        """Return why the host must not restart yet, or ""."""
+        subject, claims = listed(self._nodes), _claims(status)
+        if problem := _blocker(status, self._nodes):
+            if min(claims - {subject}, default="") < subject:
+                self.step, self._confirmed_for = UPGRADE_WAITS, ""
+            return problem
+        own = [node for node in status.nodes if node.name in self._nodes]
+        if self.step == UPGRADE_CLAIMS and any(node.level >= FeatureLevel.CLUSTER_TIME for node in own):
+            return next((node.waits or UNACKNOWLEDGED for node in own if node.turn != UPGRADE_TURN), "")
+        # A blocked `apply` restarts no node, and may be waiting for this upgrade. A claim stays, because
+        # `apply` yields to it, and both could yield forever.
+        if any(each.kind == "apply" and not each.problem for each in status.operations):
+            return "the nodes are restarting with new settings"
+        if self.step == UPGRADE_WAITS:
+            if subject not in claims:  # or the turn of a withdrawn claim could be taken for the new one's
+                self.step = UPGRADE_CLAIMS
+            return UNACKNOWLEDGED
+        lists_operations = status.level >= FeatureLevel.INPUTS or status.operations
+        if not lists_operations or self._confirmed_for == status.answered_by:
+            return ""
+        if subject in claims and self._confirm(status):
+            self._confirmed_for = status.answered_by  # the next status shows any competing claim
+        return UNACKNOWLEDGED
 
 
 def _claims(status: Status) -> set[str]:
@@ -62,7 +94,4 @@ def _blocker(status: Status, nodes: Sequence[str]) -> str:
     """Say why these nodes must not restart now, or return ""."""
     if others := _claims(status) - {listed(nodes)}:
         return f"the upgrade of {min(others)} has not finished"
-    # A blocked `apply` restarts no node, and may be waiting for this upgrade.
-    if any(each.kind == "apply" and not each.problem for each in status.operations):
-        return "the nodes are restarting with new settings"
     return next(filter(None, (why_needed(status, node) for node in nodes)), "")

@@ -23,8 +23,11 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord
 from connserver.protocol.records import fallback
 
+UPGRADE_TURN: Final = "upgrade"
+"""The `NodeStatus.turn` of a node that may restart for its upgrade, until it has caught up afterwards."""
+UPGRADE_WAITS, UPGRADE_CLAIMS, UPGRADE_RESTARTS, UPGRADE_RETURNS = 1, 2, 3, 4
 UPGRADE_STEPS: Final = 4
-"""A host waits for its turn, hands its groups off, restarts, and catches up."""
+"""A host waits for its turn, hands its groups off, restarts, and catches up. 537f38ed reads these numbers."""
 
 Pid: TypeAlias = Annotated[int, Meta(ge=1, le=2**31 - 1)]
 """Excludes -1, which means "any process" to the kernel."""
@@ -48,10 +51,12 @@ class NodeStatus(NodeSummary):
     differs: bool = fallback(False)
     """Whether it runs with other settings than the node that answered."""
     turn: str = fallback("")
-    """Its state in a rolling restart for new settings."""
+    """Its state in a rolling restart."""
     waits: str = fallback("")
     """What that restart is waiting for."""
     version: str = fallback("")
+    level: int = fallback(0)
+    """The highest feature level that it supports; 0 if unknown."""
 
 
 class ProcessSummary(AdminRecord):
@@ -175,8 +180,10 @@ class OperationStatus(AdminRecord):
 
 
 def is_restarting_host(operation: OperationStatus | OperationRecord) -> bool:
-    """Whether this is the upgrade of a host that has its turn, so that no other node may restart."""
-    return operation.kind == "upgrade" and operation.steps == UPGRADE_STEPS and operation.step > 1
+    """Whether this is the upgrade of a host that claims the turn, so that no other node may restart."""
+    return (
+        operation.kind == "upgrade" and operation.steps == UPGRADE_STEPS and operation.step >= UPGRADE_CLAIMS
+    )
 
 
 def describe_operation(operation: OperationStatus | OperationRecord) -> str:

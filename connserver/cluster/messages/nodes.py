@@ -172,7 +172,7 @@ class SettingsUse(Row):
     * `running`: the settings with which the node was started.
     * `file`: the settings in its cluster.toml.
     * `is_edited`: that file has changed since the active settings were applied.
-    * `turn`, `waits`: whether the node is restarting for new settings, and what blocks it (see
+    * `turn`, `waits`: whether the node is restarting for new settings or an upgrade, and what blocks it (see
       `gossip.settings.rollout`).
     """
 

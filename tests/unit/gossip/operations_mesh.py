@@ -190,6 +190,9 @@ class OperationsMesh(Mesh):
         self._loaded_at[worker.pid] = self.now + LOAD_S
         return self.start_worker(name, worker)
 
+    def _applied(self, name: str, worker: ModelWorker) -> int:
+        return worker.applied
+
     def _run_worker(self, host: Host, worker: ModelWorker) -> ProcessRecord:
         name, group, reason = host.name, worker.group, ""
         if not worker.loaded and self._loaded_at[worker.pid] <= self.now:
@@ -202,6 +205,6 @@ class OperationsMesh(Mesh):
             facts |= {"storage": self.storage, "operations": self.worker_operations}
         else:  # as a worker of release 4ef248e reports it
             facts = {"is_loading": True, "storage": "down" if reason else "standby", "storage_error": reason}
-        self.report(name, worker.identity, 0, 0, **facts)
+        self.report(name, worker.identity, self._applied(name, worker), 0, **facts)
         state = "ready" if worker.loaded else "starting"
         return ProcessRecord(name, "worker", f"w-{name}-{group}", worker.pid, state, 0, "", reason)

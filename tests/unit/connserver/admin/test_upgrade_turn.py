@@ -10,14 +10,22 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from connserver.admin.host import rolling, upgrade_turn
+from connserver.admin.host import rolling
 from connserver.admin.host.tasks import HostTask, TaskCancelled
 from connserver.admin.host.upgrade import restart_host
-from connserver.cluster.admin_api.status import UPGRADE_STEPS, GetStatus, OperationStatus, Status
+from connserver.admin.host.upgrade_turn import UNACKNOWLEDGED, UpgradeTurn
+from connserver.cluster.admin_api.status import (
+    UPGRADE_STEPS,
+    UPGRADE_TURN,
+    GetStatus,
+    OperationStatus,
+    Status,
+)
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import OperationRecord
 from connserver.errors import ClusterError
 from connserver.supervisor.task_file import CANCEL_FILE, read_task
-from tests.support.status import node_status
+from tests.support.status import cluster_status, node_status
 from tests.unit.connserver.admin.fake_host import Host, Supervisor, plan
 
 
@@ -36,10 +44,15 @@ class UpgradingHost(Host):
             return status
         state = read_task(self.folder)
         assert state is not None
-        if self.reported[-1:] != [own := (state.record.step, state.record.problem)]:
+        if self.reported[-1:] != [
+            own := (state.record.step, state.record.problem.removeprefix(UNACKNOWLEDGED))
+        ]:
             self.reported.append(own)
         operations = [upgrading("n2", own[0]), *self.others(own[0])]
-        return structs.replace(status, operations=operations, nodes=[node_status("n3", self.peer_state)])
+        node = node_status("n2", level=KNOWN, turn=UPGRADE_TURN if own[0] == 2 else "")
+        return structs.replace(
+            status, operations=operations, nodes=[node, node_status("n3", self.peer_state)]
+        )
 
     def upgrade(self) -> None:
         status = self.call(GetStatus())
@@ -53,7 +66,6 @@ def upgrading(node: str, step: int) -> OperationStatus:
 
 @pytest.fixture
 def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[UpgradingHost]:
-    monkeypatch.setattr(upgrade_turn, "GOSSIP_DELAY_S", 0.0)
     monkeypatch.setattr(rolling, "POLL_INTERVAL_S", 0.0)
     host = UpgradingHost(tmp_path)
     with host.task:
@@ -65,11 +77,6 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[UpgradingH
     [
         (upgrading("n1", 2), 1, "the upgrade of n1 has not finished"),
         (upgrading("n3", 2), 2, "the upgrade of n3 has not finished"),
-        (
-            OperationStatus("apply", "settings", 1, 3, "", "", ""),
-            1,
-            "the nodes are restarting with new settings",
-        ),
     ],
 )
 def test_of_two_simultaneous_claims_one_is_withdrawn(
@@ -93,6 +100,25 @@ def test_hosts_that_only_wait_hold_nothing_up(host: UpgradingHost) -> None:
     host.others = lambda step: [upgrading("n1", 1), blocked]
     host.upgrade()
     assert host.reported == [(1, ""), (2, ""), (4, "")]
+
+
+def test_a_host_whose_release_publishes_no_claims_does_not_wait_for_one() -> None:
+    turn, status = UpgradeTurn(["n1"], lambda status: False), cluster_status(level=FeatureLevel.SPLIT)
+    assert [turn.advance(status), turn.advance(status)] == [UNACKNOWLEDGED, ""]
+
+
+def test_a_host_that_grants_no_turns_keeps_its_claim_while_a_node_restarts_with_new_settings() -> None:
+    turn = UpgradeTurn(["n1"], lambda status: True)
+    claim, apply = upgrading("n1", 2), OperationStatus("apply", "settings", 1, 3, "", "", "")
+    for operations, step, may_restart in (
+        ([apply], 1, False),
+        ([], 2, False),
+        ([claim], 2, False),
+        ([claim, apply], 2, False),
+        ([claim], 2, True),
+    ):
+        problem = turn.advance(cluster_status(level=FeatureLevel.INPUTS, operations=operations))
+        assert (turn.step, not problem) == (step, may_restart)
 
 
 def test_a_dead_node_is_reported_as_the_problem(host: UpgradingHost, monkeypatch: pytest.MonkeyPatch) -> None:
