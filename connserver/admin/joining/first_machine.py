@@ -44,7 +44,7 @@ def open_to_network(
         raise ClusterError(f"{first.name} cannot listen on {Endpoint(host, first.gossip_port)}: {reason}")
     effects = [
         f"{first.name} restarts to listen on {host}, and again when the second and the third machine join. "
-        "Players stay logged in, and wait each time until it has loaded the game data: about a second in a "
+        "Players stay logged in, and wait each time until it has loaded the game data: a second or two in a "
         "small game."
     ]
     if others:
