@@ -132,6 +132,12 @@ class _Process(Struct):
     def alive(self) -> bool:
         return self.state in ALIVE
 
+    @property
+    def shown_state(self) -> str:
+        if self.state is ProcessState.STOPPING and self.awaits_drain:
+            return ProcessState.STARTING.value  # a gossip process detaches a worker that is shown as stopped
+        return STATUS_NAMES.get(self.state, self.state.value)
+
     def start_slot_until(self, now: float) -> float:
         """Return until when this worker occupies a start slot, or -inf if it occupies none."""
         until = self.started_at + START_SLOT_S
@@ -198,7 +204,7 @@ class ProcessTree:
                 role=process.spec.role,
                 name=process.spec.name,
                 pid=process.pid,
-                state=STATUS_NAMES.get(process.state, process.state.value),
+                state=process.shown_state,
                 restarts=max(0, process.starts - 1),
                 endpoint=process.endpoint or process.spec.listen,
                 reason=process.reason,

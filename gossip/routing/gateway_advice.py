@@ -15,6 +15,7 @@ from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import GatewayAdvice, RouteEntry
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.partial_outages import misplaced
+from gossip.routing.table import STARTING
 
 
 def gateway_advice(
@@ -27,7 +28,11 @@ def gateway_advice(
     cut_off = {entry.group for entry in routes if cluster.is_cut(cluster.node, entry.node)}
     if cut_off:
         cut_off -= misplaced(cluster, routes).keys()  # these are about to move to a node that it reaches
-    leave = _reason_to_leave(cluster, cut_off.union(missing))
+    # No gateway reaches a group whose only replica is restarting here, whatever their last reports say.
+    restarting = {
+        entry.group for entry in routes if entry.state == STARTING and [*entry.replicas] == [cluster.node]
+    }
+    leave = _reason_to_leave(cluster, cut_off.union(missing) - restarting)
     at_once = bool(leave) and (cluster.is_isolated or bool(cut_off))
     return GatewayAdvice(leave, cluster.settings, at_once, cluster.level)
 

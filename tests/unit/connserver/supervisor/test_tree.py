@@ -426,6 +426,7 @@ class TestRestartAndPlan:
     def test_a_gateway_drains_before_its_workers_restart(self, running: Host, is_slow: bool) -> None:
         """With a new cluster secret it cannot reach their successors, and would hold its port for 5 s."""
         assert signalled(running.handle(RestartRequested(("g", "w0", "gw")))) == [("gw", False)]
+        assert running.state("w0") == "starting", "its gossip process would detach a stopped worker"
         effects = running.wait(DRAIN_LEAD_S) if is_slow else running.crash("gw", "exit status 0")
         assert signalled(effects) == [("g", False), ("w0", False)]
 
