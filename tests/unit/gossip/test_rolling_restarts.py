@@ -71,6 +71,7 @@ class RestartingMesh(OperationsMesh):
             if name not in self.tasks or self.tasks[name].step != turn.step:
                 self._listeners.pop(name, None)
             yield turn.step
+        yield from [turn.step] * 10  # a second for the handoffs
         self.perform(name, self.hosts[name].machine.stopping(self.now))
         self.crash(name)
         yield UPGRADE_RESTARTS

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from unittest.mock import Mock
 
-from connserver.cluster.messages import GatewayReport, NodeRecord
+from connserver.cluster.messages import GatewayReport, NodeRecord, RouteEntry
 from connserver.protocol.ids import even_groups
 from gossip.membership.cluster_state import ClusterState
 from gossip.routing.gateway_advice import gateway_advice
@@ -12,7 +13,13 @@ from gossip.routing.gateway_advice import gateway_advice
 ALL = {0, 1, 2}
 
 
-def advice(node: str, missing: dict[str, Collection[int]], waiting: str = "", **states: str) -> str:
+def advice(
+    node: str,
+    missing: dict[str, Collection[int]],
+    waiting: str = "",
+    routes: Sequence[RouteEntry] = (),
+    **states: str,
+) -> str:
     """For the gateway of `node`, if each node has one that does not reach the groups `missing`. A node with
     "-" has no gateway."""
     records = {}
@@ -29,7 +36,7 @@ def advice(node: str, missing: dict[str, Collection[int]], waiting: str = "", **
         placement=None,
         waiting=waiting,
     )
-    return gateway_advice(cluster, [], [int(group) for group in missing[node]]).leave
+    return gateway_advice(cluster, routes, [int(group) for group in missing[node]]).leave
 
 
 def test_a_gateway_without_a_link_that_others_have_must_leave() -> None:
@@ -42,6 +49,12 @@ def test_a_gateway_without_a_link_that_others_have_must_leave() -> None:
 def test_no_gateway_leaves_because_of_a_group_that_none_reaches() -> None:
     assert not any(advice(node, {"n1": [0], "n2": [0], "n3": [0]}) for node in ("n1", "n2", "n3"))
     assert not advice("n1", {"n1": ALL, "n2": ALL, "n3": ALL})
+
+
+def test_no_gateway_leaves_while_the_only_replica_restarts_on_its_node() -> None:
+    stale: dict[str, Collection[int]] = {"n1": [0], "n2": []}
+    route = Mock(group=0, node="n1", state="starting", replicas=["n1"])
+    assert advice("n1", stale) and not advice("n1", stale, routes=[route])
 
 
 def test_no_client_loses_a_group_by_moving() -> None:
