@@ -58,6 +58,7 @@ class Collision:
             for tileset in tilesets
             for tile in (Tile(id=0), *tileset.tiles)
         )
+        self._plain_tiles: dict[tuple[int, int], int] = {}
         self._footprints: dict[tuple[int, Point], Cells] = {}
         self._tiles = {
             gid: (*self._flags(tile.values()), bool(tile.objectgroup and tile.objectgroup.objects))
@@ -101,6 +102,8 @@ class Collision:
 
     def _stamp(self, mask: NDArray[np.bool_], cells: Cells, gids: NDArray[np.uint32], offset: Point) -> None:
         """Mark the footprint of the tile in each of these cells."""
+        distinct, inverse = np.unique(gids, return_inverse=True)
+        gids = np.array([*map(self._first_alike, distinct.tolist())], np.uint32)[inverse]
         order = np.argsort(gids)
         distinct, starts = np.unique(gids[order], return_index=True)
         for gid, positions in zip(distinct.tolist(), np.split(cells[order], starts)[1:], strict=True):
@@ -112,6 +115,12 @@ class Collision:
                 rows, columns = longer[:, 0] + row, longer[:, 1] + column
                 inside = (rows >= 0) & (rows < mask.shape[0]) & (columns >= 0) & (columns < mask.shape[1])
                 mask[rows[inside], columns[inside]] = True
+
+    def _first_alike(self, gid: int) -> int:
+        """Return one ID for all equally flipped plain tiles of a tileset, which have the same footprint."""
+        if gid & ID_MASK in self._tiles:
+            return gid
+        return self._plain_tiles.setdefault((self._tilesets.find(gid)[0].firstgid, gid & ~ID_MASK), gid)
 
     def _footprint(self, gid: int, offset: Point) -> Cells:
         """Return the cells that a tile blocks, relative to the one in which it is painted."""
