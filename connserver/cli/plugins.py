@@ -258,7 +258,7 @@ def check_command(context: click.Context, name: str, path: str | None, groups: s
     echo(f"{_describe_versions(report)} is possible")
     for field in report.invisible:
         echo(field.text)
-    for line in (*(reset.text for reset in report.resets), *report.deletes):
+    for line in (*(reset.text for reset in report.resets), *report.deletes, *report.warnings):
         echo(line)
 
 
@@ -380,7 +380,7 @@ def _print_report(report: ChangeReport, as_json: bool, warnings: Sequence[str] =
         echo(f"group {', '.join(map(str, report.same))}: nothing to change")
     if report.way_back:
         echo(f"A rollback is impossible once this version has written objects: {report.way_back}")
-    for line in (*(field.text for field in report.invisible), *warnings):
+    for line in (*(field.text for field in report.invisible), *report.warnings, *warnings):
         echo(line)
 
 

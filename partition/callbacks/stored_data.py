@@ -15,6 +15,7 @@ from connserver.cluster.messages import Image
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField, distinct
 from partition.callbacks.fixed_options import FixedOptions, refuse_changed_options, remember_options
+from partition.callbacks.kept_speeds import kept_speeds
 from partition.callbacks.key_scopes import key_scopes_in_use, refuse_moved_routes
 from partition.callbacks.live_data import LiveSample, live_samples, resets_of_image, resets_of_sample
 from partition.callbacks.plugin_table import PluginTable
@@ -45,6 +46,7 @@ class StoredData(Struct, frozen=True):
     * `now`: the time of the change, in Unix seconds.
     * `key_scopes`: the scopes under which responses to idempotency keys may be stored.
     * `live`: objects with their transient fields.
+    * `speeds`: see `kept_speeds`.
     """
 
     images: Sequence[Image]
@@ -54,6 +56,7 @@ class StoredData(Struct, frozen=True):
     now: float
     key_scopes: Sequence[str]
     live: Sequence[LiveSample] = ()
+    speeds: Mapping[str, float] = {}
 
 
 def stored_data(
@@ -82,7 +85,16 @@ def stored_data(
     ]
     fixed = remember_options(remembered, plugins)
     live = live_samples(store, most, max_bytes)
-    return StoredData(images, store.counts(), declared, fixed, now, key_scopes_in_use(store, plugins), live)
+    return StoredData(
+        images,
+        store.counts(),
+        declared,
+        fixed,
+        now,
+        key_scopes_in_use(store, plugins),
+        live,
+        kept_speeds(store, plugins),
+    )
 
 
 def examine(new: PluginTable, stored: StoredData) -> list[InvisibleField]:

@@ -20,6 +20,7 @@ from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from partition.callbacks.arguments import read_room_signature
 from partition.callbacks.kind_assembly import require_defaults
+from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.room_assembly import refuse_taken
 from partition.callbacks.spawn_points import read_spawn_points
@@ -45,7 +46,8 @@ def add_worlds(plugin: Plugin, table: PluginTable) -> None:
             kinds = by_world.setdefault(id(cls.DECLARATION.world), [])
             kinds.append(_entity_kind(cls, len(kinds), plugin, table))
     for kinds in by_world.values():
-        _add_world(kinds, plugin, table)
+        with log_as(plugin.name, plugin.version):  # so that `dev` shows the warnings
+            _add_world(kinds, plugin, table)
 
 
 def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> None:

@@ -9,6 +9,7 @@ Invariant: nothing is in flight between two statements of a test, except inside 
 from __future__ import annotations
 
 import random
+import warnings
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass
@@ -31,6 +32,7 @@ from connserver.protocol.model import Message, Value, pack, unpack
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outcome
 from partition.callbacks.fixed_options import FixedOptions, remember_options
+from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import examine, stored_data
 from partition.group.group import Group
@@ -317,10 +319,13 @@ class Cluster:
 
         Returns the stored fields that they do not show any more.
         """
-        invisible_fields = [
-            examine(plugins, stored_data(group.store, self.plugins, remembered=self._fixed, now=self.now))
+        stored = [
+            stored_data(group.store, self.plugins, remembered=self._fixed, now=self.now)
             for group in self.groups
         ]
+        invisible_fields = [examine(plugins, data) for data in stored]
+        for text in sorted({text for data in stored for text in speed_warnings(plugins, data.speeds)}):
+            warnings.warn(text, stacklevel=3)
         self._fixed = remember_options(self._fixed, self.plugins)
         self.plugins = plugins
         for group in self.groups:

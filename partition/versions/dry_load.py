@@ -2,7 +2,7 @@
 
 Loading a plugin runs its code, which may crash, hang or exhaust memory, so a worker loads a new version only
 after this dry run. The process reads one MessagePack map from standard input. The last line of its standard
-output is JSON: {"error": the reason or "", "invisible": […], "resets": […], "kept_s": {…}}.
+output is JSON: {"error": the reason or "", "invisible": […], "resets": […], "kept_s": {…}, "warnings": […]}.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField
 from connserver.runtime.memory_needs import spare_for_plugins
 from connserver.runtime.process import describe_exit
+from connserver.world.maps.problems import map_warnings
 from partition.callbacks.assembly import assemble
+from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.live_data import LiveSample
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.plugin_table import PluginTable
@@ -56,6 +58,7 @@ class DryRunResult(Struct, frozen=True):
     invisible: tuple[InvisibleField, ...]
     kept_s: dict[str, float]
     resets: tuple[ResetField, ...]
+    warnings: tuple[str, ...] = ()
 
 
 class MemoryBudget(Struct, frozen=True):
@@ -87,6 +90,7 @@ def dry_load(
         "counts": {kind: dict(counts) for kind, counts in stored.counts.items()},
         "declared": [asdict(kind) for kind in stored.declared],
         "fixed": stored.fixed,
+        "speeds": stored.speeds,
         "now": stored.now,
         "key_scopes": stored.key_scopes,
         "needs_login": needs_login,
@@ -120,6 +124,7 @@ def dry_load(
         tuple(map(InvisibleField.of, result.get("invisible", []))),
         result.get("kept_s", {}),
         tuple(ResetField(**row) for row in result.get("resets", [])),
+        tuple(with_source_paths(text, copies) for text in result.get("warnings", [])),
     )
 
 
@@ -170,7 +175,8 @@ def _load(request: dict[str, Any]) -> PluginTable:
 def check(request: dict[str, Any]) -> dict[str, Any]:
     """Load the plugins and read the samples; returns the result for `dry_load`."""
     try:
-        table = _load(request)
+        with map_warnings() as warnings:
+            table = _load(request)
         if request["needs_login"]:
             table.require_login()
         stored = StoredData(
@@ -192,6 +198,7 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
         "invisible": [field.row() for field in invisible],
         "kept_s": kept_s,
         "resets": resets,
+        "warnings": [*warnings, *speed_warnings(table, request.get("speeds", {}))],
     }
 
 

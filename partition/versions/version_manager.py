@@ -106,6 +106,7 @@ class PlannedChange(Struct, frozen=True):
     invisible: tuple[InvisibleField, ...] = ()
     shorter_kept_s: tuple[tuple[str, float, float], ...] = ()
     resets: tuple[ResetField, ...] = ()
+    warnings: tuple[str, ...] = ()
 
     def describe(self) -> PluginPlan:
         """The result of the operator's command."""
@@ -118,6 +119,7 @@ class PlannedChange(Struct, frozen=True):
             digest=after.chosen.digest if after else "",
             invisible=[convert(field.row(), InvisibleFieldRow) for field in self.invisible],
             shorter_kept_s=list(self.shorter_kept_s),
+            warnings=list(self.warnings),
             resets=[
                 ResetFieldRow(reset.kind, reset.field, reset.text, reset.is_removed) for reset in self.resets
             ],
@@ -349,7 +351,11 @@ class VersionManager:
             (kind, kept_s[kind], new) for kind, new in dry_run.kept_s.items() if new < kept_s.get(kind, 0)
         ]
         return replace(
-            plan, invisible=dry_run.invisible, shorter_kept_s=tuple(shorter), resets=dry_run.resets
+            plan,
+            invisible=dry_run.invisible,
+            shorter_kept_s=tuple(shorter),
+            resets=dry_run.resets,
+            warnings=dry_run.warnings,
         )
 
     def untested_plan(self, change: PluginChange, before: PluginSet, code: dict[str, bytes]) -> PlannedChange:

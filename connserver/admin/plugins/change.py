@@ -41,6 +41,7 @@ from connserver.cluster.admin_api.plugins import (
 from connserver.cluster.admin_api.status import GetStatus, ProcessStatus, Route
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import OUTCOME_UNKNOWN, ClusterError, OutcomeUnknown, Retryable
+from connserver.limits import EARLIER_PLUGIN_BYTES
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.plugin.package import Package
 from connserver.plugin.reset_fields import ResetField, distinct
@@ -111,6 +112,7 @@ class Rollout:
     took_ms: int
     invisible: list[InvisibleField]
     resets: list[ResetField]
+    warnings: list[str]
     unreachable_routes: list[str]
     """The HTTP routes of a plugin that was attached to only some of the groups."""
 
@@ -163,6 +165,7 @@ def roll_out(
     `show` gets the current step, and "" before a handler is called.
     """
     started_at, group_count = time.monotonic(), len(admin.groups)
+    _check_size(admin, change)
     skipped = _groups_with_change(admin, change, groups)
     checked_nodes: set[str] = set()
     plans: dict[int, PluginPlan] = {}
@@ -189,6 +192,7 @@ def roll_out(
         took_ms=round((time.monotonic() - started_at) * 1000),
         invisible=_invisible_fields(results),
         resets=resets,
+        warnings=sorted({text for plan in plans.values() for text in plan.warnings}),
         unreachable_routes=switched[-1].paths if switched and is_partial_attach else [],
     )
 
@@ -213,6 +217,16 @@ def _invisible_fields(plans: Iterable[PluginPlan]) -> list[InvisibleField]:
 
 
 # --- checking ---
+
+
+def _check_size(admin: Admin, change: Change) -> None:
+    """Refuse a package that the previous release cannot unpack, while the cluster can still return to it."""
+    size = change.package.size if change.package else 0
+    if size > EARLIER_PLUGIN_BYTES and admin.call(GetStatus()).level < FeatureLevel.CLUSTER_TIME:
+        raise ClusterError(
+            f"{change.folder}: its files have {size} bytes, and the previous release loads at most "
+            f"{EARLIER_PLUGIN_BYTES}; run `cs-cluster upgrade --finish` first{UNCHANGED}"
+        )
 
 
 def _groups_with_change(admin: Admin, change: Change, groups: Sequence[int]) -> list[int]:

@@ -55,6 +55,7 @@ class ChangeReport(AdminRecord, kw_only=True, omit_defaults=True):
     took_ms: int
     invisible: list[InvisibleFieldRow]
     resets: list[ResetField] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     deletes: list[str] = field(default_factory=list)
     """Sentences about the empty rooms that a shorter `kept_s` deletes."""
 
@@ -188,4 +189,5 @@ def _report(action: str, rollout: Rollout) -> ChangeReport:
         took_ms=rollout.took_ms,
         invisible=[InvisibleFieldRow(**invisible.row()) for invisible in rollout.invisible],
         resets=rollout.resets,
+        warnings=rollout.warnings,
     )

@@ -126,6 +126,8 @@ class PluginPlan(AdminRecord):
     shorter_kept_s: list[tuple[str, float, float]] = fallback([])
     """Each room kind whose empty rooms are deleted sooner, with the old and the new time."""
     resets: list[ResetFieldRow] = fallback([])
+    warnings: list[str] = fallback([])
+    """What will probably not work as the author meant, although nothing is lost."""
 
 
 class CheckPluginChange(Request[PluginPlan]):

@@ -24,10 +24,11 @@ export const groupByPlugin = (rows) => {
 };
 
 /** What `plugin.check`, `plugin.reload` and the like report, as a sentence. */
-export const describeChange = ({ plugin, was, now, groups, same, way_back: noWayBack, invisible, deletes = [] }) => [
+export const describeChange = ({ plugin, was, now, groups, same, way_back: noWayBack, invisible, deletes = [], warnings = [] }) => [
   groups.length ? `${plugin}: ${listed(was) || "none"} → ${now || "none"} in ${count(groups.length, "group")}.` : "",
   same.length ? `${count(same.length, "group")} already ${same.length === 1 ? "runs" : "run"} this version.` : "",
   noWayBack ? `Rollback is impossible once this version has written objects: ${noWayBack}.` : "",
+  ...warnings,
   invisible?.length ? `Stored data that the new version does not declare is kept but hidden: ${invisible.map(nameOf).join(", ")}.` : "",
   ...deletes,
 ].filter(Boolean).join(" ");

@@ -14,6 +14,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.devtools.reloader import sync_plugins
 from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.plugin.invisible_fields import InvisibleField
+from connserver.plugin.package import Package
 from tests.support.plugin_cluster import CHECK, LIST, PRELOAD, SWITCH, PluginCluster
 from tests.support.plugin_folders import plugin_folder
 
@@ -111,6 +112,20 @@ def test_no_second_worker_is_risked_after_one_went_down(
     with pytest.raises(ClusterError, match=f"w-n2-0 {reason}.*nothing was changed"):
         roll_out(cluster, ROLLBACK, BOTH_GROUPS)
     assert preloads(cluster) == ["n2-0"]
+
+
+def test_a_warning_of_several_groups_is_reported_once() -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.plan_extras = {"warnings": ["nothing is solid"]}
+    assert roll_out(cluster, DETACH, BOTH_GROUPS).warnings == ["nothing is solid"]
+
+
+def test_a_plugin_too_large_for_the_previous_release_waits_for_the_upgrade() -> None:
+    cluster = PluginCluster()
+    cluster.level = FeatureLevel.INPUTS
+    roll_out(cluster, Change(action="attach", package=Package("d", b"", 32 << 20)), BOTH_GROUPS)
+    with pytest.raises(ClusterError, match="upgrade --finish"):
+        roll_out(cluster, Change(action="attach", package=Package("d", b"", 33 << 20)), BOTH_GROUPS)
 
 
 def test_dead_nodes_are_ignored() -> None:

@@ -113,6 +113,18 @@ def test_an_edited_speed_reaches_only_entities_without_their_own():
         world.restart(seconds=0)
 
 
+def test_a_speed_stored_by_a_release_stays_with_a_warning(recwarn):
+    world, ann = play(corridor())
+    ann.call("land.as_released")
+    world.use([game(corridor())])
+    with pytest.warns(UserWarning, match="kind hero: `speed` changes from 5.0 to 8.0.*del self.speed"):
+        world.use([game(corridor(), 8.0)])
+    assert world.fields(ann)["speed"] == 5
+    ann.call("land.reset_speed")
+    world.use([game(corridor(), 9.0)])
+    assert world.fields(ann)["speed"] == 9 and not recwarn.list
+
+
 def test_follow_takes_a_new_speed_on_the_way():
     world, ann = play(corridor())
     for speed in (3, 0.5):
