@@ -86,7 +86,10 @@ def validate(config: ClusterConfig) -> list[str]:
         *(state_problem, database_problem, few_nodes, files_problem),
     )
     findings = [check(config) for check in checks]
-    problems = [fault for fault, _ in findings] + [plugin_problem(config) if config.plugins else ""]
+    notes = [note for _, note in findings if note]
+    problems = [fault for fault, _ in findings] + [
+        plugin_problem(config, notes.append) if config.plugins else ""
+    ]
     if faults := [Fault(config.file.name, 0, problem) for problem in problems if problem]:
         raise ConfigError(faults)
-    return [note for _, note in findings if note]
+    return notes

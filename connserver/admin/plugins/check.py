@@ -6,8 +6,10 @@ configuration from standard input, and reports a problem as its last line, with 
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -18,13 +20,14 @@ from connserver.config.serialization import from_text, to_text
 from connserver.errors import PluginLoadError
 from connserver.runtime.process import describe_exit
 
+WARNING: Final = "connserver: warning: "
 LOAD_TIMEOUT_S: Final = 30.0
 LOADED: Final = "connserver: the plugins are loaded"
 """Printed on success, because a plugin can end the process with status 0."""
 
 
-def plugin_problem(config: ClusterConfig) -> str | None:
-    """Load the plugins in a separate process, and return the reason if that fails."""
+def plugin_problem(config: ClusterConfig, warn: Callable[[str], None] = lambda text: None) -> str | None:
+    """Load the plugins in a separate process, and return the reason if that fails. `warn` gets warnings."""
     command = [sys.executable, "-P", "-m", __name__]
     try:
         process = subprocess.run(
@@ -35,6 +38,8 @@ def plugin_problem(config: ClusterConfig) -> str | None:
             timeout=LOAD_TIMEOUT_S,
             check=False,
         )
+        for text in re.findall(f"{WARNING}(.*)", process.stdout):
+            warn(text)
     except subprocess.TimeoutExpired:
         return f"loading the plugins took more than {LOAD_TIMEOUT_S:g} s"
     if process.returncode == 0 and LOADED in process.stdout:
@@ -70,9 +75,14 @@ def summarize(error: PluginLoadError) -> str:
 
 
 if __name__ == "__main__":
+    from connserver.world.maps.problems import map_warnings
+
     try:
-        with TemporaryDirectory() as temporary_folder:
+        with TemporaryDirectory() as temporary_folder, map_warnings() as warnings:
             load_as_workers_do(from_text(sys.stdin.read()), Path(temporary_folder))
+        staged = re.compile(rf"\S*{re.escape(temporary_folder)}/plugins/\d+/([^/]+)/\w+/")
+        for warning in dict.fromkeys(staged.sub(r"plugin \1: ", text) for text in warnings):
+            print(WARNING + warning, file=sys.__stdout__)
     except PluginLoadError as load_error:
         sys.exit(summarize(load_error))
     print(LOADED, file=sys.__stdout__)

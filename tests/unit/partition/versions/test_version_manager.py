@@ -14,6 +14,7 @@ from typing import Any
 import msgpack
 import pytest
 
+from connserver.admin.plugins.check import plugin_problem
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.messages import Image
@@ -96,6 +97,22 @@ def world(config: ClusterConfig, tmp_path: Path) -> Iterator[World]:
     world.manager.store_plugin_set(world.store, world.system_objects)
     yield world
     world.manager.current.plugin_set.check_invariants()
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*nothing is solid")
+def test_a_reload_and_a_check_report_the_warnings_of_maps(world: World, tmp_path: Path) -> None:
+    load = "\nfrom connserver.world import TileMap\nTileMap.load(__file__.replace('main.py', 'a.tmx'))\n"
+    folder = plugin_folder(tmp_path / "pets", "pets", pets(1))
+    (folder / "main.py").write_text((folder / "main.py").read_text() + load)
+    (folder / "a.tmx").write_text(
+        '<map orientation="orthogonal" width="1" height="1" tilewidth="8" tileheight="8">'
+        '<layer name="colliders"><data>1</data></layer></map>'
+    )
+    warnings = list(world.change("reload", "pets", folder)["warnings"])
+    assert plugin_problem(world.config, warnings.append) is None
+    files = [text.partition(": nothing is solid")[0] for text in warnings]
+    assert files == [f"{folder}/a.tmx", "plugin pets: a.tmx"]
 
 
 def modules() -> int:
