@@ -21,7 +21,7 @@ from connserver.protocol.records import record_reader
 from connserver.runtime.metrics import Histogram
 from gateway.binding import LOGINS, Binding, Pending
 from gateway.connection import replies
-from gateway.connection.before_login import Rules
+from gateway.connection.before_login import GatewayContext
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.connection.client_writer import ClientWriter
 from gateway.connection.delivery import Broadcast
@@ -68,7 +68,7 @@ class Distribution:
         writers: dict[int, ClientWriter],
         links: list[WorkerLink],
         counts: Counts,
-        rules: Rules,
+        context: GatewayContext,
         inputs: InputRouter,
     ) -> None:
         self._loop = loop
@@ -76,7 +76,7 @@ class Distribution:
         self._writers = writers
         self._links = links
         self._counts = counts
-        self._rules = rules
+        self._context = context
         self._inputs = inputs
         self._now = 0.0
 
@@ -129,7 +129,7 @@ class Distribution:
             for number, (kind, body, _) in binding.pending.items()
         ]
         link.drop_requests(binding)
-        client.perform([AssignGroup(home_of_user(names[0], self._rules.groups)), Forward(items)])
+        client.perform([AssignGroup(home_of_user(names[0], self._context.groups)), Forward(items)])
 
     def _session_of(self, link: WorkerLink, number: int) -> tuple[ClientProtocol, Binding] | None:
         """The client and its binding, if its session belongs to the worker of this link."""
@@ -159,7 +159,7 @@ class Distribution:
         machine = client.machine
         reply = unpack_trusted(body)
         if is_login and "resume" in reply:
-            reply["resume"] = self._rules.secrets.token(number, str(reply["resume"]))
+            reply["resume"] = self._context.secrets.token(number, str(reply["resume"]))
         client.writer.send(reply)
         if is_login or machine.state is _LOGGING_IN:
             self._login_answered(link, client, binding, kind, reply)

@@ -235,8 +235,8 @@ class HttpService:
             return
         if authorization:
             try:
-                identity = gateway.rules.authenticator.identify(
-                    _credentials(authorization), gateway.rules.wall()
+                identity = gateway.context.authenticator.identify(
+                    _credentials(authorization), gateway.context.wall()
                 )
                 call = replace(call, login=identity_fields(identity, call.address))
             except Undecided:
@@ -248,7 +248,7 @@ class HttpService:
                 return
             except ClientError as error:  # the credentials may be meant for a plugin
                 call = replace(call, refusal=error.reason)
-        groups = gateway.rules.groups
+        groups = gateway.context.groups
         user = call.login.get("user")
         home = (
             home_of_connection(client.connection.number, groups)
@@ -274,7 +274,7 @@ class HttpService:
         if "authorization" in call.headers:
             client.count_login(reply)
         if isinstance(elsewhere, int) and exchange.hops < MAX_HOPS:
-            groups = self._gateway.rules.groups
+            groups = self._gateway.context.groups
             if reply.get("other_name"):
                 names = call.login["other_names"]
                 call = replace(call, login={**call.login, "user": names[0], "other_names": names[1:]})

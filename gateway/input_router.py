@@ -22,7 +22,7 @@ from connserver.protocol.ids import named_id
 from connserver.protocol.names import composed
 from connserver.protocol.packing import reusable_packer
 from gateway.binding import Binding
-from gateway.connection.before_login import Rules
+from gateway.connection.before_login import GatewayContext
 from gateway.connection.connection_machine import FRAMES_PER_TURN
 from gateway.connection.input_frames import DECODE_ERRORS, FORMATS, MAX_INPUT_BYTES, FrameFormat
 from gateway.connection.reading import read_message
@@ -57,17 +57,17 @@ class InputRouter:
         self,
         loop: asyncio.AbstractEventLoop,
         links: list[WorkerLink],
-        rules: Rules,
+        context: GatewayContext,
         flush: Callable[[int], None],
     ) -> None:
-        self.schedule = InputSchedule(loop, rules.clock, flush)
+        self.schedule = InputSchedule(loop, context.clock, flush)
         self.receipts = PendingReceipts(loop, self.schedule)
         self.flush = flush
         self.is_enabled = False
         self.dropped = 0
         self._deferred_calls = 0
         self._links = links
-        self._rules = rules
+        self._context = context
         self._routes: dict[str, WorkerLink] = {}
         self.methods: InputMethods = {}
         """The input methods of all groups. Most calls are recognized as ordinary by this alone."""
@@ -97,7 +97,7 @@ class InputRouter:
     def _route(self, room: str) -> WorkerLink:
         if len(self._routes) >= MAX_CACHED_ROOMS:
             self._routes.clear()
-        link = self._routes[room] = self._links[self._rules.groups.of(named_id("room", room))]
+        link = self._routes[room] = self._links[self._context.groups.of(named_id("room", room))]
         return link
 
     def take(self, client: ClientProtocol, binding: Binding, now: float) -> bool:
@@ -111,7 +111,7 @@ class InputRouter:
             return False
         backlog, allowance = machine.backlog, machine.allowance
         if now - allowance.refilled_at >= REFILL_S or allowance.messages < 1:
-            allowance.refill(self._rules.rates, now)
+            allowance.refill(self._context.rates, now)
         taken = 0
         for payload in backlog:
             if (
@@ -153,13 +153,13 @@ class InputRouter:
     ) -> bool:
         """Forward a call as an input, if it can travel as one."""
         pending, receipts = binding.pending, binding.receipts
-        if pending and (next(iter(pending)) <= binding.barrier or len(pending) >= self._rules.in_flight):
+        if pending and (next(iter(pending)) <= binding.barrier or len(pending) >= self._context.in_flight):
             return False
         try:
             head = form.decode_head(payload)
             if head.msg not in self.methods or head.id:
                 return False
-            arguments = read_message(client.machine.encoding or 0, payload, self._rules.limits)
+            arguments = read_message(client.machine.encoding or 0, payload, self._context.limits)
         except (*DECODE_ERRORS, ClientError):
             return False
         del arguments["msg"]
@@ -178,7 +178,7 @@ class InputRouter:
         if period_s is None or not is_known:
             return False
         # Receipts are matched by their order, so all must come from one worker.
-        if receipts and (binding.receipts_group != link.group or len(receipts) >= self._rules.in_flight):
+        if receipts and (binding.receipts_group != link.group or len(receipts) >= self._context.in_flight):
             return False
         if not link.add_input(binding, _pack_frame([room, 0, head.msg, arguments])):
             return False

@@ -39,7 +39,7 @@ from gateway.admission import ConnectionCounts
 from gateway.authentication import authenticator
 from gateway.binding import Binding
 from gateway.certificate import Certificate
-from gateway.connection.before_login import Rules
+from gateway.connection.before_login import GatewayContext
 from gateway.connection.client_protocol import ELSEWHERE, ClientProtocol
 from gateway.connection.client_writer import ClientWriter
 from gateway.connection.connection_machine import REPLY_TIMEOUT_S
@@ -102,7 +102,7 @@ class Gateway:
         config = options.config
         listen = Endpoint.parse(options.listen)
         self.loop = loop
-        self.rules = Rules(
+        self.context = GatewayContext(
             config.limits,
             config.groups,
             config.gateway.keepalive_ms,
@@ -119,7 +119,7 @@ class Gateway:
         )
         self._certificate = Certificate(config.gateway)
         limits = config.limits
-        if self.rules.authenticator.implicit:
+        if self.context.authenticator.implicit:
             # without credentials a smaller limit before login protects nothing
             limits = replace(limits, login_message_bytes=limits.message_bytes)
         self.settings = ListenerSettings(
@@ -157,9 +157,9 @@ class Gateway:
             WorkerLink(group, options.name, boot, digest, loop.time(), may_pause=config.local.debug)
             for group in config.groups
         ]
-        self.inputs = InputRouter(loop, self._links, self.rules, self._flush_link)
+        self.inputs = InputRouter(loop, self._links, self.context, self._flush_link)
         self._distribution = Distribution(
-            loop, self.clients, self.writers, self._links, self.counts, self.rules, self.inputs
+            loop, self.clients, self.writers, self._links, self.counts, self.context, self.inputs
         )
         self._worker_links = WorkerLinks(loop, options, boot, self._links, self._distribution, self)
         self.http = HttpService(self, config, options.node, joined=options.joined)
@@ -316,7 +316,7 @@ class Gateway:
         """Handle the gossip process's comparison of this gateway with those of other nodes."""
         self.http.level = advice.level
         if advice.clock is not None:
-            self.rules.clock.follow_remote(advice.clock)
+            self.context.clock.follow_remote(advice.clock)
         self.inputs.is_enabled |= advice.level >= FeatureLevel.INPUTS
         if advice.settings != self._settings:
             self.on_outdated()
@@ -348,7 +348,7 @@ class Gateway:
 
     def _advice(self, now: float) -> list[str]:
         """The problems that an operator must fix so that all clients can connect and log in."""
-        wall, provider = datetime.now(UTC), self.rules.authenticator
+        wall, provider = datetime.now(UTC), self.context.authenticator
         keys_problem = provider.problem
         if keys_problem:
             provider.refresh(wall.timestamp())  # the problem may have been resolved
@@ -374,9 +374,9 @@ class Gateway:
 
     def update_groups(self, groups: Groups) -> None:
         """Adopt the groups that a worker reports. After a split, some sessions belong to another group."""
-        if len(groups) > len(self.rules.groups):
+        if len(groups) > len(self.context.groups):
             log.info("groups.divided", groups=len(groups))
-            self.rules.groups = groups
+            self.context.groups = groups
             self.inputs.forget_routes()
             self._worker_links.follow(groups)
 
@@ -387,7 +387,7 @@ class Gateway:
         if self._options.joined:
             self._worker_links.request_configuration()
         self._certificate.refresh()
-        self.rules.authenticator.refresh(time.time())
+        self.context.authenticator.refresh(time.time())
 
     def configured(self, configuration: Configuration) -> None:
         """Store the files that a node has sent to a joined gateway, and reload them."""
@@ -395,7 +395,7 @@ class Gateway:
         if configuration.config:  # a refusal has none
             self.http.reconfigure(with_file_settings(self._options.config, configuration))
         self._certificate.refresh()
-        self.rules.authenticator.refresh(time.time())
+        self.context.authenticator.refresh(time.time())
 
     def metrics(self) -> list[Sample]:
         """What this process shows at /metrics."""
@@ -452,7 +452,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
         return ClientProtocol(gateway)
 
     try:
-        first = listen(Endpoint.parse(options.listen), gateway.rules.keepalive_ms)
+        first = listen(Endpoint.parse(options.listen), gateway.context.keepalive_ms)
         sockets = [first, *(first.dup() for _ in range(ACCEPTS_PER_TURN - 1))]
         servers = [await loop.create_server(accept, sock=sock, backlog=BACKLOG) for sock in sockets]
     except OSError as error:

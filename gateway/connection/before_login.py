@@ -32,7 +32,7 @@ from gateway.routing import home_of_connection, home_of_token, home_of_user
 
 
 @dataclass(slots=True)
-class Rules:
+class GatewayContext:
     """The settings and current groups, shared by all connections of a gateway. `wall` returns Unix seconds.
     `is_dev`: the cluster runs under `cs-cluster dev`.
     """
@@ -76,7 +76,7 @@ class FirstRequests(Struct, frozen=True):
 
 
 def handle_before_login(
-    message: Message, number: int, address: str, encoding: Encoding, rules: Rules
+    message: Message, number: int, address: str, encoding: Encoding, context: GatewayContext
 ) -> LocalReply | FirstRequests:
     """Handle a message before login. Raises ClientError if it is invalid or needs a session.
 
@@ -84,29 +84,29 @@ def handle_before_login(
     """
     match message["msg"]:
         case "hello":
-            reply = replies.hello(message, rules.limits, rules.keepalive_ms, rules.clock)
+            reply = replies.hello(message, context.limits, context.keepalive_ms, context.clock)
             if accepts_padding(message, encoding):
                 reply["wake_bytes"] = WAKE_BYTES
-            if rules.is_dev:
+            if context.is_dev:
                 reply["dev"] = True
             return LocalReply(reply)
         case "ping":
             return LocalReply(replies.ping(message))
         case "time":
-            return LocalReply(replies.time(message, rules.clock))
+            return LocalReply(replies.time(message, context.clock))
         case "methods":
-            group = home_of_connection(number, rules.groups)
+            group = home_of_connection(number, context.groups)
             return FirstRequests(group, [(RequestKind.CALL, pack(message))], begins_session=False)
         case "login":
-            identity = _identify(message, address, rules)
+            identity = _identify(message, address, context)
             # the token has been verified; it must not get into any log
             shown = {name: value for name, value in message.items() if name != "token"}
-            return _login(identity, shown, number, address, encoding, rules)
+            return _login(identity, shown, number, address, encoding, context)
         case "session.resume":
-            return _resume(message, number, address, encoding, rules)
-        case method if not rules.authenticator.implicit or method == "logout":
+            return _resume(message, number, address, encoding, context)
+        case method if not context.authenticator.implicit or method == "logout":
             raise ClientError("unauthorized", f"{method!s} needs a session: send `login` first")
-    implicit = _login(_identify({}, address, rules), None, number, address, encoding, rules)
+    implicit = _login(_identify({}, address, context), None, number, address, encoding, context)
     implicit.items.append((RequestKind.CALL, pack(message)))
     return implicit
 
@@ -116,18 +116,18 @@ def accepts_padding(hello: Message, encoding: Encoding | None) -> bool:
     return HAS_RECEIVE_LOW_WATER and hello.get("padding") is True and encoding in FORMATS
 
 
-def _identify(message: Message, address: str, rules: Rules) -> UserIdentity:
+def _identify(message: Message, address: str, context: GatewayContext) -> UserIdentity:
     """Count a login for its address, whether it succeeds or not, and find its user."""
-    now = rules.clock.monotonic()
-    if (limited := rules.logins.refusal(address, now)) is not None:
+    now = context.clock.monotonic()
+    if (limited := context.logins.refusal(address, now)) is not None:
         raise limited
     try:
         # an Undecided login is counted when it is retried
-        identity = rules.authenticator.identify(message, rules.wall())
+        identity = context.authenticator.identify(message, context.wall())
     except ClientError:
-        rules.logins.count(address, now)
+        context.logins.count(address, now)
         raise
-    rules.logins.count(address, now)
+    context.logins.count(address, now)
     return identity
 
 
@@ -137,26 +137,26 @@ def _login(
     number: int,
     address: str,
     encoding: Encoding,
-    rules: Rules,
+    context: GatewayContext,
 ) -> FirstRequests:
     body = {
         **identity_fields(identity, address),
-        "next": rules.secrets.digest(number),
+        "next": context.secrets.digest(number),
         "encoding": int(encoding),
     }
     if message is not None:
         body["message"] = message if identity.proof is None else _head(message)
-    group = home_of_user(str(body["user"]), rules.groups)
+    group = home_of_user(str(body["user"]), context.groups)
     return FirstRequests(group, [(RequestKind.LOGIN, pack(body))], begins_session=True)
 
 
-def prepare_relogin(message: Message, address: str, rules: Rules) -> Message:
+def prepare_relogin(message: Message, address: str, context: GatewayContext) -> Message:
     """Prepare a login on a connection that already has a session: the worker gets the identity, not the
     token.
 
     Raises ClientError if it is rejected, and Undecided if it must be retried later.
     """
-    return {**_head(message), **identity_fields(_identify(message, address, rules), address)}
+    return {**_head(message), **identity_fields(_identify(message, address, context), address)}
 
 
 def identity_fields(identity: UserIdentity, address: str) -> Message:
@@ -178,16 +178,18 @@ def _head(message: Message) -> Message:
     return {name: message[name] for name in ("msg", "id") if name in message}
 
 
-def _resume(message: Message, number: int, address: str, encoding: Encoding, rules: Rules) -> FirstRequests:
+def _resume(
+    message: Message, number: int, address: str, encoding: Encoding, context: GatewayContext
+) -> FirstRequests:
     argument = message.get("resume")
     token = argument if isinstance(argument, str) else ""
     try:
-        group = home_of_token(token, rules.groups)
+        group = home_of_token(token, context.groups)
     except ValueError as error:
         raise ClientError("session_expired", str(error)) from None
     body: Message = {
         "resume": hashed(token),
-        "next": rules.secrets.digest(number),
+        "next": context.secrets.digest(number),
         **replies.resume_arguments(message),
         "encoding": int(encoding),
         "address": address,

@@ -146,7 +146,7 @@ class ClientProtocol(asyncio.Protocol):
             local=bool(local_address) and is_loopback(local_address[0]),
             problem=gateway.problem,
         )
-        machine = self.machine = ConnectionMachine(self.number, gateway.rules, now)
+        machine = self.machine = ConnectionMachine(self.number, gateway.context, now)
         # A weak reference avoids a cycle, so a closed connection is freed without the garbage collector.
         owner = weakref.proxy(self)
         self.address = ClientAddress(gateway, transport, machine, counted)
@@ -159,7 +159,7 @@ class ClientProtocol(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=0)
         gateway.clients[self.number] = self
         gateway.writers[self.number] = self.writer
-        self._check_at(now + min(gateway.rules.limits.login_ms, gateway.rules.keepalive_ms) / 1000)
+        self._check_at(now + min(gateway.context.limits.login_ms, gateway.context.keepalive_ms) / 1000)
 
     def data_received(self, data: bytes) -> None:
         try:
@@ -235,7 +235,7 @@ class ClientProtocol(asyncio.Protocol):
                 self.stop_polling()
         if self._framer.pending_since is not None:
             since = self._framer.pending_since
-            finish_by = min(since + self._gateway.rules.limits.message_ms / 1000, now + machine.waiting_s)
+            finish_by = min(since + self._gateway.context.limits.message_ms / 1000, now + machine.waiting_s)
             if finish_by + STEP_S < self._next_check:
                 self._check_at(finish_by)
 
@@ -333,7 +333,7 @@ class ClientProtocol(asyncio.Protocol):
         machine, gateway, binding = self.machine, self._gateway, self.binding
         if (
             self.writer.is_blocked
-            and self.writer.unsent_bytes > gateway.rules.limits.unsent_bytes // UNREAD_SHARE
+            and self.writer.unsent_bytes > gateway.context.limits.unsent_bytes // UNREAD_SHARE
         ):
             self._set_reading(False, now)
             return False
@@ -353,7 +353,7 @@ class ClientProtocol(asyncio.Protocol):
         ):
             return True
         in_flight = len(binding.pending) + len(binding.receipts) if binding is not None else 0
-        effects = machine.process(gateway.rules, now, in_flight, gateway.worker_availability(binding))
+        effects = machine.process(gateway.context, now, in_flight, gateway.worker_availability(binding))
         if len(effects) == 1 and type(effects[0]) is Forward and effects[0].items:
             gateway.forward(self, effects[0].items)
         else:
@@ -509,7 +509,7 @@ class ClientProtocol(asyncio.Protocol):
             return
         binding = self.binding
         effects, next_check = self.machine.check_deadlines(
-            self._gateway.rules,
+            self._gateway.context,
             now,
             unfinished=self._framer.pending_since if self._reading else None,
             oldest=binding.oldest_since if binding is not None else inf,
@@ -536,4 +536,4 @@ class ClientProtocol(asyncio.Protocol):
         if self.binding is not None:
             self.binding.bound_at = self._gateway.loop.time()
         self.writer.choose_frames()
-        self._framer.message_limit = self._gateway.rules.limits.message_bytes
+        self._framer.message_limit = self._gateway.context.limits.message_bytes

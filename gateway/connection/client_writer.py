@@ -15,7 +15,7 @@ from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.encodings import Encoding, encode
 from connserver.protocol.model import Message
 from gateway.connection import replies
-from gateway.connection.before_login import Rules
+from gateway.connection.before_login import GatewayContext
 from gateway.connection.compact import MAX_OVERHEAD_BYTES, CompactTables
 from gateway.connection.connection_machine import ConnectionMachine
 from gateway.connection.delivery import BURST_BYTES, Broadcast, LatestChanges, PlainUpdate
@@ -45,7 +45,7 @@ class WriterHost(Protocol):
     """What a writer needs from the gateway."""
 
     loop: asyncio.AbstractEventLoop
-    rules: Rules
+    context: GatewayContext
     counts: Counts
 
     def flush_soon(self, writer: ClientWriter) -> None:
@@ -279,7 +279,7 @@ class ClientWriter:
             if not was_blocked:
                 # a client that had caught up is not slow just because this turn has a burst for it
                 self._burst_bytes = min(len(data) + held, BURST_BYTES)
-            if self.unsent_bytes + held > self._gateway.rules.limits.unsent_bytes + self._burst_bytes:
+            if self.unsent_bytes + held > self._gateway.context.limits.unsent_bytes + self._burst_bytes:
                 self._too_slow()
 
     def begin_delivery(self, options: Deliver) -> None:

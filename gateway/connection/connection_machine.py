@@ -23,8 +23,8 @@ from connserver.protocol.model import Message, pack
 from gateway.admission import Allowance
 from gateway.connection import replies
 from gateway.connection.before_login import (
+    GatewayContext,
     LocalReply,
-    Rules,
     accepts_padding,
     handle_before_login,
     prepare_relogin,
@@ -147,7 +147,7 @@ class ConnectionMachine:
         "waiting_s",
     )
 
-    def __init__(self, number: int, rules: Rules, now: float) -> None:
+    def __init__(self, number: int, context: GatewayContext, now: float) -> None:
         self.state = ConnectionState.DETECTING
         self.encoding: Encoding | None = None
         self.ignores_input = False
@@ -160,7 +160,7 @@ class ConnectionMachine:
         self._out = EffectQueue()
         self.number = number
         self.address = ""
-        self.allowance = Allowance(rules.rates, now)
+        self.allowance = Allowance(context.rates, now)
         self.backlog: list[Received] = []
         self.reads_names_only = False
         self.uses_padding = False
@@ -251,7 +251,7 @@ class ConnectionMachine:
     # --- messages from the client -------------------------------------------------------------------------
 
     def process(
-        self, rules: Rules, now: float, in_flight: int, worker: Availability
+        self, context: GatewayContext, now: float, in_flight: int, worker: Availability
     ) -> list[ConnectionEffect]:
         """Process the backlog, as far as limits for this turn, rates and requests in flight allow.
 
@@ -260,7 +260,7 @@ class ConnectionMachine:
         """
         allowance, backlog = self.allowance, self.backlog
         if now - allowance.refilled_at >= REFILL_S or allowance.messages < 1 or allowance.bytes < 0:
-            allowance.refill(rules.rates, now)
+            allowance.refill(context.rates, now)
         index, waiting, undecided = 0, False, False
         end = min(len(backlog), FRAMES_PER_TURN)
         while index < end and self.state is not _CLOSED:
@@ -287,35 +287,35 @@ class ConnectionMachine:
                     waiting = True
                     break
                 try:
-                    in_flight += self._read_before_login(received, rules)
+                    in_flight += self._read_before_login(received, context)
                 except Undecided:
                     undecided = True
                     break
                 allowance.messages -= 1
                 index += 1
             else:
-                if in_flight >= rules.in_flight and worker is _AVAILABLE:
+                if in_flight >= context.in_flight and worker is _AVAILABLE:
                     waiting = True
                     break
-                index, in_flight, undecided = self._forward_messages(rules, index, end, in_flight, worker)
+                index, in_flight, undecided = self._forward_messages(context, index, end, in_flight, worker)
                 if index < end and type(backlog[index]) is bytes:
                     break
         del backlog[:index]
-        self._schedule(rules, in_flight, waiting, LOGIN_RETRY_S if undecided else 0.0)
+        self._schedule(context, in_flight, waiting, LOGIN_RETRY_S if undecided else 0.0)
         return self._out.take()
 
     def _forward_messages(
-        self, rules: Rules, index: int, end: int, in_flight: int, worker: Availability
+        self, context: GatewayContext, index: int, end: int, in_flight: int, worker: Availability
     ) -> tuple[int, int, bool]:
         """Forward messages to the worker. Nearly every message takes this path, so it is a single loop.
 
         Returns the next index in the backlog, the number of requests in flight, and whether the next message
         is a login that cannot be verified yet.
         """
-        backlog, limits, encoding = self.backlog, rules.limits, self.encoding
+        backlog, limits, encoding = self.backlog, context.limits, self.encoding
         assert encoding is not None
         form = FORMATS.get(encoding)
-        bound = 0 if worker is Availability.OVERLOADED else rules.in_flight
+        bound = 0 if worker is Availability.OVERLOADED else context.in_flight
         left, size, items = self.allowance.messages, 0, self._out.requests()
         while index < end and left >= 1 and size < BYTES_PER_TURN:
             payload = backlog[index]
@@ -334,7 +334,7 @@ class ConnectionMachine:
                     continue
                 message = read_message(encoding, payload, limits)
                 if message["msg"] == "login":
-                    message = prepare_relogin(message, self.address, rules)
+                    message = prepare_relogin(message, self.address, context)
             except ClientError as error:
                 in_flight += self._refuse(read_head(encoding, payload), error, in_flight < bound)
                 continue
@@ -355,13 +355,13 @@ class ConnectionMachine:
         self.allowance.messages = left
         return index, in_flight, False
 
-    def _schedule(self, rules: Rules, in_flight: int, waiting: bool, pause: float) -> None:
+    def _schedule(self, context: GatewayContext, in_flight: int, waiting: bool, pause: float) -> None:
         """Decide when to continue: in the next turn, after a pause, or with the next reply."""
         if self.state is _CLOSED:
             self.backlog.clear()
             return
         if self.backlog or self.allowance.bytes < 0:
-            pause = max(pause, self.allowance.wait_s(rules.rates))
+            pause = max(pause, self.allowance.wait_s(context.rates))
         if pause > 0:
             self._out.add(Pause(max(pause, MIN_PAUSE_S)))
         elif self.backlog and not waiting:
@@ -369,14 +369,14 @@ class ConnectionMachine:
         if self._final_close is not None and not (self.backlog or in_flight or self.is_answering):
             self._close(self._final_close)
 
-    def _read_before_login(self, payload: bytes, rules: Rules) -> int:
+    def _read_before_login(self, payload: bytes, context: GatewayContext) -> int:
         """Handle a message before login. Returns the number of requests that it has put in flight."""
         assert self.encoding is not None
         try:
-            message = read_message(self.encoding, payload, rules.limits)
+            message = read_message(self.encoding, payload, context.limits)
         except ClientError as error:
             return self._refuse(read_head(self.encoding, payload), error, True)
-        return self._before_login(message, rules)
+        return self._before_login(message, context)
 
     def _handle_event(self, received: Send | Refuse | Close | HalfClosed | RequestReceived) -> int:
         match received:
@@ -414,7 +414,7 @@ class ConnectionMachine:
             self._out.send(body)
         return 0
 
-    def _before_login(self, message: Message, rules: Rules) -> int:
+    def _before_login(self, message: Message, context: GatewayContext) -> int:
         assert self.encoding is not None
         if self._may_resume and message["msg"] not in ("hello", "session.resume"):
             self._close_refused(message)
@@ -422,7 +422,7 @@ class ConnectionMachine:
         try:
             if message["msg"] == "hello":
                 self._read_hello(message)
-            step = handle_before_login(message, self.number, self.address, self.encoding, rules)
+            step = handle_before_login(message, self.number, self.address, self.encoding, context)
         except ClientError as error:
             self._out.send(replies.error_reply(message, error))
             if error.code == LOGIN_LIMIT:
@@ -455,7 +455,7 @@ class ConnectionMachine:
 
     def check_deadlines(
         self,
-        rules: Rules,
+        context: GatewayContext,
         now: float,
         *,
         unfinished: float | None,
@@ -470,9 +470,9 @@ class ConnectionMachine:
         unanswered request was received, or inf. `sent`: the time of the last write. `received`: the time of
         the last read, if the client must answer pings.
         """
-        limits = rules.limits
-        keepalive_s = rules.keepalive_ms / 1000
-        if unfinished is not None or rules.workers_may_pause or self._awaits_reply(now, oldest):
+        limits = context.limits
+        keepalive_s = context.keepalive_ms / 1000
+        if unfinished is not None or context.workers_may_pause or self._awaits_reply(now, oldest):
             keepalive_s = min(keepalive_s, self.waiting_s)
         next_check = sent + keepalive_s
         if self._has_sent_close and self._final_close is not None and now - oldest >= CLOSE_GRACE_S:
@@ -485,7 +485,7 @@ class ConnectionMachine:
                 self._out.add(SendKeepalive())
             next_check = now + keepalive_s
         if received is not None:
-            next_check = min(next_check, self._check_silence(received, now, rules.keepalive_ms / 1000))
+            next_check = min(next_check, self._check_silence(received, now, context.keepalive_ms / 1000))
         if self.state in (ConnectionState.DETECTING, ConnectionState.OPEN) and oldest == inf:
             login_by = self._open_since + limits.login_ms / 1000
             if now >= login_by:
@@ -501,7 +501,7 @@ class ConnectionMachine:
             if now >= finish_by:
                 self._time_out(f"a message was incomplete after {limits.message_ms} ms", refusal)
             next_check = min(next_check, finish_by)
-        if oldest != inf and not rules.workers_may_pause:
+        if oldest != inf and not context.workers_may_pause:
             if now - oldest >= REPLY_TIMEOUT_S:
                 self._out.add(TimeOutRequests())
                 next_check = now  # the next request may be due as well

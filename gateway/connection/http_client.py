@@ -63,8 +63,8 @@ class HttpClient:
 
     def check_login(self) -> None:
         """Raise ClientError if the client's address has exceeded its login rate limit."""
-        rules = self._gateway.rules
-        if (limited := rules.logins.refusal(self._machine.address, rules.clock.monotonic())) is not None:
+        context = self._gateway.context
+        if (limited := context.logins.refusal(self._machine.address, context.clock.monotonic())) is not None:
             self._address.report_limit(LOGIN_LIMIT)
             raise limited
 
@@ -72,9 +72,9 @@ class HttpClient:
         """Count a request against the login rate limit if its credentials were wrong. Valid ones are not
         counted, because servers send many.
         """
-        rules = self._gateway.rules
+        context = self._gateway.context
         if reply.get("error") == "unauthorized":
-            rules.logins.count(self._machine.address, rules.clock.monotonic())
+            context.logins.count(self._machine.address, context.clock.monotonic())
         elif reply.get("code") == NEW_USER_LIMIT:
             self._address.report_limit(NEW_USER_LIMIT)
 

@@ -133,7 +133,7 @@ def _prepare(type_: Type) -> FieldType:
         case Primitive("id"):
             raise TypeError("ObjectId cannot be stored; write Ref")
         case Primitive(name):
-            return _WORDS[name]
+            return _PRIMITIVES[name]
         case OneOf(options):
             return _union([_prepare(option) for option in options])
         case Choice(values):
@@ -156,52 +156,52 @@ def _mismatch(allowed: str, value: object) -> ValueError:
     return ValueError(f"must be {allowed}, not {shown(value)}")
 
 
-def _text(value: Any) -> None:
+def _check_string(value: Any) -> None:
     if type(value) is not str and type(value) is not Ref:
         raise _mismatch("text", value)
     if not value.isprintable():
-        _anything(str(value))
+        _check_any(str(value))
 
 
-def _integer(value: Any) -> None:
+def _check_integer(value: Any) -> None:
     if type(value) is not int:
         raise _mismatch("an integer", value)
     if not -LARGEST_INTEGER <= value <= LARGEST_INTEGER:
         raise ValueError("must be an integer within ±(2^53-1)")
 
 
-def _number(value: Any) -> None:
+def _check_number(value: Any) -> None:
     if type(value) is float and isfinite(value):
         return
     if type(value) is int:
-        _integer(value)
+        _check_integer(value)
     elif type(value) is not float:
         raise _mismatch("a number", value)
     elif not isfinite(value):
         raise ValueError("must be a finite number")
 
 
-def _boolean(value: Any) -> None:
+def _check_boolean(value: Any) -> None:
     if type(value) is not bool:
         raise _mismatch("True or False", value)
 
 
-def _bytes(value: Any) -> None:
+def _check_bytes(value: Any) -> None:
     if type(value) is not bytes:
         raise _mismatch("bytes", value)
 
 
-def _null(value: Any) -> None:
+def _check_null(value: Any) -> None:
     if value is not None:
         raise _mismatch("None", value)
 
 
-def _reference(value: Any) -> None:
+def _check_reference(value: Any) -> None:
     if type(value) is not Ref:
         raise _mismatch("a Ref", value)
 
 
-def _anything(value: Any) -> None:
+def _check_any(value: Any) -> None:
     if type(value) is Ref:
         value = str(value)
     try:
@@ -220,15 +220,15 @@ def _explain(value: Any) -> None:
             if kind is dict and not is_key(key):
                 raise ValueError(bad_key(key))
             try:
-                if type(item) is Ref:  # allowed only as the whole value, where `_anything` accepts it
+                if type(item) is Ref:  # allowed only as the whole value, where `_check_any` accepts it
                     _explain(item)
-                _anything(item)
+                _check_any(item)
             except ValueError as error:
                 raise ValueError(f"{repr(key) if kind is dict else f'item {key}'}: {error}") from None
     elif kind is str:
         raise ValueError(f"the text {bad_text(value)}")
     elif kind is int or kind is float:
-        _number(value)
+        _check_number(value)
     else:
         plain = next((name for base, name in _PLAIN_FORMS if isinstance(value, base)), "")
         remedy = f"convert it with {plain}(…)" if plain else "use numbers, text, bytes, lists and dicts"
@@ -245,17 +245,17 @@ _OUTER_KEY = Annotated[str, Meta(max_length=KEY_CHARS)]
 _INTEGER = Annotated[int, Meta(ge=-LARGEST_INTEGER, le=LARGEST_INTEGER)]
 _FINITE = Annotated[float, Meta(ge=-float_info.max, le=float_info.max)]
 
-_WORDS: Final = {
-    "text": FieldType("text", _text, schema=Annotated[str, Meta(pattern=_PLAIN_TEXT)]),
-    "integer": FieldType("integer", _integer, schema=_INTEGER),
-    "number": FieldType("number", _number, schema=_INTEGER | _FINITE),
-    "boolean": FieldType("boolean", _boolean, schema=bool),
-    "bytes": FieldType("bytes", _bytes, levels=1),  # no schema, because a bytearray is packed the same
-    "null": FieldType("None", _null, schema=type(None)),
-    "reference": FieldType("Ref", _reference, Ref, schema=Ref),
+_PRIMITIVES: Final = {
+    "text": FieldType("text", _check_string, schema=Annotated[str, Meta(pattern=_PLAIN_TEXT)]),
+    "integer": FieldType("integer", _check_integer, schema=_INTEGER),
+    "number": FieldType("number", _check_number, schema=_INTEGER | _FINITE),
+    "boolean": FieldType("boolean", _check_boolean, schema=bool),
+    "bytes": FieldType("bytes", _check_bytes, levels=1),  # no schema, because a bytearray is packed the same
+    "null": FieldType("None", _check_null, schema=type(None)),
+    "reference": FieldType("Ref", _check_reference, Ref, schema=Ref),
     "any": FieldType(
         "any value",
-        _anything,
+        _check_any,
         container=True,
         nested=True,
         levels=MAX_NESTING_DEPTH,

@@ -29,7 +29,7 @@ from connserver.protocol.encodings import Encoding
 from connserver.protocol.ids import even_groups
 from connserver.protocol.model import Message, unpack
 from gateway.authentication import Anonymous, ByPlugin
-from gateway.connection.before_login import FirstRequests, Rules, handle_before_login
+from gateway.connection.before_login import FirstRequests, GatewayContext, handle_before_login
 from partition.callbacks.arguments import Parameter
 from partition.callbacks.deadline import Deadline
 from partition.group.sessions.builtins import BUILTINS
@@ -249,11 +249,11 @@ def attack_logins(attack: Attack) -> None:
     """Log in and resume through a gateway's checks, and enter every room under the name that results."""
     stage = attack.stage
     provider = ByPlugin() if stage.cluster.plugins.login else Anonymous(lambda: "0")
-    rules = Rules(LIMITS, even_groups(2), 30_000, provider, time.time)
+    context = GatewayContext(LIMITS, even_groups(2), 30_000, provider, time.time)
 
     def log_in(message: Message) -> bool:
         with suppress(ClientError):
-            step = handle_before_login(message, 1, "", Encoding.JSON, rules)
+            step = handle_before_login(message, 1, "", Encoding.JSON, context)
             assert isinstance(step, FirstRequests)
             login: Any = unpack(step.items[0][1])
             if message["msg"] == "login":

@@ -17,7 +17,7 @@ from connserver.protocol.model import Message
 from gateway.admission import ConnectionCounts
 from gateway.authentication import Anonymous
 from gateway.binding import Binding
-from gateway.connection.before_login import Rules
+from gateway.connection.before_login import GatewayContext
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.connection.connection_machine import REPLY_TIMEOUT_S
 from gateway.connection.deadlines import STEP_S, Deadlines
@@ -96,7 +96,7 @@ def fake_gateway(loop: Any) -> Any:
     numbers = itertools.count(1)
     return SimpleNamespace(
         loop=loop,
-        rules=Rules(LIMITS, even_groups(2), 30_000, Anonymous(lambda: "0badcafe"), lambda: 0.0),
+        context=GatewayContext(LIMITS, even_groups(2), 30_000, Anonymous(lambda: "0badcafe"), lambda: 0.0),
         settings=ListenerSettings(limits=LIMITS),
         tls_context=None,
         connection_counts=ConnectionCounts(LIMITS),
@@ -124,7 +124,7 @@ class Waiting:
         self.clock = Clock()
         self.wire = Wire()
         self.gateway = fake_gateway(self.clock)
-        self.gateway.rules = replace(self.gateway.rules, keepalive_ms=keepalive_ms)
+        self.gateway.context = replace(self.gateway.context, keepalive_ms=keepalive_ms)
         vars(self.gateway).update(
             assign_group=self.assign_group, forward=self.forward, time_out_requests=self.time_out_requests
         )

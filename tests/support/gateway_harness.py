@@ -166,7 +166,7 @@ class Harness:
         self._grants = itertools.count(1)
         for group in range(2):
             self.start_worker(group)
-        groups = self.gateway.rules.groups
+        groups = self.gateway.context.groups
         self.rooms = {groups.of(named_id("room", f"m:{n}")): f"m:{n}" for n in range(20)}
         self._user = next(name for name in "abcdefgh" if home_of_user(name, groups) == 0)
 

@@ -81,8 +81,8 @@ class InterestTracker(Generic[K]):
 
     def __contains__(self, session: object) -> bool:
         """Whether this viewer has a view."""
-        look = self._viewers.get(session)  # type: ignore[call-overload]
-        return look is not None and look.view is not None
+        viewer = self._viewers.get(session)  # type: ignore[call-overload]
+        return viewer is not None and viewer.view is not None
 
     def sessions(self) -> Iterable[int]:
         """The viewers that may have only some of the entries."""
@@ -112,20 +112,20 @@ class InterestTracker(Generic[K]):
         """Change a view. None means that the viewer sees everything, and `fresh` that its client has nothing
         yet.
         """
-        look = self._viewers.get(session)
-        if look is None and view is None:
+        viewer = self._viewers.get(session)
+        if viewer is None and view is None:
             return
-        if look is not None and view and look.view and view[2] == look.view[2] and not fresh:
-            if view != look.view:
-                look.view, look.moved = view, True
+        if viewer is not None and view and viewer.view and view[2] == viewer.view[2] and not fresh:
+            if view != viewer.view:
+                viewer.view, viewer.moved = view, True
                 self._due.add(session)
                 self._outdated_centers.add(session)
             return
-        self._move_center(session, look.view if look is not None else None, view)
-        if view is None and (look is None or fresh or look.had is None):
+        self._move_center(session, viewer.view if viewer is not None else None, view)
+        if view is None and (viewer is None or fresh or viewer.had is None):
             self._remove(session)
             return
-        had = set[K]() if fresh else look.had if look is not None else None
+        had = set[K]() if fresh else viewer.had if viewer is not None else None
         self._viewers[session] = _ViewerState(view, had)
         self._due.add(session)
 
@@ -165,14 +165,14 @@ class InterestTracker(Generic[K]):
 
     def snapshot_for(self, session: int) -> set[K] | None:
         """Return the entries that a viewer sees, or None for all, and record that its client now has them."""
-        look = self._viewers.get(session)
-        if look is None or look.view is None:
+        viewer = self._viewers.get(session)
+        if viewer is None or viewer.view is None:
             self._remove(session)
             return None
-        self.set_known(session, inside := self.grid.within(look.view))
+        self.set_known(session, inside := self.grid.within(viewer.view))
         return set(inside)
 
-    def has(self, session: int) -> set[K]:
+    def visible_keys(self, session: int) -> set[K]:
         """The entries that the client of a viewer with a view has after this tick."""
         return self._viewers[session].had or set()
 
@@ -217,11 +217,11 @@ class InterestTracker(Generic[K]):
 
     def _scan(self) -> list[int]:
         due, positions, sessions = self._due, self._changed_positions, []
-        for session, look in self._viewers.items():
-            if session in due or look.view is None:
+        for session, viewer in self._viewers.items():
+            if session in due or viewer.view is None:
                 sessions.append(session)
                 continue
-            x, y, radius = look.view
+            x, y, radius = viewer.view
             square = radius * radius
             for px, py in positions:
                 if (px - x) * (px - x) + (py - y) * (py - y) <= square:
@@ -229,26 +229,26 @@ class InterestTracker(Generic[K]):
                     break
         return sessions
 
-    def look(self, session: int) -> ViewDelta[K]:
+    def take_delta(self, session: int) -> ViewDelta[K]:
         """Compute this tick's delta for a viewer, and record it as sent."""
-        look, touched = self._viewers[session], self._touched
-        had = look.had
-        if look.view is None:
+        viewer, touched = self._viewers[session], self._touched
+        had = viewer.had
+        if viewer.view is None:
             assert had is not None
             inside = set(self.grid.keys())
             return ViewDelta(inside - had, had - inside, touched & inside & had)
-        if look.moved or had is None:
-            look.moved = False
-            inside = look.had = self.grid.within(look.view)
+        if viewer.moved or had is None:
+            viewer.moved = False
+            inside = viewer.had = self.grid.within(viewer.view)
             if had is None:
                 return ViewDelta(inside, {*self.grid.keys(), *touched} - inside, set(), had_all=True)
             return ViewDelta(inside - had, had - inside, touched & inside & had)
         if not touched:
             return ViewDelta(set(), set(), set())
         if self._recent_grid is not None:
-            near = self._recent_grid.within(look.view)
+            near = self._recent_grid.within(viewer.view)
         else:
-            x, y, radius = look.view
+            x, y, radius = viewer.view
             square = radius * radius
             near = {
                 key for key, (px, py) in self._recent if (px - x) * (px - x) + (py - y) * (py - y) <= square
@@ -271,11 +271,11 @@ class InterestTracker(Generic[K]):
         """Viewers have only entries that exist or whose removal is pending."""
         self.grid.check_invariants()
         self._update_centers()
-        views = {session: look.view for session, look in self._viewers.items() if look.view is not None}
+        views = {session: viewer.view for session, viewer in self._viewers.items() if viewer.view is not None}
         centers = {key: grid.position_of(key) for grid in self._centers.values() for key in grid.keys()}  # noqa: SIM118
         assert centers == {session: view[:2] for session, view in views.items()}
         assert all(map(len, self._centers.values())) and self._due <= self._viewers.keys()
-        for session, look in self._viewers.items():
-            assert look.had is None or look.had <= self.grid.keys() | self._touched
+        for session, viewer in self._viewers.items():
+            assert viewer.had is None or viewer.had <= self.grid.keys() | self._touched
             if session not in self._due and not self._touched:
-                assert look.view is not None and look.had == self.grid.within(look.view)
+                assert viewer.view is not None and viewer.had == self.grid.within(viewer.view)

@@ -56,7 +56,7 @@ class SpatialField:
         changed, removed = self._apply(change, entries, interest) if change else ({}, {})
         interest.begin()
         for session in interest.due():
-            delta = interest.look(session)
+            delta = interest.take_delta(session)
             if delta.entered or delta.left or delta.changed:
                 keys = (
                     frozenset(delta.entered),

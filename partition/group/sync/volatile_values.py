@@ -209,7 +209,7 @@ class VolatileValues:
         concerns_all = complete or tick.common or tick.newly_placed
         for session in self._interest.sessions() if concerns_all else self._interest.due():
             if session not in self._interest:  # it sees everything again
-                missing = self._interest.look(session).entered - self._changes.keys()
+                missing = self._interest.take_delta(session).entered - self._changes.keys()
                 deliveries.append(([session], self._messages(self._pack(missing), now, complete=False)))
                 continue
             everything, own = self._changes_for(session, tick)
@@ -241,8 +241,8 @@ class VolatileValues:
 
         The complete set is sent if that is shorter than removing the values that left the view one by one.
         """
-        seen = self._interest.look(session)
-        inside = self._interest.has(session)
+        seen = self._interest.take_delta(session)
+        inside = self._interest.visible_keys(session)
         others = len(inside) + len(self._values) - len(self._interest.grid)
         if seen.had_all or len(seen.left) > others + 1:
             return True, [*self._all_unplaced(tick), *self._pack(inside)]

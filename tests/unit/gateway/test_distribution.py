@@ -16,7 +16,7 @@ from connserver.protocol.ids import even_groups
 from connserver.protocol.model import Message, pack, unpack
 from gateway.authentication import Anonymous
 from gateway.binding import Binding
-from gateway.connection.before_login import Rules
+from gateway.connection.before_login import GatewayContext
 from gateway.connection.connection_machine import ConnectionMachine
 from gateway.connection.delivery import Broadcast, LatestChanges
 from gateway.connection.effects import AssignGroup, CloseConnection, ConnectionEffect, Forward
@@ -33,7 +33,7 @@ REPLY, EVENT, BOUND, CLOSE, VOLATILE = (
     OutputKind.CLOSE,
     OutputKind.VOLATILE,
 )
-RULES = Rules(Limits(), even_groups(2), 30_000, Anonymous(lambda: "0badcafe"), lambda: 0.0)
+CONTEXT = GatewayContext(Limits(), even_groups(2), 30_000, Anonymous(lambda: "0badcafe"), lambda: 0.0)
 SESSION = "00000000000001"
 
 
@@ -42,7 +42,7 @@ class Listener:
 
     def __init__(self, number: int, link: WorkerLink | None) -> None:
         self.number = number
-        self.machine = ConnectionMachine(number, RULES, 0.0)
+        self.machine = ConnectionMachine(number, CONTEXT, 0.0)
         self.machine.detected(Encoding.JSON)
         self.writer = self
         self.latest = LatestChanges()
@@ -91,9 +91,9 @@ class World:
         homes = {1: self.links[0], 2: self.links[0], 3: self.links[1], 4: None}
         self.clients = {number: Listener(number, link) for number, link in homes.items()}
         loop: Any = SimpleNamespace(time=lambda: 0.0)
-        inputs = InputRouter(loop, self.links, RULES, lambda group: None)
+        inputs = InputRouter(loop, self.links, CONTEXT, lambda group: None)
         self.distribution = Distribution(
-            loop, self.clients, self.clients, self.links, Counts(), RULES, inputs
+            loop, self.clients, self.clients, self.links, Counts(), CONTEXT, inputs
         )  # type: ignore[arg-type]
 
     def client(self, number: int) -> tuple[Listener, Binding]:
@@ -168,7 +168,7 @@ def test_the_client_gets_a_secret_that_no_worker_has() -> None:
     world = World()
     client, _ = world.client(1)
     world.logs_in(1)
-    digest = RULES.secrets.digest(1)
+    digest = CONTEXT.secrets.digest(1)
     answer: Message = {"msg": "login", "status": 0, "resume": f"{SESSION}01.{digest}"}
     world.says(0, ([1], BOUND, 0, bound_body(secret=digest)), ([1], REPLY, 1, answer))
     token = str(client.sent[0]["resume"])

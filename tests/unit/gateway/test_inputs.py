@@ -105,8 +105,8 @@ def test_before_the_login_padding_is_ignored_and_inputs_are_rejected(world: Harn
 
 @pytest.mark.parametrize("is_dev", [False, True])
 def test_hello_has_only_the_fields_that_apply(world: Harness, is_dev: bool) -> None:
-    assert not world.gateway.rules.is_dev
-    world.gateway.rules.is_dev = is_dev
+    assert not world.gateway.context.is_dev
+    world.gateway.context.is_dev = is_dev
     client, wire = world.connect()
     client.data_received(line({"msg": "hello"}))
     world.loop.run()
@@ -135,7 +135,7 @@ def test_inputs_count_against_the_byte_rate(tmp_path: Path) -> None:
 
 def test_an_input_goes_to_the_group_of_its_room_also_after_a_split(world: Harness) -> None:
     client, _ = world.player()
-    before = world.gateway.rules.groups
+    before = world.gateway.context.groups
     after = Groups((*before.firsts, 49_152))
     room = next(name for n in range(99) if after.of(named_id("room", name := f"m:{n}")) == 2)
     client.data_received(line([room, 1, "go", {}]))

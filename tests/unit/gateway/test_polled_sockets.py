@@ -244,7 +244,7 @@ def test_polling_works_under_tls(world: Harness, connect: Connect, tmp_path: Pat
     context.load_cert_chain(tmp_path / "cert", tmp_path / "key")
     world.keep_busy()
     world.gateway._certificate.context = context
-    world.gateway.settings = ListenerSettings(limits=world.gateway.rules.limits, tls=True)
+    world.gateway.settings = ListenerSettings(limits=world.gateway.context.limits, tls=True)
     player = connect(TlsPlayer)
     player.send(player.framed(world.input()))
     world.loop.run(PERIOD_S)

@@ -122,7 +122,7 @@ def test_a_receipt_that_never_comes_is_a_success(world: Harness) -> None:
 
 
 def test_calls_in_flight_are_bounded(world: Harness) -> None:
-    (client, _), limit = world.player(), world.gateway.rules.in_flight
+    (client, _), limit = world.player(), world.gateway.context.in_flight
     for _ in range(limit + 5):
         client.data_received(steer(world))
     assert kinds(world) == [INPUT] * limit

@@ -50,7 +50,7 @@ def gateway_behind(balancer: str) -> Any:
         trusted_proxies=TrustedProxies(settings.get("trusted_proxies", ())),
         allowed_origins=tuple(settings.get("allowed_origins", ())),
     )
-    gateway.rules = replace(gateway.rules, limits=LIMITS)
+    gateway.context = replace(gateway.context, limits=LIMITS)
     gateway.connection_counts = ConnectionCounts(LIMITS)
     gateway.connection_problems = ConnectionProblems()
     return gateway

@@ -45,7 +45,7 @@ from tests.support.gateway_connection import (
 def test_a_client_over_its_rate_has_a_single_pause_timer() -> None:
     clock = Clock()
     gateway = fake_gateway(clock)
-    gateway.rules = replace(gateway.rules, limits=Limits(messages_per_s=10, burst=1))
+    gateway.context = replace(gateway.context, limits=Limits(messages_per_s=10, burst=1))
     client = connected(gateway, Wire())
     client.data_received(b'{"msg":"ping"}\n' * 15)
     for _ in range(5):

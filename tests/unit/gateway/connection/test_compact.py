@@ -47,7 +47,7 @@ class Gateway:
             self.parts.writers,
             [],
             self.parts.counts,
-            self.parts.rules,
+            self.parts.context,
             self.parts.inputs,
         )
         self.forms: dict[str, CompactForm] = {}

@@ -16,7 +16,7 @@ from connserver.protocol.ids import even_groups
 from connserver.protocol.model import Message, unpack
 from connserver.runtime.clock import ClusterClock
 from gateway.authentication import Anonymous, Authenticator
-from gateway.connection.before_login import Rules
+from gateway.connection.before_login import GatewayContext
 from gateway.connection.connection_machine import (
     CLOSE_GRACE_S,
     FRAMES_PER_TURN,
@@ -63,10 +63,10 @@ class Story:
         encoding: Encoding | None = Encoding.JSON,
     ) -> None:
         who = who or Anonymous(lambda: "0badcafe")
-        self.rules = Rules(
+        self.context = GatewayContext(
             limits, even_groups(GROUPS), 30_000, who, lambda: WALL, clock=ClusterClock(lambda: WALL, float)
         )
-        self.machine = ConnectionMachine(5, self.rules, 0.0)
+        self.machine = ConnectionMachine(5, self.context, 0.0)
         self.machine.address = ADDRESS
         self.now = 0.0
         self.in_flight = 0
@@ -80,7 +80,7 @@ class Story:
         return self.works()
 
     def works(self) -> list[ConnectionEffect]:
-        effects = self.machine.process(self.rules, self.now, self.in_flight, self.worker)
+        effects = self.machine.process(self.context, self.now, self.in_flight, self.worker)
         for effect in effects:
             if isinstance(effect, AssignGroup):
                 assert self.in_flight == 0
@@ -101,7 +101,7 @@ class Story:
 
     def check_deadlines(self, **known: Any) -> tuple[list[ConnectionEffect], float]:
         known = {"unfinished": None, "oldest": inf, "sent": 0.0, **known}
-        result = self.machine.check_deadlines(self.rules, self.now, **known)
+        result = self.machine.check_deadlines(self.context, self.now, **known)
         self.machine.check_invariants()
         return result
 
@@ -143,7 +143,7 @@ def test_hello_ping_and_time_are_answered_at_once() -> None:
 
 def test_the_time_for_clients_does_not_jump_with_the_system_clock() -> None:
     story = Story()
-    story.rules.wall = lambda: WALL + 30
+    story.context.wall = lambda: WALL + 30
     hello, time = answers(story.receives({"msg": "hello"}, {"msg": "time"}))
     assert hello["time_ms"] == int(WALL * 1000) and time["time"] == WALL
 
@@ -165,7 +165,7 @@ def test_login_is_forwarded_to_the_users_group_without_the_token() -> None:
                 "user": "ann",
                 "roles": ["gm"],
                 "claims": {"name": "Ann"},
-                "next": story.rules.secrets.digest(5),
+                "next": story.context.secrets.digest(5),
                 "encoding": int(Encoding.JSON),
                 "address": ADDRESS,
                 "message": {"msg": "login", "user": "ann", "id": 1},
@@ -233,7 +233,7 @@ def test_resume_is_forwarded_to_the_sessions_group_with_integers() -> None:
     assert kind == RequestKind.RESUME
     assert body == {
         "resume": hashed(token),
-        "next": story.rules.secrets.digest(5),
+        "next": story.context.secrets.digest(5),
         "n": 17,
         "rooms": [{"room": "lobby", "seq": 250}],
         "encoding": int(Encoding.CLASSIC),
@@ -632,7 +632,7 @@ def test_an_event_outside_the_table_is_a_bug() -> None:
 
 def test_a_client_keeps_waiting_for_a_worker_in_a_debugger() -> None:
     story = Story()
-    story.rules.workers_may_pause = True
+    story.context.workers_may_pause = True
     story.logs_in()
     story.machine.waiting_s, story.now = 1.0, 120.0
     assert story.check_deadlines(oldest=2.0, sent=119.0) == ([SendKeepalive()], 121.0)

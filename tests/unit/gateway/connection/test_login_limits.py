@@ -22,14 +22,14 @@ SCHOOL, HOME = "203.0.113.7", "198.51.100.9"
 class LimitedServer(Server):
     """A gateway that allows two logins a minute. Its HTTP connection comes from 10.0.0.1."""
 
-    def __init__(self, **rules: Any) -> None:
+    def __init__(self, **context: Any) -> None:
         super().__init__()
         self.now = 0.0
-        self.gateway.rules = replace(
-            self.gateway.rules,
+        self.gateway.context = replace(
+            self.gateway.context,
             limits=Limits(logins_per_minute=2),
             clock=ClusterClock(float, lambda: self.now),
-            **rules,
+            **context,
         )
         self.gateway.assign_group = self.gateway.forward = lambda client, given: None
 

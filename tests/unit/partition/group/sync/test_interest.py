@@ -10,7 +10,7 @@ def looked_at(sight: InterestTracker[int]) -> list[int]:
     sight.begin()
     due = list(sight.due())
     for session in due:
-        sight.look(session)
+        sight.take_delta(session)
     sight.end()
     sight.check_invariants()
     return due
@@ -40,4 +40,4 @@ def test_a_view_that_moves_to_an_empty_area_loses_its_entries() -> None:
     looked_at(sight)
     sight.set_view(7, (100.0, 0.0, 10.0))
     sight.begin()
-    assert sight.look(7).left == {1}
+    assert sight.take_delta(7).left == {1}
