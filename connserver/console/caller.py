@@ -5,21 +5,54 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
 
 from connserver.admin.client import Admin
 from connserver.admin.operator_log import OperatorLog
 from connserver.admin.roles import Operator
+from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.status import GetStatus, Status
 from connserver.console.jobs import Job, Jobs
 from connserver.console.live import LiveStatus
-from connserver.console.undo_plans import UndoPlans
+from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
+    from connserver.admin.history.plan import Plan
     from connserver.config import ClusterConfig, Locations
+
+MAX_PLANS: Final = 16
 
 STATUS_TIMEOUT_S: Final = 2.0
 """Short, so that a hung gossip process delays the page only briefly. The next poll may reach another one."""
+
+
+class UndoPlans:
+    """Keeps plans from `undo.plan` until `undo.run`, which executes what the operator saw. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._plans: dict[int, Plan] = {}
+        self._last_number = 0
+        self._lock = Lock()
+
+    def add(self, plan: Plan) -> dict[str, object]:
+        """Keep a plan, and describe it for the page. Its number is under the key `plan`."""
+        from connserver.admin.history.records import change_row, summarize
+
+        with self._lock:
+            self._last_number = number = self._last_number + 1
+            self._plans[number] = plan
+            self._plans.pop(number - MAX_PLANS, None)
+        others = [change_row(change) for change in plan.others]
+        return {**to_document(summarize(plan)), "others": others, "notes": plan.notes, "plan": number}
+
+    def take(self, number: int) -> Plan:
+        """Remove and return a plan, so that it runs at most once."""
+        with self._lock:
+            plan = self._plans.pop(number, None)
+        if plan is None:
+            raise ClusterError("this undo plan has already been run or has expired; reload the page")
+        return plan
 
 
 class Console:

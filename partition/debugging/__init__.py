@@ -1,5 +1,5 @@
 """A worker's side of `cs-cluster dev --debug`. Workers import none of it otherwise.
 
-`link` connects a primary to `dev` and to debugpy, `prompt` is pdb, `source_paths` makes plugin code name the
-developer's files, and `pauses` replaces the handlers' time limit.
+`link` connects a primary to `dev` and to debugpy, `prompt` is pdb, and `pauses` replaces the handlers' time
+limit.
 """

@@ -11,9 +11,8 @@ from msgpack import packb
 
 from connserver.admin.client import Admin
 from connserver.admin.history.payments import payments_among
-from connserver.admin.history.plan import Plan
-from connserver.admin.history.reading import HistoryReader, open_history
-from connserver.admin.history.reversals import reversal_of
+from connserver.admin.history.plan import ObjectUndo, Plan
+from connserver.admin.history.reading import HistoryReader, fields_of, open_history
 from connserver.admin.polling import until
 from connserver.cluster.admin_api.objects import (
     MAX_UNDO_OBJECTS,
@@ -25,6 +24,10 @@ from connserver.cluster.admin_api.objects import (
 from connserver.errors import ClusterError
 from connserver.protocol.records import asdict
 from partition.callbacks.causes import new_action
+from partition.group.messaging.operations import Reversal
+from partition.objects.kinds import NAME, TIMER
+from partition.objects.undo_steps import context_of, intermediate_state
+from partition.objects.undoing import Fields, other_differences
 
 DAY_S: Final = 86_400
 RESULT_TIMEOUT_S: Final = 60.0
@@ -95,3 +98,37 @@ def _wait_for_result(admin: Admin, undo: UUID, first_oid: int) -> None:
         raise ClusterError(f"nothing was undone, because {result.problem}; run the command again")
     if result.problem:
         raise ClusterError(f"the undo {undo} is done, but {result.problem}")
+
+
+def reversal_of(undoing: ObjectUndo) -> Reversal:
+    """Describe what the cluster must do with an object, with only the fields that differ."""
+    image, present, target, rules = undoing.image, undoing.before, undoing.after, undoing.rules
+    name = str((fields_of(image) or {}).get("name" if image.kind == TIMER else NAME, ""))
+    if image.kind == TIMER:
+        return Reversal(image.oid, TIMER, 1, name, _copy(present), None, _copy(target))
+    context: dict[str, object] = {}
+    if present is not None and target is not None:
+        differing = {field for field in {**present, **target} if present.get(field) != target.get(field)}
+        # Counters can be adjusted whatever else changes, so they need no context.
+        if rules.has_timer or other_differences(present, target, rules):
+            context = context_of(present, differing)
+        present, target = (
+            {key: state[key] for key in state if key in differing} for state in (present, target)
+        )
+    return Reversal(
+        oid=image.oid,
+        kind=image.kind,
+        schema=image.schema,
+        name=name,
+        present=_copy(present),
+        common=_copy(intermediate_state(present, target, rules)),
+        target=_copy(target),
+        context=context,
+        counters=tuple(sorted(rules.counters)),
+        timers=undoing.timers,
+        has_timer=rules.has_timer,
+    )
+
+
+def _copy(fields: Fields | None) -> dict[str, object] | None:
+    return None if fields is None else dict(fields)

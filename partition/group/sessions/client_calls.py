@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
 from connserver.protocol.model import Message, Value, unpack_trusted
 from partition.group.sessions.builtins import BUILTINS, ROOM_METHOD
-from partition.group.sessions.memory_admission import memory_refusal
 from partition.group.sessions.pending_requests import PendingRequest, pack_reply, request_key
+from partition.group.sessions.reply_cache import CACHE_BYTES
 from partition.group.sessions.session import Session, caller_of_session
+from partition.objects.memory import MemoryLimitReached
 
 if TYPE_CHECKING:
     from partition.group.group import Group
+
+USER_REPLY_BYTES: Final = 4 * CACHE_BYTES
+"""The limit on a user's cached replies, across all sessions, while memory is short."""
+ALWAYS_ALLOWED: Final = frozenset({"logout", "ping", "room.leave"})
 
 _REPLY = OutputKind.REPLY  # cached, because Enum members are slow to look up in Python 3.11
 
@@ -104,3 +109,22 @@ class ClientCalls:
             fields = {**ClientError("unauthorized", f"{msg}: log in first").fields()}
         body = pack_reply(msg, request_id, fields)
         group.turn.output(gateway, [connection], _REPLY, body, sequence)
+
+
+def memory_refusal(group: Group, session: Session, msg: str, size: int) -> MemoryLimitReached | None:
+    """Why a request of `size` bytes would use up the worker's memory reserve, or None.
+
+    A transaction checks the objects that it writes. Replies and the events of `room.send` are stored outside
+    transactions, so they are checked here, before the request runs.
+    """
+    memory, stored = group.dispatcher.memory, group.store.size
+    if memory is None or memory.has_room(stored) or msg in ALWAYS_ALLOWED:
+        return None
+    try:
+        if sum(other.replies.size for other in group.sessions.of_user(session.user)) > USER_REPLY_BYTES:
+            memory.require_room(stored, "more replies to this user")
+        if msg == "room.send":
+            memory.check(size, size, stored, begun=False)
+    except MemoryLimitReached as error:
+        return error
+    return None

@@ -1,6 +1,6 @@
 """Gateways that do not open a stream in time."""
 
-from partition.serving.missing_gateways import OPEN_TIMEOUT_S, MissingGateways
+from partition.serving.gateway_outputs import OPEN_TIMEOUT_S, MissingGateways
 
 
 def test_each_gateway_has_the_full_time() -> None:
