@@ -142,10 +142,12 @@ class Distribution:
         # Any worker may answer: a request for a room in another group is answered by that group's worker.
         client = self._clients.get(number)
         if client is None or (binding := client.binding) is None or binding.group < 0:
+            # The client has disconnected, or lost its session, while the request was in flight.
             return
         link = self._links[binding.group]
         request = link.answered(binding, answer)
         if request is None:
+            # The request has timed out, or was resent after a failover and is answered twice.
             return
         self._counts.payloads += 1
         self._counts.reply_times.observe(self._now - request[2])
@@ -164,6 +166,7 @@ class Distribution:
         if is_login or machine.state is _LOGGING_IN:
             self._login_answered(link, client, binding, kind, reply)
         if machine.backlog or machine.is_draining:
+            # Further messages, or the close of the connection, were waiting for this reply.
             client.process_soon()
 
     def _login_answered(
@@ -204,6 +207,7 @@ class Distribution:
         broadcast = Broadcast(body)
         writers = self._writers
         if len(targets) == 1:
+            # Direct events and snapshots have one recipient, so broadcasts skip these checks.
             message = broadcast.message
             if not self._is_new(link, targets[0], message):
                 return
@@ -236,6 +240,7 @@ class Distribution:
             return True
         _, binding = session
         if n <= binding.last_event:
+            # A resume or a new primary has replayed an event that this connection already has.
             return False
         binding.last_event = n
         return True

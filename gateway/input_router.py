@@ -108,6 +108,7 @@ class InputRouter:
         machine = client.machine
         form = FORMATS.get(machine.encoding)
         if form is None:
+            # This encoding has no input frames.
             return False
         backlog, allowance = machine.backlog, machine.allowance
         if now - allowance.refilled_at >= REFILL_S or allowance.messages < 1:
@@ -127,6 +128,7 @@ class InputRouter:
                 except DECODE_ERRORS:
                     break
                 if not frame.number:
+                    # Only `_convert` may use the number 0, which asks the worker for a receipt.
                     break
                 self.forward(binding, frame, payload)
             elif not self._convert(client, binding, form, payload, now):
@@ -142,10 +144,12 @@ class InputRouter:
         if self.is_enabled and link.add_input(binding, payload):
             period_s = link.input_methods.get(frame.method)
             if period_s is None:
+                # A world announces one period for all its inputs, under the prefix of its zones.
                 period_s = link.input_methods.get(frame.room[: frame.room.find(":") + 1], 0.0)
             binding.cycle = self.schedule.added(link.group, period_s)
         else:
             binding.cycle = None
+            # The group is failing over or has a backlog, or an upgrade has not enabled inputs yet.
             self.dropped += 1
 
     def _convert(
@@ -154,6 +158,8 @@ class InputRouter:
         """Forward a call as an input, if it can travel as one."""
         pending, receipts = binding.pending, binding.receipts
         if pending and (next(iter(pending)) <= binding.barrier or len(pending) >= self._context.in_flight):
+            # An input would overtake an unanswered call, such as the join of its room, or evade the limit on
+            # requests in flight.
             return False
         try:
             head = form.decode_head(payload)
@@ -201,6 +207,7 @@ class InputRouter:
         # A fast call without an `id` sets no barrier: behind a slow worker, each one would otherwise force
         # the next onto this expensive route.
         if binding.cycle is not None:
+            # This client's earlier inputs may still wait for their tick, and the call must follow them.
             binding.cycle = None
             self.schedule.flush_all()
         return False

@@ -146,6 +146,7 @@ class InputSchedule:
 
     def _review(self, earlier_count: int, since: float) -> None:
         now = self._loop.time()
+        # Hysteresis, so that a load near the threshold does not switch all sockets at every review.
         threshold = BUSY_INPUTS_PER_S / 2 if self._is_busy else BUSY_INPUTS_PER_S
         self._is_busy = self.count - earlier_count >= threshold * (now - since)
         for cycle in list(self._cycles.values()):

@@ -310,6 +310,8 @@ class WorkerLink:
     def add_requests(self, binding: Binding, items: list[tuple[int, bytes]], now: float) -> None:
         """Add requests of a connection, as (kind, body). Each is kept until it is answered."""
         sequence, pending = binding.sequence, binding.pending
+        # During a failover, or until the new stream has announced this connection, requests are only kept.
+        # `_rebind` sends them after the announcement.
         batch = self._batch if binding.link_attempt == self.attempt and self.state is _OPEN else None
         for kind, body in items:
             sequence += 1
@@ -343,6 +345,7 @@ class WorkerLink:
         """
         kind, body, since = binding.pending.get(sequence, (0, b"", 0.0))
         if kind != RequestKind.RESUME or binding.link_attempt != self.attempt:
+            # The resume was answered or has expired meanwhile, or `_rebind` is about to resend it.
             return
         confirmed = pack({**unpack(body), "confirmed": True})
         self.unanswered_bytes += len(confirmed) - len(body)
@@ -436,6 +439,7 @@ class WorkerLink:
         while self._to_rebind and not self._batch.is_full:
             binding = self.bindings.get(self._to_rebind.popleft())
             if binding is None or binding.link_attempt == self.attempt:
+                # The connection has closed or moved while it was queued, or was queued twice.
                 continue
             binding.link_attempt = self.attempt
             if binding.token:

@@ -46,8 +46,11 @@ class CompactTables:
         """The message for this client, which must receive it. `ack`: 0 for none."""
         compact = update.compact
         table = self._tables.get(update.room) or self._add(update.room)
+        # The first byte of a short MessagePack array is 0x90 plus its length, so an item can be added without
+        # packing the update again.
         header, tail = compact[0] + 1, b""
         if table.last != update.names and (names := self._missing_names(table, update)):
+            # The names are the fifth item. An update without a fourth gets an empty array there.
             header, tail = 0x95, (b"\x90" if header == 0x93 else b"") + pack_record(names)
         if not ack:
             return b"%c%c%b%b" % (header, table.number, compact[1:], tail)
@@ -84,5 +87,6 @@ class CompactTables:
         if known and known.keys().isdisjoint(missing):
             known.update(missing)
             return missing
+        # The table is new, or a number has changed its meaning, as after a failover: replace the table.
         table.names = {0: update.room, **used}
         return table.names

@@ -266,9 +266,12 @@ class ConnectionMachine:
         while index < end and self.state is not _CLOSED:
             received = backlog[index]
             if type(received) is not bytes:
+                # An event from the framer, such as an HTTP request or a close, in order with the messages.
                 assert not isinstance(received, bytes)
                 if isinstance(received, RequestReceived) and allowance.messages < 1:
                     break
+                # The client has pipelined this behind an HTTP request or a `methods` call, whose reply must
+                # be sent first.
                 if self.is_answering or (
                     self.state is _OPEN and in_flight and not isinstance(received, (Send, Close))
                 ):
@@ -295,10 +298,13 @@ class ConnectionMachine:
                 index += 1
             else:
                 if in_flight >= context.in_flight and worker is _AVAILABLE:
+                    # Backpressure: the next reply continues the backlog. Without an available worker none may
+                    # come, so further requests are refused instead.
                     waiting = True
                     break
                 index, in_flight, undecided = self._forward_messages(context, index, end, in_flight, worker)
                 if index < end and type(backlog[index]) is bytes:
+                    # A limit or an unverified login has stopped the forwarding, rather than an event.
                     break
         del backlog[:index]
         self._schedule(context, in_flight, waiting, LOGIN_RETRY_S if undecided else 0.0)
@@ -334,14 +340,17 @@ class ConnectionMachine:
                     continue
                 message = read_message(encoding, payload, limits)
                 if message["msg"] == "login":
+                    # The connection has a session already, so the client is renewing its token.
                     message = prepare_relogin(message, self.address, context)
             except ClientError as error:
                 in_flight += self._refuse(read_head(encoding, payload), error, in_flight < bound)
                 continue
             except Undecided:
+                # The token's signing key is being fetched. The login stays in the backlog, uncharged.
                 self.allowance.messages = left + 1
                 return index - 1, in_flight, True
             if not in_flight and message == _PING and worker is _AVAILABLE:
+                # No earlier reply is outstanding, so answering here keeps the order.
                 self._out.send(replies.ping(message))
             elif in_flight < bound:
                 items.append((_CALL, pack(message)))

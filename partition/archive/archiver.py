@@ -260,8 +260,10 @@ class Archiver:
                     self._machine.written()
                     present = result.round
                 case sql.Refused(row):
+                    # The group's row is not as expected, for example because a later primary has written it.
                     self._machine.refused(row, time.monotonic())
                 case WentBack(archived_op):
+                    # PostgreSQL has lost writes that it had confirmed, as after a restore.
                     self._machine.went_back(archived_op)
         if present:
             self._on_round(present)

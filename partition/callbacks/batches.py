@@ -83,6 +83,7 @@ class Batch(Struct, gc=False):
         while True:
             context.input_time = step.render_time
             if step.on_begin is not None:
+                # This step is the room's tick, rather than an input.
                 context.dt = step.dt
                 step.on_begin()
             function: Any = step.method.unbound
@@ -91,8 +92,10 @@ class Batch(Struct, gc=False):
             else:
                 value = function(room, context, *step.arguments)
             if index == final or has_stored_changes():
+                # A transaction has one caller, so stored changes must not mix with those of the next sender.
                 break
             if effects:
+                # The same applies to effects, except changes of views, which most movement causes.
                 if len(effects) > MAX_SHARED_EFFECTS or any(
                     type(e) is not SetView for e in effects[checked:]
                 ):

@@ -571,6 +571,7 @@ class Dispatcher:
         if batch is not None:
             batch.fail(error)
             if not batch.is_reported:
+                # An earlier input of this transaction may be at fault, so the steps are run again.
                 return Outcome(failed=True)
         if isinstance(error, InvalidName) and (caller.user or context.runs_again or context.address):
             # The name probably came from a client, which must not be able to cause incidents.
@@ -619,6 +620,7 @@ class Dispatcher:
                 f"{method.name}: object {format_oid(me)} is not of kind {expected}",
             )
         if named and target.named != named:
+            # Two names have hashed to the same id.
             raise _id_taken(me, named)
         return target
 

@@ -81,6 +81,7 @@ class Outcomes:
             return
         writes = self._turn.writes
         if request.kept_s:
+            # An HTTP request, which has no session to cache its reply.
             self._http(outcome, caller, request)
         else:
             if outcome.deferred:

@@ -163,6 +163,7 @@ class Transients:
         if paged is not None:
             self._save_parts(oid, paged, live, values)
             if paged.size >= MAX_UNPAGED_BYTES // 2 or oid in self._too_large:
+                # Only half the limit, so that a snapshot near it does not change its form at every save.
                 return
             self._delete_parts(oid)
         snapshot = self._unpaged.get(oid)

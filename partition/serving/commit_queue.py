@@ -91,6 +91,7 @@ class CommitQueue:
     def next_payloads(self, now: float) -> tuple[int, list[bytes]] | None:
         """Return the next entries to submit as (first op, encoded entries), or None if there are none now."""
         if self._blocked:
+            # The log has refused entries as overloaded. Probe it with one at a time until one commits.
             if now < self._retry_at or self._sent == self.head:
                 return self._stalled(now)
             self._retry_at = now + RETRY_S
@@ -169,6 +170,7 @@ class CommitQueue:
             if held.op > self.commit:
                 break
             if held.token > self._passed and held.op == self.commit:
+                # A read that awaits its barrier. The commit of a later entry proves the grant as well.
                 break
             released.append((held.op, held.turn))
             self._held.popleft()
@@ -182,9 +184,11 @@ class CommitQueue:
     def refused(self, refusal: Refused, now: float) -> None:
         """The log has refused entries (GAP: continue from its head; OVERLOADED: try later) or a barrier."""
         if not refusal.first_op:
+            # A barrier was refused. Backdate it, so that `next_barrier` repeats it after RETRY_S.
             self._requested_at = now + RETRY_S - STALL_S
             return
         if refusal.reason not in (GAP, OVERLOADED) or not self.commit <= refusal.head < self.head:
+            # Resending cannot help, or later commits have made this refusal obsolete.
             return
         self._sent = min(self._sent, refusal.head)
         if refusal.reason == OVERLOADED:

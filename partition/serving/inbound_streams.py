@@ -112,11 +112,13 @@ class InboundStreams:
         """Handle a message on an open stream. Return it with its stream if it must be executed now."""
         stream = self._by_identity.get(identity)
         if stream is None or getattr(message, "grant", None) != self.grant:
+            # The sender still uses a stream of an earlier grant, or one that has been closed here.
             self._send(identity, encode(WrongGrant(getattr(message, "grant", 0), self.grant)))
             return None
         if isinstance(message, WORK):
             accepted = stream.duplex.accept(message.number, message.acked, now)
             self._acknowledged(stream, message.acked)
+            # A retransmitted batch, or one that follows a lost batch, is not accepted.
             return (stream, message) if accepted else None
         if isinstance(message, StreamAck | StreamProbe | StreamResend):
             stream.duplex.handle_control(message, now)
@@ -188,6 +190,7 @@ class InboundStreams:
             )
 
         if not stream.duplex.send(make, now):
+            # The gateway has too much unacknowledged data. It catches up on its next stream.
             self.close(stream)
 
     def outbox_acked(self, source: int, target: int, upto: int, now: float, round_: int = 0) -> None:

@@ -91,8 +91,10 @@ class Intake:
             for connection, kind, sequence, body in rows:
                 if kind == _INPUT:  # never resent, so there is no request to blame for a crash
                     if not receive_input(boot, connection, body):
+                        # No handler has run, usually because the input waits for its tick.
                         continue
                 elif check_quarantine and quarantine.request(boot, connection, kind, sequence, body):
+                    # This request has crashed earlier workers, and its gateway has resent it.
                     continue
                 else:
                     note.enter(boot, connection, sequence)
@@ -102,6 +104,7 @@ class Intake:
                 if group.turn_size > TURN_BYTES:
                     turn_full()
                 if time.monotonic() >= until:
+                    # Let commits and ticks run. The next call continues `rows` where this one stops.
                     self._budgets.fall_behind(self._group.dispatcher.clock())
                     return False
         return True
@@ -118,6 +121,7 @@ class Intake:
             if kind == _INPUT:
                 self._group.inputs.receive(boot, connection, body, OVERLOADED)
                 continue
+            # "overloaded" promises that a call has not run, which is false for one that was resent.
             known = kind == _CALL and self._group.client_calls.is_repeated(boot, connection, sequence, body)
             answer = None if known else _refusal(kind, body)
             if answer is None:

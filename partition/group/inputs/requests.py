@@ -85,6 +85,7 @@ class InputRequests:
         room = self._room(frame.room) or self._room(composed(frame.room))
         viewer = room.by_binding.get(sender) if room is not None else None
         if room is None or viewer is None:
+            # Inputs bypass the session's group, so one can also arrive before its join or after a leave.
             reason = f"not a member of {frame.room}: send room.join first"
             self._reject(sender, frame, ClientError("forbidden", reason))
             return False
@@ -109,7 +110,9 @@ class InputRequests:
             if not (self._held.calls and self._held.mentions(sender, room.name)):
                 step = Step(method, caller, (member, *positional), keywords, frame.render_time)
             if not frame.number:
+                # The gateway has converted a call into this input, and its client expects a reply.
                 self._add_receipt(sender, frame.method)
+        # A rejected or dropped input has no step, but its number must still be acknowledged in order.
         return self._runs.add(room, viewer, step, frame.number)
 
     def _find(self, room: Room, name: str) -> tuple[Method, InputArguments]:

@@ -47,11 +47,14 @@ class ClientCalls:
         session, message = group.sessions.at(gateway, connection), unpack_trusted(body)
         msg, request_id = str(message["msg"]), message.get("id")
         if session is None:
+            # Either the client has no session, or it has sent this behind a resume that awaits confirmation.
+            # In that case, the gateway resends the call with the confirmation.
             if not group.session_services.connections.awaits_confirmation(gateway, connection):
                 self._reply_without_session(gateway, connection, sequence, msg, request_id)
             return
         key = request_key(request_id, (gateway, connection, sequence))
         if key in session.replies:
+            # The gateway has resent the call after a failover, or the client after a reconnect.
             group.reply_sender.repeat(session, key, (gateway, connection, sequence))
             if msg == "room.join":
                 group.session_services.memberships.join_repeated(
@@ -97,6 +100,7 @@ class ClientCalls:
             group.reply_sender.reply(request, {}, error, durable=False)
             return
         if fields is not None:
+            # A built-in that returns None sends its own reply, possibly from another group.
             group.reply_sender.reply(request, fields, None, durable=False)
 
     def _reply_without_session(

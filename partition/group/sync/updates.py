@@ -73,6 +73,8 @@ class Updates:
         if slot == self._slot and self._sends_every_tick and now > self._sent_at:
             slot += 1  # the previous tick was so late that it used this tick's slot
         elif slot <= self._slot <= slot + 1:
+            # The room ticks more often than it sends. If the used slot is further ahead, the clock has
+            # stepped back, and waiting for it would freeze the room.
             return False
         self._slot, self._sent_at, self._has_claim = slot, now, True
         return True
@@ -93,6 +95,7 @@ class Updates:
         if self._has_claim or slot <= self._slot <= slot + 1:
             return None
         if self._follows_ticks and 0 <= (now - self._ticked_at) * self.send_hz < STALE_SLOTS:
+            # The next tick will publish these changes, and needs the slot.
             return None
         self._slot = slot
         self._sent_at = self._ticked_at if self._sent_at < self._ticked_at <= now else now
