@@ -141,7 +141,9 @@ GOSSIP_HEARTBEAT_MS = 200
 GOSSIP_SUSPECT_MS = 600
 """Silence after which a node is suspected: one heartbeat may be lost or late."""
 GOSSIP_DEAD_MS = 1_500
-"""Silence after which a node counts as dead: well within the two seconds that an operator may wait."""
+"""Silence after which a node of a small cluster counts as dead, within the two seconds an operator waits."""
+SMALL_CLUSTER_NODES = 8
+"""Clusters with more nodes pace their gossip (`gossip.membership.pacing`), and multicast their logs."""
 GOSSIP_URGENT_MS = 20
 """A change is published at once, unless a heartbeat was sent within this time; then with the next one."""
 GOSSIP_RECORD_MS = 1_000

@@ -23,7 +23,8 @@ Why this protocol
 -----------------
 * Entries travel over ZeroMQ PUB/SUB. One publish reaches both backups, but messages are dropped when a queue
   is full, a subscriber joins late or a connection breaks. Ordering, gap detection, acknowledgement and repair
-  are therefore part of the protocol, and safety does not depend on delivery.
+  are therefore part of the protocol, and safety does not depend on delivery. In a large cluster, most
+  publishes go only to the nodes of their groups (`gossip.workers.multicast`).
 * A majority decides who is primary and what is committed, without relying on clocks: a paused process or a
   clock jump never produces two primaries that both commit. Only reads rely on clocks, and only on their rate
   (rule 12). `[replication] reads = "quorum"` removes that assumption too.

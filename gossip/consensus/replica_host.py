@@ -146,6 +146,8 @@ class ReplicaHost:
         They differ between nodes while they are being changed. All nodes then use the shortest heartbeat
         interval and the longest suspicion timeout.
         """
+        if self._peer_timings.get(peer) == (heartbeat_ms, suspicion_ms):
+            return
         self._peer_timings[peer] = heartbeat_ms, suspicion_ms
         own = self._own_timing
         times = [(own.heartbeat_ms, own.suspicion_ms), *self._peer_timings.values()]

@@ -41,6 +41,7 @@ from gossip.wal.writer import STATUS_FAILED, WalThread
 from gossip.workers.entry_batches import BATCH_S, EntryBatches
 from gossip.workers.exit_watch import ExitWatch
 from gossip.workers.hang_detection import CHECK_INTERVAL_S, HangDetection
+from gossip.workers.multicast import Multicast
 from gossip.workers.replication import (
     GroupsChanged,
     LogProblem,
@@ -393,6 +394,10 @@ class LogShell:
                     self._owner.publish_log(self._encoder.encode(effect, generation))
                 case SendTo(node):
                     self._owner.send_log(node, self._encoder.encode(effect, generation))
+                case Multicast(nodes, bundle):
+                    payload = self._encoder.encode(bundle, generation)
+                    for node in nodes:
+                        self._owner.send_log(node, payload)
                 case Write():  # rare: what followed from the events at the end of the turn
                     if self._wal.write(effect):
                         self._loop.call_soon(self._written, effect.upto)

@@ -47,6 +47,7 @@ from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Bundle
 from gossip.workers.hang_detection import HangDetection
+from gossip.workers.multicast import Audience, Multicast
 from gossip.workers.staggered_sends import StaggeredSends
 from gossip.workers.worker_processes import Urgency, WorkerProcess, WorkerProcesses
 
@@ -105,6 +106,7 @@ LogEffect = (
     | protocol.Publish
     | protocol.SendTo
     | protocol.LogDiscarded
+    | Multicast
     | SendToProcess
     | WatchProcesses
     | GroupsChanged
@@ -136,6 +138,7 @@ class Replication:
         self._take_source = take_source
         self._placed: frozenset[int] = frozenset()
         self._wanted: Mapping[int, ReplicaNodes] = {}
+        self._audience = Audience(self.host.replicas, self._wanted)
         self._attach_later: set[int] = set()
         self._effects: list[LogEffect] = []
         self._urgency = Urgency.NONE
@@ -167,6 +170,7 @@ class Replication:
         self.host.cluster_id, self.host.level = cluster_id, level
         self._placed = frozenset(groups)
         self._wanted = groups if wanted is None else wanted
+        self._audience = Audience(self.host.replicas, self._wanted)
         for group, nodes in groups.items():
             self.host.add_group(GroupId(group), nodes, now, (since or {}).get(group, FIRST_CONFIG))
         self._set_targets(now)
@@ -387,6 +391,8 @@ class Replication:
             if isinstance(effect, protocol.SendToWorker):
                 has_role_change |= isinstance(effect.message, Role)
                 self._forward(effect.group, effect.message)
+            elif isinstance(effect, protocol.Publish):
+                self._effects.append(self._audience.narrow(effect, now))
             elif not isinstance(effect, protocol.ReplicaAlert):  # that is shown as `ReplicaStatus.problem`
                 self._effects.append(effect)
         self._touched |= self.host.take_touched()

@@ -52,6 +52,7 @@ from gossip.peers.admission import NodeIdentity
 from gossip.publisher import GOSSIP_TOPIC
 from gossip.settings.tracker import StartupSettings
 from gossip.startup import StartupState
+from gossip.workers.multicast import Multicast
 from gossip.workers.replication import (
     WORKER_MESSAGES,
     GroupsChanged,
@@ -444,6 +445,10 @@ class Mesh:
                         self._send_all(host, "published log", host.encoder.encode(effect, incarnation))
                     case protocol.SendTo(node):
                         self._send_peer(host, "log", node, host.encoder.encode(effect, incarnation))
+                    case Multicast(nodes, bundle):
+                        payload = host.encoder.encode(bundle, incarnation)
+                        for node in nodes:
+                            self._send_peer(host, "log", node, payload)
                     case SendToProcess(identity, message):
                         self._send_worker(host, identity, message)
                     case WatchProcesses(pids):
