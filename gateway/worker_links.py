@@ -274,7 +274,8 @@ class WorkerLinks:
         if any(link.opening for link in self._links):
             if self.missing != self._last_missing:
                 self._links_changed()  # a link was opening for too long
-            self._tick_in(OPENING_TICK_S)
+            # A tick visits every link, which is worth doing often only while clients wait.
+            self._tick_in(OPENING_TICK_S if has_clients else min(OPENING_TICK_S * len(self._links), TICK_S))
         elif all(link.is_idle for link in self._links):
             self._tick_in(until_next_multiple(now, HEARTBEAT_S if has_clients else IDLE_HEARTBEAT_S))
             self._is_idle = True

@@ -80,4 +80,5 @@ def wait_until_listed(config: ClusterConfig, locations: Locations, started: Sequ
         for node in [process.node for process in ready if process.role == "gossip"]:
             only_node = replace(config, local=replace(config.local, node=node))
             with Admin(only_node, locations) as admin:
-                until(partial(are_listed, admin), LISTED_TIMEOUT_S)
+                if not until(partial(are_listed, admin), LISTED_TIMEOUT_S):
+                    return  # a process has been replaced meanwhile, so no other node will list it either

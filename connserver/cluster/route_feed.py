@@ -2,16 +2,17 @@
 
 The feed subscribes to the gossip processes of all nodes, so that routes stay current if the local one
 crashes. Routes published before a subscription is established are lost, so the feed also polls for the table,
-with backoff, until every gossip process on this host has published something. Most processes are backups that
-need no routes. They do not subscribe, since every failover would wake them.
+with backoff, until the gossip processes on this host, or QUERIED_NODES of them, have published something.
+Most processes are backups that need no routes. They do not subscribe, since every failover would wake them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from random import Random
 from typing import TYPE_CHECKING
 
 from connserver.cluster.codec import decode, encode
@@ -29,6 +30,15 @@ QUERY_DELAYS_S = Backoff(0.004, 1.0)
 """The delay between queries. It starts short because the first query is sent before the connection is ready.
 """
 ROUTES_TOPIC = b"routes"
+QUERIED_NODES = 3
+"""How many gossip processes of its host a process asks. Each has the whole table, but some may be down."""
+
+
+def queried_nodes(host_nodes: Sequence[str], process: str) -> Sequence[str]:
+    """The nodes that a process asks for the table. The choice spreads the load over all of them."""
+    if len(host_nodes) <= QUERIED_NODES:
+        return host_nodes
+    return Random(process).sample(host_nodes, QUERIED_NODES)
 
 
 class RouteReader:
@@ -60,6 +70,7 @@ class TablePolling:
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self._missing = set(nodes)
+        self._spare = max(0, len(self._missing) - QUERIED_NODES)
         self._sent = 0
 
     def subscribed(self, node: str) -> None:
@@ -68,7 +79,7 @@ class TablePolling:
 
     def are_complete(self, table: RouteTable) -> bool:
         """Whether the table is complete, and all later changes arrive through subscriptions."""
-        return table.complete and not self._missing
+        return table.complete and len(self._missing) <= self._spare
 
     def next_delay_s(self) -> float:
         """Seconds until the next query."""
@@ -118,8 +129,8 @@ class RouteFeed:
             endpoint = self._locations.publish_endpoint(node.name)
             socket = sockets.subscriber(self._context, endpoint, [ROUTES_TOPIC])
             self._ports.append(Port(self._loop, socket, partial(self._on_published, node.name)))
-        for node in self._config.host_nodes:
-            endpoint = self._locations.gossip_endpoint(node.name)
+        for name in queried_nodes([node.name for node in self._config.host_nodes], self._process):
+            endpoint = self._locations.gossip_endpoint(name)
             socket = sockets.dealer(self._context, self._identity, endpoint)
             self._query_ports.append(Port(self._loop, socket, self._on_table))
         self._timer = self._loop.call_soon(self._send_queries)

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 RESEND_INTERVAL_S: Final = 2.0
 """The table is resent at this interval, so that a restarted gossip process receives it."""
 CHANGE_DELAY_MS: Final = 20.0
-"""Changes within this time are coalesced; a start causes about sixty."""
+"""Changes within this time are coalesced; a start causes about sixty. Each node of the host beyond the third
+adds as much again, because it adds changes, rows and a receiver."""
 
 ROUTES_REQUEST: Final = encode(GetRoutes(process="supervisor"))
 
@@ -82,7 +83,7 @@ class ProcessReporter:
             Port(loop, sockets.dealer(self._context, identity, endpoint), self._receive)
             for endpoint in endpoints
         ]
-        self._flush = Flush(loop, self._send, CHANGE_DELAY_MS)
+        self._flush = Flush(loop, self._send, CHANGE_DELAY_MS * max(1, len(config.host_nodes) - 2))
         self._timer = loop.call_later(until_next_multiple(loop.time(), RESEND_INTERVAL_S), self._resend)
 
     def changed(self) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import GetRoutes, RouteEntry, Routes
-from connserver.cluster.route_feed import QUERY_DELAYS_S, RouteFeed, RouteReader, TablePolling
+from connserver.cluster.route_feed import QUERY_DELAYS_S, RouteFeed, RouteReader, TablePolling, queried_nodes
 from connserver.cluster.routes import RouteTable
 from connserver.transport import sockets
 
@@ -145,3 +145,10 @@ def test_a_closed_feed_forgets_its_table(listener: Listener) -> None:
         assert listener.feed.entry(0) is not None
         listener.feed.close()
         listener.changed.clear()
+
+
+def test_each_process_asks_three_nodes_of_a_crowded_host() -> None:
+    nodes = [f"n{index}" for index in range(24)]
+    asked = [{*queried_nodes(nodes, f"gw-{node}-0")} for node in nodes]
+    assert {len(each) for each in asked} == {3} and len(set().union(*asked)) > 12
+    assert queried_nodes(nodes[:2], "gw-n0-0") == nodes[:2]
