@@ -59,7 +59,7 @@ from gossip.peers.pipes import PeerPipes, connect_peers
 from gossip.placement.node_folder import NodeFolder
 from gossip.port_probe import PortProbe
 from gossip.publisher import GOSSIP_TOPIC
-from gossip.startup import identity_of, read_startup_state
+from gossip.startup import identity_of, read_startup_state, replication_of
 from gossip.startup_failure import StartupFailure
 from gossip.wal.diagnostics import advice, failure
 from gossip.web_files import WebFileSync
@@ -158,7 +158,7 @@ class Daemon:
         self._secret_file = str(options.config.cluster_secret_file or "")
         startup = read_startup_state(options.config, node, folder, timing)
         self._eras = ArchiveEras(loop, lambda: self._archive(options))
-        cluster, replication = options.config.cluster, options.config.replication
+        cluster, replication = options.config.cluster, replication_of(options.config)
         self._logs = LogShell(
             loop,
             cluster.name,

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from math import ceil
 from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
@@ -17,9 +18,12 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.release import release
 from connserver.config import Overrides, load_cluster, settings_of
 from connserver.config.active_settings import NodeSettings, store_settings, stored_settings
+from connserver.config.schema import ReplicationConfig
 from connserver.config.shared import read_at_start, shared_text, with_shared
 from connserver.errors import ConfigError
+from connserver.limits import SMALL_CLUSTER_NODES
 from connserver.protocol.ids import PARTITIONS
+from connserver.system import usable_cores
 from gossip.membership.membership import MembershipTiming
 from gossip.peers.admission import NodeIdentity
 from gossip.peers.handshake import process_id
@@ -30,6 +34,9 @@ from gossip.workers import crash_notes
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
+
+NODES_PER_CORE = 2
+"""How many nodes can share a CPU core and keep the default timing under load."""
 
 log = telemetry.get_logger(__name__)
 
@@ -103,9 +110,24 @@ def _stored_settings(config: ClusterConfig, node: str, folder: NodeFolder) -> No
     return stored
 
 
+def replication_of(config: ClusterConfig) -> ReplicationConfig:
+    """The `[replication]` settings, with slower default timing if a large cluster crowds one machine.
+
+    Its processes wait for a core longer than the default `suspicion_ms`, and each false failover adds load
+    that causes more of them. A crash is still detected at once, by its refused connections.
+    """
+    given, default, nodes = config.replication, ReplicationConfig(), len(config.host_nodes)
+    is_default = (given.heartbeat_ms, given.suspicion_ms) == (default.heartbeat_ms, default.suspicion_ms)
+    if nodes <= SMALL_CLUSTER_NODES or not is_default:
+        return given
+    factor = ceil(nodes / (NODES_PER_CORE * usable_cores()))
+    return replace(given, heartbeat_ms=given.heartbeat_ms * factor, suspicion_ms=given.suspicion_ms * factor)
+
+
 def identity_of(config: ClusterConfig, node: str, boot: int) -> NodeIdentity:
     """The identity of a node, by which the others accept it. `boot`: a random number for this process."""
     own, sections = config.node(node), config.section_digests
+    replication = replication_of(config)
     return NodeIdentity(
         cluster=config.cluster.name,
         node=node,
@@ -114,8 +136,8 @@ def identity_of(config: ClusterConfig, node: str, boot: int) -> NodeIdentity:
         digest=config.digest,
         sections=sections,
         settings=settings_of(sections),
-        heartbeat_ms=config.replication.beat_ms,
-        suspicion_ms=config.replication.suspicion_ms,
+        heartbeat_ms=replication.beat_ms,
+        suspicion_ms=replication.suspicion_ms,
         version=release(),
         process=process_id(own.host, own.gossip_port, boot),
     )
