@@ -13,6 +13,7 @@ from gossip.effects import Place
 from gossip.membership.cluster_state import UNREACHABLE, ClusterState
 from gossip.membership.membership import Membership
 from gossip.membership.node_records import NodeRecords
+from gossip.membership.pacing import pause_for
 from gossip.peers.admission import Peering
 from gossip.peers.handshake import address_of
 from gossip.routing.partial_outages import Links
@@ -25,7 +26,7 @@ class ClusterView:
         self, membership: Membership, records: NodeRecords, peering: Peering, placement: NodePlacement
     ) -> None:
         self.identity = peering.identity
-        self.links = Links()
+        self.links = Links(pause_for(len(self.identity.names)))
         self.leaving: frozenset[str] = frozenset()
         """Nodes that must give up their replicas."""
         self.spreads = False
@@ -64,7 +65,7 @@ class ClusterView:
         """The partition groups after the next split, if any node knows of one."""
         records = self._records.peers.records.values()
         known = [self.groups, *([self.planned] if self.planned else [])]
-        known += [Groups(tuple(record.planned)) for record in records if record.planned]
+        known += map(Groups, {tuple(record.planned) for record in records if record.planned})
         return max(known, key=lambda groups: (len(groups), groups.firsts))
 
     def positions(self, own: Iterable[GroupPosition]) -> Iterable[GroupPosition]:

@@ -62,6 +62,8 @@ from gossip.membership.membership import (
     RaiseIncarnation,
 )
 from gossip.membership.node_records import NodeRecords
+from gossip.membership.pacing import pause_for
+from gossip.membership.relay import relayed_nodes
 from gossip.operations.driver import OperationDriver, Probe
 from gossip.operations.step import Observation
 from gossip.peers.admission import Peering
@@ -87,7 +89,8 @@ class GossipNode:
         read_incidents: IncidentHandler = no_incidents,
     ) -> None:
         identity = self.identity = startup.identity
-        timing = startup.timing
+        pause_s = pause_for(len(identity.names))
+        timing = startup.timing.with_pause(pause_s)
         self.membership = Membership(
             identity.node, identity.peers, startup.incarnation, timing, now, identity.process
         )
@@ -137,7 +140,7 @@ class GossipNode:
         self.disk_problems: Sequence[LogProblem] = ()
         """The problems of the write-ahead log."""
         self._effects: list[NodeEffect] = []
-        self._updates = UpdateSchedule(startup.clock)
+        self._updates = UpdateSchedule(startup.clock, pause_s)
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -158,8 +161,10 @@ class GossipNode:
         if self._operations.tick(now):
             self._updates.changed(Urgency.NUMBERS)
         self._update_derived_state(now)
-        self._effects += self._publisher.all_routes(self.admin_answers.routes, now)
-        if self._publisher.heartbeat_at < now:
+        self._effects += self._publisher.all_routes(
+            self.admin_answers.routes, self.admin_answers.cluster.states, now
+        )
+        if self._publisher.pacing.is_due(now):
             self._send_heartbeat(now)
         return self._finish_event(now)
 
@@ -195,7 +200,7 @@ class GossipNode:
         before = self.peering.standing(peer)
         is_accepted = self.peering.check(peer, message, now)
         if before != self.peering.standing(peer):
-            self._updates.changed(Urgency.AT_ONCE)
+            self._updates.changed(Urgency.STATE)
         differs = self.peering.differs(message)
         if differs:
             self._request_introduction([peer], now)
@@ -224,7 +229,7 @@ class GossipNode:
             case _ if not self.peering.accepts(peer):
                 self._warn("peer.refused", node=peer, reason="none of its heartbeats has been accepted yet")
             case Records():
-                self._receive_records(peer, message)
+                self._receive_records(peer, message.records)
                 if self.settings.is_urgent:
                     self._update_settings(now)
             case Settings():
@@ -301,6 +306,8 @@ class GossipNode:
         if heartbeat.wall_ms:
             self.clocks.receive(peer, heartbeat.wall_ms / 1000, heartbeat.clock)
         self._apply_membership(self.membership.receive(peer, heartbeat, now), now)
+        if heartbeat.record is not None:
+            self._receive_records(peer, [heartbeat.record])
         missing = self.records.peers.to_request(peer, heartbeat.records, now)
         if missing:
             self._effects.append(SendPeer(peer, GetRecords(missing)))
@@ -315,7 +322,7 @@ class GossipNode:
         refuse_older(self.admin_answers.cluster, level)
         if level > before:
             self._activate_level(level)
-            self._publisher.send_early()
+            self._publisher.pacing.send_early()
         return UpgradeFinished(level=level, before=before)
 
     def _spread_groups(self, request: SpreadGroups, now: float) -> Empty:
@@ -349,7 +356,9 @@ class GossipNode:
         for outcome in outcomes:
             match outcome:
                 case NodeChanged(node, state, incarnation, cause):
-                    self._updates.changed(Urgency.AT_ONCE)
+                    self._updates.changed(Urgency.STATE)
+                    # A node that has just started ignores this one's logs until it has a heartbeat.
+                    self._publisher.pacing.has_news |= state is NodeState.ALIVE
                     level = "info" if state is NodeState.ALIVE else "warning"
                     facts = {"node": node, "incarnation": incarnation, "cause": cause}
                     self._effects.append(LogNote(level, f"node.{state.value}", facts))
@@ -366,10 +375,10 @@ class GossipNode:
         self._warn("incarnation.raised", incarnation=incarnation, cause=cause)
         self.membership.raised(incarnation)
         self._updates.changed(Urgency.AT_ONCE)
-        self._publisher.send_early()
+        self._publisher.pacing.send_early()
 
-    def _receive_records(self, peer: str, message: Records) -> None:
-        for record in message.records:
+    def _receive_records(self, peer: str, records: Iterable[NodeRecord]) -> None:
+        for record in records:
             try:
                 if self.records.peers.receive(record):
                     self._updates.changed(Urgency.STATE)
@@ -418,7 +427,7 @@ class GossipNode:
 
     def _receive_introduction(self, peer: str, message: Introduction, now: float) -> None:
         self.peering.introduced(peer, message)
-        self._updates.changed(Urgency.AT_ONCE)
+        self._updates.changed(Urgency.STATE)
         if self.peering.accepts(peer):
             try:
                 self.node_placement.receive(message)
@@ -496,7 +505,8 @@ class GossipNode:
         is_urgent = self.records.own.update(self._build_record(refusal, now), now)
         if self.admin_answers.update(self._view.cluster_state(self.local_processes.reports.processes)):
             self._publish_routes(now)
-        if is_urgent and self._publisher.may_send_early(now):
+        self._publisher.pacing.has_news |= is_urgent
+        if is_urgent and self._publisher.pacing.is_news_due(now):
             self._send_heartbeat(now)
 
     def _update_placement(self) -> None:
@@ -541,7 +551,7 @@ class GossipNode:
             positions=self.positions,
             workers=self._workers.records(),
             gateways=reports.gateways(),
-            processes=reports.processes,
+            processes=reports.published_processes(self.membership),
             storage=reports.storage,
             alerts=self.admin_answers.own_alert_records(now),
             crashes=self.local_processes.crashes.all(),
@@ -558,9 +568,11 @@ class GossipNode:
 
     def _send_heartbeat(self, now: float) -> None:
         level, settings = self.peering.level, self.settings.tracker.in_force
+        relayed = relayed_nodes(self.membership, self.admin_answers.cluster, self._view.links.cut_off)
         self._effects.append(
-            self._publisher.heartbeat(now, self._wall_ms(), self.clocks.read(), level, settings)
+            self._publisher.heartbeat(self._wall_ms(), self.clocks.read(), level, settings, relayed)
         )
+        self._publisher.pacing.sent(self.admin_answers.cluster, now)
 
     def _publish_routes(self, now: float) -> None:
         answers = self.admin_answers

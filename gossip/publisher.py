@@ -1,29 +1,32 @@
 """Creates what a gossip process publishes: heartbeats for the other nodes, and routes for all processes.
 
-A heartbeat lists the versions of all node records that its sender has, so that a node that missed one can ask
-for it. The whole routing table is published every four seconds, and changed routes as soon as possible
-(`gossip.routing.updates`). No I/O; times are in seconds.
+A heartbeat lists the versions of its sender's record and of those that it relays, so that a node that missed
+one can ask for it. The whole routing table is published regularly, and changed routes as soon as
+possible (`gossip.routing.updates`). No I/O; times are in seconds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from connserver.cluster.messages import Heartbeat, Routes
 from connserver.cluster.messages.clocks import ClockReading
 from connserver.config.active_settings import InForce
-from connserver.limits import FAILURE_CHARS, GOSSIP_URGENT_MS
+from connserver.limits import FAILURE_CHARS, SMALL_CLUSTER_NODES
 from connserver.protocol.records import replace
 from gossip.bootstrap import NodePlacement
 from gossip.effects import Publish
+from gossip.membership.cluster_state import LIVING
 from gossip.membership.membership import Membership
 from gossip.membership.node_records import NodeRecords
+from gossip.membership.pacing import HeartbeatPacing
 from gossip.peers.admission import NodeIdentity
 from gossip.routing.updates import RouteUpdates, published_by
 
 ROUTES_TOPIC = b"routes"
 GOSSIP_TOPIC = b"gossip"
 ROUTES_REPEAT_S = 4.0
+ROUTES_TURN_S = ROUTES_REPEAT_S / SMALL_CLUSTER_NODES
 
 
 class Publisher:
@@ -41,28 +44,27 @@ class Publisher:
         """Why this process must exit, for the following heartbeats."""
         self._identity, self._membership, self._placement = identity, membership, placement
         self._records = records
+        self.pacing = HeartbeatPacing()
+        self._sent_record = records.own.record
         self._updates = RouteUpdates()
-        self._routes_at = self.heartbeat_at = float("-inf")
+        self._routes_at = float("-inf")
 
     @property
     def due(self) -> float:
         """When to call `route_updates` again for changed routes that were delayed, or inf."""
         return self._updates.due
 
-    def send_early(self) -> None:
-        """The next urgent heartbeat does not have to wait."""
-        self.heartbeat_at = float("-inf")
-
-    def may_send_early(self, now: float) -> bool:
-        """Whether an urgent heartbeat may be sent before the next regular one."""
-        return now - self.heartbeat_at >= GOSSIP_URGENT_MS / 1000
-
     def heartbeat(
-        self, now: float, wall_ms: int, clock: ClockReading | None, level: int, settings: InForce
+        self,
+        wall_ms: int,
+        clock: ClockReading | None,
+        level: int,
+        settings: InForce,
+        relayed: Collection[str],
     ) -> Publish:
         """The next heartbeat, with the system time `wall_ms` and the active feature level and settings."""
         membership = self._membership
-        self.heartbeat_at = now
+        before, self._sent_record = self._sent_record, self._records.own.record
         heartbeat = Heartbeat(
             cluster=self._identity.cluster,
             node=self._identity.node,
@@ -73,8 +75,8 @@ class Publisher:
             settings=settings.digest,
             settings_number=settings.number,
             placement=self._placement.digest,
-            sightings=membership.sightings(),
-            records=self._records.versions(),
+            sightings=membership.sightings(relayed),
+            records=self._records.versions(relayed),
             failure=self.failure[:FAILURE_CHARS],
             process=self._identity.process,
             wall_ms=wall_ms,
@@ -83,13 +85,23 @@ class Publisher:
             suspicion_ms=self._identity.suspicion_ms,
             level=level,
             clock=clock,
+            record=self._sent_record if self.pacing.is_paced and self._sent_record is not before else None,
         )
         return Publish(GOSSIP_TOPIC, heartbeat)
 
-    def all_routes(self, routes: Routes, now: float) -> list[Publish]:
-        """The whole table, if it is due. All nodes of a machine publish it at the same time (see
-        `connserver.runtime.timers.until_next_multiple`), so that they wake its readers once."""
-        if self._routes_at // ROUTES_REPEAT_S == now // ROUTES_REPEAT_S:
+    def all_routes(self, routes: Routes, states: Mapping[str, str], now: float) -> list[Publish]:
+        """The whole table, if it is due.
+
+        In a small cluster, all nodes of a machine publish it at the same time (see
+        `connserver.runtime.timers.until_next_multiple`), so that they wake its readers once. In a large one
+        the live nodes take turns, so that the number of tables does not grow.
+        """
+        period_s, offset_s = ROUTES_REPEAT_S, 0.0
+        living = [name for name, state in states.items() if state in LIVING]
+        if len(living) > SMALL_CLUSTER_NODES:
+            period_s = len(living) * ROUTES_TURN_S
+            offset_s = sum(name < self._identity.node for name in living) * ROUTES_TURN_S
+        if (self._routes_at - offset_s) // period_s == (now - offset_s) // period_s:
             return []
         self._routes_at = now
         self._updates.all_sent(routes.entries, now)

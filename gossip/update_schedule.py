@@ -21,12 +21,16 @@ first new grant is published at once and the following ones in batches."""
 
 
 class UpdateSchedule:
-    """Bracket each update with `begin` and `end`. `clock()` must also advance within an event."""
+    """Bracket each update with `begin` and `end`. `clock()` must also advance within an event.
 
-    def __init__(self, clock: Callable[[], float]) -> None:
+    `pause_s` is that of `gossip.membership.pacing`. It lengthens SETTLE_S, and never delays a grant.
+    """
+
+    def __init__(self, clock: Callable[[], float], pause_s: float) -> None:
         self._clock = clock
         self._urgency = Urgency.AT_ONCE
-        self._throttle, self._grants_throttle = Throttle(SETTLE_S), Throttle(GRANTS_S)
+        settle_s = Backoff(SETTLE_S.first + pause_s / 8, SETTLE_S.longest + pause_s / 4)
+        self._throttle, self._grants_throttle = Throttle(settle_s), Throttle(GRANTS_S)
         self._updated_at = float("-inf")
         self._began = 0.0
 

@@ -85,13 +85,10 @@ def _isolation(cluster: ClusterState) -> Alert:
 
 def _cuts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterable[Alert]:
     """Live nodes that cannot reach each other, and groups that cannot move away from them."""
+    alive = [name for name, state in cluster.states.items() if state == "alive"]
     for first, other in cluster.cuts:
-        both = [
-            name
-            for name, state in cluster.states.items()
-            if state == "alive" and name not in (first, other)
-            if not (cluster.is_cut(name, first) or cluster.is_cut(name, other))
-        ]
+        unreached = cluster.cut_from[first] | cluster.cut_from[other]
+        both = [name for name in alive if name not in unreached]
         reached = f"; both reach {', '.join(both)}" if both else ""
         text = (
             f"{first} and {other} cannot reach each other{reached}. Check the network between {first} and "
@@ -198,9 +195,9 @@ def _behind(cluster: ClusterState) -> Iterable[Alert]:
     """Nodes whose replicas are not keeping up."""
     for name, state in cluster.states.items():
         record = cluster.current(name) if state in LIVING else None
-        held = cluster.placement.groups_of(name) if cluster.placement else frozenset()
-        rows = [row for row in record.positions if row.group in held] if record else []
-        if any(cluster.commits[row.group][1] - row.head > BEHIND_ENTRIES for row in rows):
+        rows = record.positions if record else ()
+        behind = {row.group for row in rows if cluster.commits[row.group][1] - row.head > BEHIND_ENTRIES}
+        if behind and cluster.placement and behind & cluster.placement.groups_of(name):
             text = (
                 f"Node {name} has a high replication lag. Its replicas are far behind (see `cs-cluster "
                 "status`), so another failure could stop their groups. Check its disk, load and network."

@@ -20,6 +20,7 @@ from typing import Final
 
 from connserver.cluster.messages.clocks import MAX_SKEW_S, STEP_S, ClockReading
 from connserver.protocol.records import replace
+from gossip.membership.pacing import pause_for
 
 SYNCHRONIZED_S: Final = 0.05
 """System clocks that seem this close are taken to be equal, and the difference to be latency."""
@@ -31,7 +32,7 @@ STEP_AFTER_S: Final = 15.0
 """How long an error must last before Unix time is set, because the timers that this fires stay fired."""
 
 SILENCE_S: Final = 1.0
-"""A peer's clocks count for this long after its last heartbeat."""
+"""A peer's clocks count for this long after its last heartbeat, and longer if heartbeats are paced."""
 
 MAX_RETREAT_RATE: Final = 0.1
 """How quickly a node falls back to the reference. chrony can make a machine's clocks run 8 % fast."""
@@ -48,6 +49,7 @@ class Clocks:
     ) -> None:
         self._node = self._reference = node
         self._majority = size // 2 + 1
+        self._silence_s = SILENCE_S + 2 * pause_for(size)
         self._monotonic = monotonic
         self._system = system
         self._reading: ClockReading | None = None
@@ -134,7 +136,9 @@ class Clocks:
         self._reading = replace(own, goal=goal)
 
     def _system_times(self, now: float) -> dict[str, float]:
-        heard = {name: time + now - at for name, (at, time, _) in self._peers.items() if now - at < SILENCE_S}
+        heard = {
+            name: time + now - at for name, (at, time, _) in self._peers.items() if now - at < self._silence_s
+        }
         return heard | {self._node: self._system()}
 
     def _nearest_median(self, times: dict[str, float], unix: float) -> float:

@@ -66,7 +66,16 @@ class ClusterState:
 
     def is_cut(self, node: str, other: str) -> bool:
         """Whether these two nodes cannot reach each other."""
-        return (node, other) in self.cuts or (other, node) in self.cuts
+        return other in self.cut_from.get(node, ())
+
+    @cached_property
+    def cut_from(self) -> dict[str, set[str]]:
+        """For each node in `cuts`, the nodes that it cannot reach."""
+        unreached: dict[str, set[str]] = {}
+        for node, other in self.cuts:
+            unreached.setdefault(node, set()).add(other)
+            unreached.setdefault(other, set()).add(node)
+        return unreached
 
     def can_lead(self, node: str, group: int) -> bool:
         """Whether a node's replica and worker of a group could take over now."""
@@ -79,8 +88,10 @@ class ClusterState:
         if self.placement is None or self.is_isolated or self.level < FeatureLevel.RECONFIGURATION:
             return None
         holders = [name for name in self.states if name not in self.leaving]
-        able = [name for name in holders if self._can_take(name)]
         placed = self.placement.groups[: len(self.groups)]  # excludes a group that is prepared for a split
+        if next_move(placed, holders, holders, even=self.placement.even) is None:
+            return None  # the usual case, which needs no look at the links between all nodes
+        able = [name for name in holders if self._can_take(name)]
         return next_move(placed, holders, able, even=self.placement.even)
 
     def _can_take(self, node: str) -> bool:
@@ -88,16 +99,21 @@ class ClusterState:
 
         A node that is already copying a log stays eligible for as long as it is alive.
         """
-        records = {name: self.current(name) for name, state in self.states.items() if state in LIVING}
-        own = records.pop(node, None)
+        own = self.current(node) if node in self._heard_by else None
         if own is None or own.refusal or self.placement is None:
             return False
         if {row.group for row in own.positions} - self.placement.groups_of(node):
             return True
+        heard = self._heard_by[node]
         return all(
-            row is not None and node in row.receives_from and name in own.receives_from
-            for name, row in records.items()
+            node in theirs and name in heard for name, theirs in self._heard_by.items() if name != node
         )
+
+    @cached_property
+    def _heard_by(self) -> dict[str, set[str]]:
+        """For each live node, the nodes whose heartbeats it is known to receive."""
+        records = {name: self.current(name) for name, state in self.states.items() if state in LIVING}
+        return {name: {*record.receives_from} if record else set() for name, record in records.items()}
 
     def current(self, node: str) -> NodeRecord | None:
         """A node's record, if it belongs to the node's current incarnation."""

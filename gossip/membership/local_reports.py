@@ -12,7 +12,11 @@ from msgspec import Struct, field
 
 from connserver.cluster.messages import GatewayReport, OperationRecord, ProcessRecord, ProcessTable
 from connserver.limits import GATEWAYS_PER_NODE, REPORT_TIMEOUT_MS
+from gossip.membership.membership import Membership, NodeState
 from gossip.workers.worker_processes import Urgency
+
+HOST_REPORTERS = 3
+"""The number of nodes of a host that publish its whole process table."""
 
 
 class LocalReports(Struct):
@@ -60,6 +64,16 @@ class LocalReports(Struct):
     def host_node(self) -> str:
         """The node that represents the host in alerts, so that all nodes of a host raise identical ones."""
         return next((row.node for row in self.processes if row.role == "supervisor"), "")
+
+    def published_processes(self, membership: Membership) -> list[ProcessRecord]:
+        """The rows for this node's record: all on the host's first live nodes, otherwise only its own.
+
+        If all nodes of a host published all rows, each process that starts would change all their records.
+        """
+        earlier = {row.node for row in self.processes if row.node < membership.node}
+        if sum(membership.state(name) is NodeState.ALIVE for name in earlier) < HOST_REPORTERS:
+            return self.processes
+        return [row for row in self.processes if row.node == membership.node]
 
     def gateways(self) -> list[GatewayReport]:
         """The gateways that report, by name."""

@@ -3,7 +3,7 @@
 Invariants:
 
 * A node is silent only if no node receives its heartbeats. Each heartbeat contains the newest (incarnation,
-  number) that its sender knows of every node, so one broken link makes no node look dead.
+  number) that its sender knows of other nodes (see `relay`), so a broken link makes no node look dead.
 * Any newer heartbeat ends a suspicion, but a node that was declared dead stays dead in that incarnation. It
   comes back by raising its incarnation, so stale information about it is never mistaken for current.
 * A process that was itself blocked does not count that time as silence of the others.
@@ -28,6 +28,7 @@ from msgspec import Struct
 
 from connserver.cluster.messages import Heartbeat, Sighting
 from connserver.limits import GOSSIP_DEAD_MS, GOSSIP_HEARTBEAT_MS, GOSSIP_SUSPECT_MS, INCARNATION_LIMIT
+from connserver.protocol.records import replace
 from gossip.membership.duplicate_node import DuplicateNodeDetector
 
 
@@ -49,6 +50,10 @@ class MembershipTiming(Struct, frozen=True, kw_only=True):
     heartbeat_s: float = GOSSIP_HEARTBEAT_MS / 1000
     suspect_s: float = GOSSIP_SUSPECT_MS / 1000
     dead_s: float = GOSSIP_DEAD_MS / 1000
+
+    def with_pause(self, pause_s: float) -> MembershipTiming:
+        """The timing for heartbeats that are `pause_s` further apart (see `pacing`)."""
+        return replace(self, suspect_s=self.suspect_s + 2 * pause_s, dead_s=self.dead_s + 4 * pause_s)
 
 
 class NodeChanged(Struct, frozen=True):
@@ -125,14 +130,14 @@ class Membership:
         self.number += 1
         return self.number
 
-    def sightings(self) -> list[Sighting]:
-        """The other nodes, except those without any known heartbeat."""
+    def sightings(self, names: Collection[str]) -> list[Sighting]:
+        """The sightings of these peers, except those without any known heartbeat."""
         return [
             Sighting(
                 peer.name, peer.incarnation, peer.number, peer.state.value, peer.declared_dead, peer.process
             )
             for peer in self.peers.values()
-            if peer.incarnation
+            if peer.incarnation and peer.name in names
         ]
 
     def receives_from(self, now: float) -> list[str]:
@@ -238,6 +243,8 @@ class Membership:
             return
         known = (peer.incarnation, peer.number)
         reported = (sighting.incarnation, sighting.number)
+        if reported <= known and sighting.state == "alive" and not sighting.declared_dead:
+            return  # nearly all sightings
         state = NodeState(sighting.state)
         cause = f"reported by {sender}"
         if reported > known:

@@ -1,14 +1,14 @@
 """Node records: each node describes itself in one, and gossip spreads them to all other nodes.
 
 Only its own node changes a record. Of two records, the one with the greater (incarnation, version) is newer,
-so they may arrive in any order. Anti-entropy repairs lost messages: each heartbeat lists the versions that
+so they may arrive in any order. Anti-entropy repairs lost messages: each heartbeat lists versions that
 its sender has, and a node with an older version keeps requesting the record until it has it. No I/O; times
 are in monotonic seconds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from connserver.cluster.messages import (
     NodeRecord,
@@ -140,9 +140,9 @@ class NodeRecords:
         records = self.by_node()
         return [records[name] for name in dict.fromkeys(names) if name in records]
 
-    def versions(self) -> list[RecordVersion]:
-        """The versions of all records, this node's first, for heartbeats."""
-        return [_version(self.own.record), *self.peers.versions()]
+    def versions(self, peers: Collection[str]) -> list[RecordVersion]:
+        """The version of this node's record, and those of these peers' records, for heartbeats."""
+        return [_version(self.own.record), *(row for row in self.peers.versions() if row.node in peers)]
 
 
 def _order(record: NodeRecord | RecordVersion) -> tuple[int, int]:

@@ -60,7 +60,7 @@ class NodeIdentity:
         """A hash of `names`."""
         return blake2b(" ".join(self.names).encode(), digest_size=8).hexdigest()
 
-    @property
+    @cached_property
     def peers(self) -> tuple[str, ...]:
         """All other nodes."""
         return tuple(name for name in self.names if name != self.node)

@@ -56,8 +56,9 @@ def _repair(
     preferred = sorted(nodes, key=held.__getitem__)
     if count == 1:  # the same one for all groups
         preferred = sorted(nodes, key=lambda name: (-held[name], name not in able))[:1]
+    allowed = {*preferred}
     for group, present in enumerate(groups):
-        staying = [name for name in present if name in preferred]
+        staying = [name for name in present if name in allowed]
         if len(staying) == len(present) == count:
             continue
         candidates = [name for name in preferred if name in able and name not in staying]

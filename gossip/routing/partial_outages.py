@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import combinations
+from itertools import chain
 
 from connserver.cluster.messages import NodeRecord, RouteEntry
 from connserver.util.backoff import Backoff
@@ -29,20 +29,29 @@ BACKOFF_RESET_S = 60.0
 
 
 class Links:
-    """Tracks `cuts`: the links between live nodes that have been down for CUT_AFTER_S."""
+    """Tracks `cuts`: the links between live nodes that have been down for CUT_AFTER_S.
 
-    def __init__(self) -> None:
+    A node that has just started needs one `pause_s` more to hear the others, and another to report that.
+    """
+
+    def __init__(self, pause_s: float) -> None:
+        self._cut_after_s = CUT_AFTER_S + 2 * pause_s
         self.cuts: tuple[Cut, ...] = ()
         self._since: dict[Cut, float] = {}
         self._moves = 0
         self._move_at = float("-inf")
+
+    @property
+    def cut_off(self) -> set[str]:
+        """The nodes at both ends of the links that are down, however briefly."""
+        return {*chain.from_iterable(self._since)}
 
     def update(self, cluster: ClusterState, now: float) -> bool:
         """Returns whether `cuts` has changed."""
         self._since = {cut: self._since.get(cut, now) for cut in _down(cluster)}
         before, self.cuts = (
             self.cuts,
-            tuple(cut for cut, at in self._since.items() if now - at >= CUT_AFTER_S),
+            tuple(cut for cut, at in self._since.items() if now - at >= self._cut_after_s),
         )
         return self.cuts != before
 
@@ -68,14 +77,20 @@ def _down(cluster: ClusterState) -> Iterable[Cut]:
         for name, state in cluster.states.items()
         if state == "alive" and (record := cluster.current(name)) is not None
     }
-    for node, other in combinations(records, 2):
-        if _misses(records[node], other) or _misses(records[other], node):
-            yield node, other
+    names = [*records]
+    order = {name: index for index, name in enumerate(names)}
+    links = {
+        (min(order[node], order[other]), max(order[node], order[other]))
+        for node, record in records.items()
+        for other in _missed(record, names)
+    }
+    return [(names[first], names[second]) for first, second in sorted(links)]
 
 
-def _misses(record: NodeRecord, other: str) -> bool:
-    """Whether a node receives nothing from another one that it knows."""
-    return other not in record.receives_from and (record.peers is None or other in record.peers)
+def _missed(record: NodeRecord, names: Iterable[str]) -> set[str]:
+    """The nodes among `names` that a node knows, but receives nothing from."""
+    missed = {*names}.difference(record.receives_from, [record.node])
+    return missed.intersection(record.peers) if missed and record.peers is not None else missed
 
 
 def misplaced(cluster: ClusterState, routes: Iterable[RouteEntry]) -> dict[int, list[str]]:
@@ -92,10 +107,10 @@ def misplaced(cluster: ClusterState, routes: Iterable[RouteEntry]) -> dict[int, 
     }
 
 
-def _connected(cluster: ClusterState, primaries: Mapping[str, int]) -> list[str]:
+def _connected(cluster: ClusterState, primaries: Mapping[str, int]) -> set[str]:
     """A set of nodes that all reach each other, chosen so that few primaries have to move."""
-    left = [name for name, state in cluster.states.items() if state in LIVING]
-    while cuts := [cut for cut in cluster.cuts if cut[0] in left and cut[1] in left]:
-        count = Counter(name for cut in cuts for name in cut)
-        left.remove(min(count, key=lambda name: (primaries.get(name, 0) / count[name], -left.index(name))))
+    left = {name for name, state in cluster.states.items() if state in LIVING}
+    order = {name: index for index, name in enumerate(cluster.states)}
+    while count := {name: len(cut) for name in left if (cut := cluster.cut_from.get(name, set()) & left)}:
+        left.remove(min(count, key=lambda name: (primaries.get(name, 0) / count[name], -order[name])))
     return left

@@ -40,7 +40,7 @@ class Urgency(IntEnum):
     GRANT = 3
     """A grant has changed, and clients are waiting for the new route."""
     AT_ONCE = 4
-    """The state of a node or of the placement; rare, and never delayed."""
+    """This node's standing, its placement or its settings; rare, and never delayed."""
 
 
 class WorkerProcess(Struct):

@@ -49,7 +49,7 @@ class RecordVersion(Row):
 
 
 class Heartbeat(Row, tag=60):
-    """Sent by each gossip process to all others every GOSSIP_HEARTBEAT_MS, and sooner after a change.
+    """Sent by each gossip process to all others regularly, and sooner after a change.
 
     * `number`: increases by one with each heartbeat.
     * `leaving`: the node is shutting down gracefully.
@@ -63,6 +63,7 @@ class Heartbeat(Row, tag=60):
     * `heartbeat_ms`, `suspicion_ms`: the timing of the sender's replicas, or 0 if not reported.
     * `level`: the cluster's active feature level, as far as the sender knows.
     * `clock`: the cluster's clock, once it has started.
+    * `record`: in a large cluster, the sender's record if it has changed, so that nobody has to request it.
     """
 
     cluster: str
@@ -84,6 +85,7 @@ class Heartbeat(Row, tag=60):
     level: Number = 1
     settings_number: Number = 0
     clock: ClockReading | None = None
+    record: NodeRecord | None = None
 
 
 class GroupPosition(Row):

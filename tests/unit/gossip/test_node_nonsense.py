@@ -64,10 +64,10 @@ def mesh() -> Mesh:
 )
 def test_impossible_heartbeats_are_ignored(mesh: Mesh, wrong: dict[str, Any]) -> None:
     host = mesh.hosts["n1"]
-    before = host.machine.membership.sightings()
+    before = host.machine.membership.sightings(mesh.names)
     host.machine.receive_published("n2", replace(heartbeat(mesh, "n2"), **wrong), mesh.now)
     host.machine.check_invariants()
-    assert host.machine.membership.sightings() == before
+    assert host.machine.membership.sightings(mesh.names) == before
     assert mesh.states("n1")["n2"] == "refused"
 
 

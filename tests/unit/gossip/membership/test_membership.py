@@ -150,10 +150,10 @@ def test_a_reported_newer_incarnation_is_taken_over(story: Story) -> None:
 def test_that_a_node_was_declared_dead_is_passed_on(story: Story) -> None:
     story.beat("n2")
     story.beat("n3", sighting("n2", 1, 1, "dead"))
-    (row,) = [each for each in story.machine.sightings() if each.node == "n2"]
+    (row,) = [each for each in story.machine.sightings(story.machine.peers) if each.node == "n2"]
     assert (row.state, row.declared_dead) == ("alive", True)
     story.beat("n2", incarnation=2)
-    (row,) = [each for each in story.machine.sightings() if each.node == "n2"]
+    (row,) = [each for each in story.machine.sightings(story.machine.peers) if each.node == "n2"]
     assert (row.incarnation, row.declared_dead) == (2, False)
 
 
@@ -236,7 +236,7 @@ def test_a_punctual_loop_is_not_late(story: Story) -> None:
 def test_unknown_nodes_are_not_reported() -> None:
     story = Story()
     story.beat("n3")
-    assert [row.node for row in story.machine.sightings()] == ["n3"]
+    assert [row.node for row in story.machine.sightings(story.machine.peers)] == ["n3"]
 
 
 def test_a_newer_heartbeat_of_a_suspected_node_does_not_end_the_silence(story: Story) -> None:
