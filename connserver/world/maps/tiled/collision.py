@@ -53,11 +53,15 @@ class Collision:
         self._steps = 0
         self._tile_size = tile_size
         self._tilesets = tilesets
-        self._fits_grid = all(
-            Picture(tileset, tile, 0, tile_size).on_tile_layer() is None
-            for tileset in tilesets
-            for tile in (Tile(id=0), *tileset.tiles)
-        )
+        ends = [*(tileset.firstgid for tileset in tilesets), ID_MASK + 1][1:]
+        self._off_grid = [
+            (tileset.firstgid, end)
+            for tileset, end in zip(tilesets, ends, strict=True)
+            if any(
+                Picture(tileset, tile, 0, tile_size).on_tile_layer() for tile in (Tile(id=0), *tileset.tiles)
+            )
+        ]
+        """The ranges of IDs of the tilesets with tiles that block other cells than their own."""
         self._plain_tiles: dict[tuple[int, int], int] = {}
         self._footprints: dict[tuple[int, Point], Cells] = {}
         self._tiles = {
@@ -94,10 +98,13 @@ class Collision:
                     ids = band & ID_MASK
                     blocking = (ids != 0) & np.isin(ids, listed, invert=is_default)
                     has_solid |= mask is self.solid and bool(blocking.any())
-                    if self._fits_grid:
-                        mask[top : top + 256] |= blocking
-                    else:
-                        self._stamp(mask, np.argwhere(blocking) + np.array((top, 0)), band[blocking], offset)
+                    for first, end in self._off_grid:
+                        if (stamped := blocking & (ids >= first) & (ids < end)).any():
+                            self._stamp(
+                                mask, np.argwhere(stamped) + np.array((top, 0)), band[stamped], offset
+                            )
+                            blocking &= ~stamped
+                    mask[top : top + 256] |= blocking
         return has_solid
 
     def _stamp(self, mask: NDArray[np.bool_], cells: Cells, gids: NDArray[np.uint32], offset: Point) -> None:

@@ -294,6 +294,7 @@ def placed(name: str, attributes: str = "") -> str:
         (ROCK, painted("walls"), ".... .#.. ...."),
         (ROCK.replace('x="16"', 'x="-16"'), painted("walls"), ".... .... ...."),
         (ROCK.replace('x="16"', 'x="6"'), painted("walls", 0, 'offsetx="6"'), ".... .#.. ...."),
+        (f'{ROCK}</tileset><tileset firstgid="2">', layer("walls", "0," * 8 + "1,2,0,0"), ".... .#.. .#.."),
         (ROCK, placed("walls"), ".... .#.. ...."),
         (ROCK, placed("walls", 'width="32" height="8"'), ".... ..## ...."),
         (TREE, placed("trees"), ".... .... ..#."),
