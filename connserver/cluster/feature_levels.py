@@ -46,7 +46,7 @@ class FeatureLevel(IntEnum):
     """The input stream, compact updates made by workers, and snapshots of large transient fields."""
     CLUSTER_TIME = 7
     """One clock for the movement in all partition groups, the preloading of plugin versions, plugins
-    above 32 MiB, and paced, partial heartbeats."""
+    above 32 MiB, claims on avatars, and paced, partial heartbeats."""
 
 
 KNOWN: Final = max(FeatureLevel)

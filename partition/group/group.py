@@ -119,6 +119,7 @@ class Group:
         self.session_services = SessionServices(
             core, self.sync, self._http_answers, limits, login_by_plugin=login_by_plugin
         )
+        self.session_services.memberships.left_reason = self.worlds.players.left_reason
         self.scheduler = Scheduler(
             core,
             sync=self.sync,

@@ -14,6 +14,7 @@ from msgspec import Struct
 from connserver.errors import ClientError
 from connserver.limits import (
     KEY_CHARS,
+    LARGEST_INTEGER,
     MAX_CACHED_REPLIES,
     PROTOCOL_VERSION,
     ROOM_HISTORY,
@@ -61,8 +62,8 @@ class Seen(TypedDict):
     seq: int
 
 
-def _refuse_unknown(fields: Message) -> None:
-    known = {"msg", "id"}.union(parameter.name for parameter in BUILTINS[str(fields["msg"])].arguments)
+def _refuse_unknown(fields: Message, *also_known: str) -> None:
+    known = {"msg", "id", *also_known, *(each.name for each in BUILTINS[str(fields["msg"])].arguments)}
     for name in fields:
         if name not in known:
             raise ClientError("bad_argument", f"{name}: {fields['msg']!s} has no such argument")
@@ -156,7 +157,7 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
         why = UNDECLARED if group.plugins.room_kind(room) is PLAIN else ""
         raise ClientError("forbidden", f"{room}: only plugins let users into this room{why}")
     if group.plugins.room_kind(room) is PLAIN:
-        _refuse_unknown(fields)
+        _refuse_unknown(fields, *(["claim"] if world is not None else []))
     history = _integer(fields, "history", 0, ROOM_HISTORY)
     if not session.may_join(room):
         raise ClientError("conflict", f"this session is in {len(session.rooms)} rooms: leave one first")
@@ -165,7 +166,10 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
             "conflict", f"this user's sessions are in {ROOMS_PER_SESSION} rooms: leave one first"
         )
     if world is not None:
-        group.worlds.players.join(session, world, request)
+        # A world has no history, but every library asks for all of it when it rejoins its rooms.
+        is_rejoin = "claim" in fields or history == ROOM_HISTORY
+        rejoin = _integer(fields, "claim", 0, LARGEST_INTEGER) if is_rejoin else None
+        group.worlds.players.join(session, world, request, rejoin)
         return None
     own = {name: value for name, value in fields.items() if name not in ("msg", "id", "room", "history")}
     group.session_services.memberships.join(session, room, request, own, history=history)

@@ -11,7 +11,6 @@ from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.model import Message
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import Binding, EventsDropped
-from partition.group.rooms.members import REMOVED
 from partition.group.sessions.logins import address_in, send_binding
 from partition.group.sessions.memberships import Memberships
 from partition.group.sessions.pending_requests import pack_reply
@@ -175,6 +174,5 @@ class Connections:
                 if type(seq) is int and seq >= 0:
                     seen[str(room["room"])] = seq
         for name in sorted(seen.keys() - session.rooms.keys()):
-            left: Message = {"msg": "room.left", "room": name, "reason": REMOVED}
-            self._sessions.send(session, left)
+            self._memberships.repeat_left(session, name)
         self._memberships.resume(session, seen)

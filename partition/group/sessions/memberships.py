@@ -10,6 +10,8 @@ Further joins queue behind it, and find the same room.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
 from connserver.errors import ClientError
@@ -52,6 +54,7 @@ class Memberships:
     def __init__(
         self, sessions: SessionRegistry, profiles: Profiles, outcomes: Outcomes, router: CallRouter
     ) -> None:
+        self.left_reason: Callable[[Session, str], str] = lambda session, room: REMOVED
         self._sessions = sessions
         self._profiles = profiles
         self._outcomes = outcomes
@@ -215,7 +218,12 @@ class Memberships:
         stored = unpack(reply) if reply is not None else {}
         name = str(stored.get("room", room))
         if stored.get("status") == 0 and name not in session.rooms:
-            self._sessions.send(session, {"msg": "room.left", "room": name, "reason": REMOVED})
+            self.repeat_left(session, name)
+
+    def repeat_left(self, session: Session, room: str) -> None:
+        """Send `room.left` to a client that may have missed it."""
+        reason = self.left_reason(session, room)
+        self._sessions.send(session, {"msg": "room.left", "room": room, "reason": reason})
 
     # --- leaves ---
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgpack
 from msgspec import Struct, field
 
+from connserver.cluster.messages.inputs import InputFrame
 from connserver.protocol.packing import array_header
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import Route, forget_route
@@ -138,6 +139,10 @@ class Player(Struct, eq=False):
     """The packed list of its private fields."""
     ack: int = 0
     """The number of its last input that ran or was rejected."""
+    waiting_move: tuple[InputFrame, bool] | None = None
+    """Its last move if that could not run yet, and whether it is in JSON."""
+    lost: tuple[int, int] | None = None
+    """The first and last input that failed to arrive since its last move, until the client is told."""
 
     needs_whole: bool = True
     cell: int = NOWHERE

@@ -271,6 +271,9 @@ class Publication:
             values.append(b"\xa3own" + player.own)
         if player.ack and (is_whole or player.ack != player.sent_ack):
             fields.append(b"\xa3ack" + _pack(player.ack))
+        if player.lost:
+            fields.append(b"\xa4lost" + _pack(list(player.lost)))
+            player.lost = None
         content, gone = shared, self._gone_by_move.get(player, [])
         if is_whole or player.backlog or gone or events:
             items = self._catch_up(player, shared)

@@ -5,14 +5,19 @@ acknowledgement. Clients repeat unacknowledged inputs in the new zone after a cr
 or runs twice.
 
 Invariant: an input's acknowledgement is saved and handed over with its effects.
+
+A *move* (`avatar.steer` or `avatar.walk`) lasts until the next one, so the last must not be lost. If a rate
+limit or overload keeps it from running, it waits unacknowledged until it can run or a newer one replaces it.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from math import inf
+from typing import Final
 
 from connserver.cluster.messages.inputs import InputFrame
-from connserver.errors import ClientError
+from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import Limits
 from partition.callbacks.input_arguments import InputArguments
 from partition.callbacks.plugin_table import Method
@@ -20,7 +25,11 @@ from partition.group.core import Core
 from partition.group.inputs.budgets import EXPENSIVE_S
 from partition.group.inputs.runs import InputRuns
 from partition.group.messaging.operations import Binding
+from partition.group.worlds.entries import Player
+from partition.group.worlds.zone import Zone
 from partition.group.worlds.zones import ZoneRegistry
+
+MOVES: Final = ("avatar.steer", "avatar.walk")
 
 
 class AvatarInputs:
@@ -45,16 +54,59 @@ class AvatarInputs:
         zone = self._zones.awake.get(frame.room)
         player = zone.by_binding.get(sender) if zone is not None else None
         if zone is not None and player is not None and player.entry.crossings:
-            moves_at = {"avatar.steer": frame.render_time or inf, "avatar.walk": inf}
-            self._zones.cross_areas(zone, player.entry, moves_at.get(frame.method, 0.0))
-            self._router.deliver_local()
+            self._cross_areas(zone, player, frame)
             player = zone.by_binding.get(sender)  # a portal may have taken it away
         if zone is None or player is None or player.caller is None or frame.number <= player.ack:
             return False
-        self._zones.acknowledge(player, frame.number)
-        if refusal is not None:
-            raise refusal
+        expected = max(player.ack, player.waiting_move[0].number if player.waiting_move else 0) + 1
+        if frame.method in MOVES:
+            player.waiting_move = player.lost = None
+        elif frame.number > expected:
+            # Acknowledging this input also covers the missing ones, which may include the last move.
+            player.lost = player.lost[0] if player.lost else expected, frame.number - 1
+        return self._attempt(zone, player, frame, is_json, refusal)
+
+    def run_waiting_moves(self, zone: Zone) -> None:
+        """Try again to run the moves that wait in a zone."""
+        for player in [player for player in zone.players.values() if player.waiting_move]:
+            move, player.waiting_move = player.waiting_move, None
+            if move is not None and player.entry.crossings:
+                self._cross_areas(zone, player, move[0])
+            if move is not None and zone.players.get(player.entry.id) is player:  # unless it has just left
+                with suppress(ClientError):  # like a refusal by the handler, it shows in the acknowledgement
+                    self._attempt(zone, player, *move)
+
+    def _cross_areas(self, zone: Zone, player: Player, frame: InputFrame) -> None:
+        """Run the handlers of the areas that the avatar has reached before an input takes effect."""
+        moves_at = {"avatar.steer": frame.render_time or inf, "avatar.walk": inf}
+        self._zones.cross_areas(zone, player.entry, moves_at.get(frame.method, 0.0))
+        self._router.deliver_local()
+
+    def _attempt(
+        self, zone: Zone, player: Player, frame: InputFrame, is_json: bool, refusal: ClientError | None = None
+    ) -> bool:
+        """Run and acknowledge an input, or keep it if it is a move that cannot run yet."""
+        ack = player.ack
+        self._zones.acknowledge(player, max(ack, frame.number))  # first: the handler may hand the avatar over
+        try:
+            if refusal is not None:
+                raise refusal
+            if self._execute(zone, player, frame, is_json):
+                return True
+        except ClientError as error:
+            if frame.method not in MOVES or error.error not in NOT_NOW:
+                raise
+        if frame.method in MOVES:
+            player.waiting_move = frame, is_json
+            self._zones.acknowledge(player, max(ack, frame.number - 1))
+        else:
+            self._runs.dropped += 1
+        return False
+
+    def _execute(self, zone: Zone, player: Player, frame: InputFrame, is_json: bool) -> bool:
+        """Check and run an input. Returns False if its user has had too much of the worker's time."""
         dispatcher, caller, now = self._dispatcher, player.caller, self._turn.now
+        assert caller is not None
         method = zone.world.methods.get(frame.method)
         if method is None:
             raise ClientError("unknown_method", f"{zone.world.name} has no method {frame.method}")
@@ -71,7 +123,6 @@ class AvatarInputs:
         positional, keywords = arguments.decode(frame.arguments, is_json)
         budgets, began = self._runs.budgets, dispatcher.clock()
         if budgets is not None and budgets.is_exhausted(caller.user, began):
-            self._runs.dropped += 1
             return False
         body = player.entry.body
         outcome = dispatcher.on_entity(method, body, caller, now, positional, keywords, frame.render_time)

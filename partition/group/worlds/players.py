@@ -4,6 +4,9 @@ To a session, a world is a room: it joins, leaves, resumes and calls methods in 
 is recorded only with the session, which is in the partition of the avatar's home. After every change, home
 applies one rule: *if a member session is connected, the avatar is in the world and that session controls it.*
 This settles every race between logins and border crossings.
+
+The newest join takes the avatar over, unless it is a *rejoin*, which a library sends by itself after its
+session has expired. A rejoin presents the number of its `Claim` as a fencing token.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.session import Session, caller_of_session
 from partition.group.worlds.homes import Homes
 from partition.group.worlds.layout import world_of
-from partition.group.worlds.records import Locator, StoredPlayer, locator_id, player_id
+from partition.group.worlds.records import Claim, Locator, StoredPlayer, claim_id, locator_id, player_id
 from partition.group.worlds.zones import ZoneRegistry
 
 REPLACED = "replaced"
@@ -64,21 +67,34 @@ class Players:
 
     # --- clients' requests ---
 
-    def join(self, session: Session, world: WorldKind, request: PendingRequest) -> None:
-        """Give a session control of its user's avatar. Raises ClientError if the game refuses."""
+    def join(self, session: Session, world: WorldKind, request: PendingRequest, rejoin: int | None) -> None:
+        """Give a session control of its user's avatar. Raises ClientError if the game refuses.
+
+        `rejoin`: for a rejoin, the number of the client's claim, or 0 if it has none.
+        """
         if self._dispatcher.level < FeatureLevel.INPUTS:
             raise Refused("upgrading", "worlds open when the server's upgrade is finished")
+        avatar = avatar_id(world.name, session.user)
+        claim = self._objects.get(claim_id(avatar), Claim)
+        number = claim.number if claim is not None else 0
+        reply: Message = {"room": world.name, "seq": 0}
+        if rejoin is None:
+            number = max(number + 1, int(self._turn.now))  # also above the numbers that a restore has undone
+        elif (rejoin < number) if rejoin else self._has_other_member(session, world.name):
+            # Not an error, which libraries would report as `lost`. Without a `key`, they expect no state.
+            self._outcomes.replies.reply(request, reply, durable=True)
+            self._sessions.send(session, {"msg": "room.left", "room": world.name, "reason": REPLACED})
+            return
         if (error := self._prepare(world, caller_of_session(session))) is not None:
             raise error
         for other in self._sessions.of_user(session.user):
             if other is not session and world.name in other.rooms:
                 self._end_membership(other, world.name, REPLACED)
         self._sessions.begin_join(session, world.name)
-        reply: Message = {
-            "room": world.name,
-            "seq": 0,
-            "key": format_oid(avatar_id(world.name, session.user)),
-        }
+        reply["key"] = format_oid(avatar)
+        if self._dispatcher.level >= FeatureLevel.CLUSTER_TIME:
+            self._objects.put(claim_id(avatar), Claim(session.oid, number))
+            reply["claim"] = number
         self._outcomes.replies.reply(request, reply, durable=True)
         self._connect(world, session.user)
 
@@ -95,6 +111,18 @@ class Players:
 
     # --- at home ---
 
+    def left_reason(self, session: Session, room: str) -> str:
+        """Return why a session is not in a room or world, for a client that has missed its `room.left`."""
+        if room not in self._dispatcher.plugins.worlds:
+            return REMOVED
+        claim = self._objects.get(claim_id(avatar_id(room, session.user)), Claim)
+        is_replaced = self._has_other_member(session, room) if claim is None else claim.session != session.oid
+        return REPLACED if is_replaced else REMOVED
+
+    def _has_other_member(self, session: Session, world: str) -> bool:
+        member = self._member(world, session.user)
+        return member is not None and member is not session
+
     def _member(self, world: str, user: int) -> Session | None:
         return next((session for session in self._sessions.of_user(user) if world in session.rooms), None)
 
@@ -108,7 +136,10 @@ class Players:
     def _on_avatar_home(self, world: str, user: int, is_removed: bool) -> None:
         if not is_removed:
             self._router.send(user, SyncAvatar(user, world))  # its player may have returned meanwhile
-        elif (session := self._member(world, user)) is not None:
+            return
+        if (claim := claim_id(avatar_id(world, user))) in self._store:
+            self._objects.delete(claim, Claim.KIND)
+        if (session := self._member(world, user)) is not None:
             self._end_membership(session, world, REMOVED)
 
     def _on_sync(self, sync: SyncAvatar) -> None:

@@ -33,6 +33,15 @@ class StoredPlayer(StoredRecord):
     alone_since: float = 0.0
 
 
+class Claim(StoredRecord):
+    """At the home of an avatar: the session that joined last. `number` rises with each join but a rejoin."""
+
+    KIND: ClassVar[str] = "cs.entity.claim"
+
+    session: int
+    number: int
+
+
 class Vacancy(StoredRecord):
     """A spawn point whose entity was removed at the time `since`."""
 
@@ -59,6 +68,11 @@ def body_id(entity: int, near: int) -> int:
 def locator_id(entity: int) -> int:
     """Return the ID of an entity's `Locator`."""
     return record_id(Locator.KIND, entity, entity)
+
+
+def claim_id(avatar: int) -> int:
+    """Return the ID of an avatar's `Claim`."""
+    return record_id(Claim.KIND, avatar, avatar)
 
 
 def player_id(body: int) -> int:

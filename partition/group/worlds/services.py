@@ -38,7 +38,9 @@ class WorldServices:
         self.inputs = AvatarInputs(core, zones, runs, limits)
         self.time_floor = TimeFloor(core)
         messages = Messages(core, zones, ghosts)
-        self.ticks = WorldTicks(core, zones, homes, self._spawner, ghosts, messages, self.time_floor)
+        self.ticks = WorldTicks(
+            core, zones, homes, self._spawner, ghosts, messages, self.time_floor, self.inputs
+        )
 
     def load(self) -> None:
         """Rebuild the zones with players, for a new primary or new plugins."""

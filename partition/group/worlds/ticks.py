@@ -27,6 +27,7 @@ from partition.group.worlds.entries import Entry
 from partition.group.worlds.frames import Publication
 from partition.group.worlds.ghosts import GhostExchange
 from partition.group.worlds.homes import Homes
+from partition.group.worlds.inputs import AvatarInputs
 from partition.group.worlds.messages import Messages
 from partition.group.worlds.population import Spawner
 from partition.group.worlds.time_floor import TimeFloor
@@ -70,6 +71,7 @@ class WorldTicks:
         ghosts: GhostExchange,
         messages: Messages,
         time_floor: TimeFloor,
+        inputs: AvatarInputs,
     ) -> None:
         self._zones = zones
         self._homes = homes
@@ -77,6 +79,7 @@ class WorldTicks:
         self._ghosts = ghosts
         self._messages = messages
         self._time_floor = time_floor
+        self._inputs = inputs
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._outcomes = core.outcomes
@@ -151,6 +154,7 @@ class WorldTicks:
         zones = [zone for zone in self._zones.awake.values() if zone.world.name in due_worlds]
         self._settle()
         for zone in zones:
+            self._inputs.run_waiting_moves(zone)
             self._simulate(zone)
             yield zone
         worlds = self._dispatcher.plugins.worlds

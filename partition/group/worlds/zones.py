@@ -174,6 +174,7 @@ class ZoneRegistry:
             if entity is not None and entity.__dict__["input_source"] != source:
                 self._store.set_transient(body, "input_source", source)
                 self.acknowledge(player, 0)  # a new join numbers its inputs from 1 again
+                player.waiting_move = player.lost = None
 
     def acknowledge(self, player: Player, number: int) -> None:
         """Record the number of a player's last input. It is saved and handed over with the input's
