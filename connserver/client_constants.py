@@ -25,6 +25,7 @@ CLOCK_SLEW: Final = 0.05
 CLOCK_STEP_S: Final = 0.25
 CLOCK_FIRST_POLL_S: Final = 0.2
 CLOCK_POLL_S: Final = 10.0
+CLOCK_RECHECK_S: Final = 1.0
 BEHIND_STEPS: Final = 1.5
 WEIGHT: Final = 0.1
 FIRST_STEP_S: Final = 0.1

@@ -630,6 +630,7 @@ constexpr double CLOCK_SLEW = 0.05;
 constexpr double CLOCK_STEP_S = 0.25;
 constexpr double CLOCK_FIRST_POLL_S = 0.2;
 constexpr double CLOCK_POLL_S = 10.0;
+constexpr double CLOCK_RECHECK_S = 1.0;
 constexpr double BEHIND_STEPS = 1.5;
 constexpr double WEIGHT = 0.1;
 constexpr double FIRST_STEP_S = 0.1;
@@ -782,6 +783,11 @@ class ServerClock {
     target_ = std::min_element(samples_.begin(), samples_.end(), is_faster)->offset;
     if (!offset_ || std::fabs(target_ - *offset_) > CLOCK_STEP_S) offset_ = target_;
     advanced_at_ = now;
+  }
+
+  /// Takes note of an update's timestamp. One from the future suggests that the server's clock has stepped.
+  void observe(double server_time, double now) {
+    if (server_time - now - target_ > CLOCK_STEP_S) poll_interval_ = std::min(poll_interval_, CLOCK_RECHECK_S);
   }
 
   /// The server's time. Before the first sample, the device's own.
@@ -2512,6 +2518,7 @@ class Client final : public Shared {
   void received(const Value& message) {
     const std::string& msg = message["msg"].text();
     if (msg != "keepalive" && msg != "ping") last_traffic_at_ = now_;
+    if (msg == "room.shared" || msg == "room.state") server_clock_.observe(message["t"].number(), clock());
     if (!message["status"].is_null())
       replied(msg, message);
     else if (msg == "goodbye")

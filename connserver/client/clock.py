@@ -10,6 +10,7 @@ from connserver.client.timeline import move_towards
 from connserver.client_constants import (
     CLOCK_FIRST_POLL_S,
     CLOCK_POLL_S,
+    CLOCK_RECHECK_S,
     CLOCK_RTT_SAMPLES,
     CLOCK_SAMPLES,
     CLOCK_SLEW,
@@ -44,6 +45,11 @@ class Clock:
         if abs(self._target - self._offset) > CLOCK_STEP_S:
             self._offset = self._target
         self._slewed_at = now
+
+    def observe(self, server_time: float, now: float) -> None:
+        """Note an update's timestamp. One from the future suggests that the server's clock has stepped."""
+        if server_time - now - self._target > CLOCK_STEP_S:
+            self._poll_interval = min(self._poll_interval, CLOCK_RECHECK_S)
 
     def read(self, now: float) -> float:
         """The server's time. Before the first sample, this machine's own."""

@@ -23,6 +23,7 @@ const CLOCK_SLEW = 0.05;
 const CLOCK_STEP_S = 0.25;
 const CLOCK_FIRST_POLL_S = 0.2;
 const CLOCK_POLL_S = 10.0;
+const CLOCK_RECHECK_S = 1.0;
 const BEHIND_STEPS = 1.5;
 const WEIGHT = 0.1;
 const FIRST_STEP_S = 0.1;
@@ -115,6 +116,11 @@ class Clock {
     this.#target = fastestFirst(CLOCK_SAMPLES)[0].offset;
     if (!(abs(this.#target - this.#offset) <= CLOCK_STEP_S)) this.#offset = this.#target;
     this.#advancedAt = now;
+  }
+
+  /** Takes note of an update's timestamp. One from the future suggests that the server's clock has stepped. */
+  observe(serverTime, now) {
+    if (serverTime - now - this.#target > CLOCK_STEP_S) this.#pollInterval = min(this.#pollInterval, CLOCK_RECHECK_S);
   }
 
   /** The server's time. Before the first sample, the device's own. */
@@ -1242,12 +1248,14 @@ function slide(isFree, x, y, dx, dy, length) {
 // The inputs of an avatar and their prediction: docs/reference/netcode.md, "Avatar inputs" and "Predicting the avatar".
 
 const STEER = "avatar.steer";
+const WALK = "avatar.walk";
 
 const toHundredths = coordinate => Math.floor(coordinate * 100 + 0.000001);
 
 class AvatarInputs {
-  #link; #number = 0; #pending = []; #needsResend = false;
+  #link; #number = 0; #ack = 0; #pending = []; #needsResend = false;
   #held = { dx: 0, dy: 0 }; #steeredAt = 0; #needsSteer = false;
+  #move;  // the last steer or walk; its number is 0 if it was dropped or lost
   zone;  // where inputs go; undefined until the connection's first whole frame
 
   constructor(link) { this.#link = link; }
@@ -1257,12 +1265,16 @@ class AvatarInputs {
 
   /** Returns the input's number, or 0 if it was dropped. `time`: a server time. */
   send(method, args, time) {
-    if (!this.#isOpen) return 0;
-    this.#resend();
-    const input = { number: this.#number + 1, method, args: copy(args), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
-    this.#write(input);
-    this.#pending.push(input);
-    return ++this.#number;
+    const number = this.#isOpen ? this.#number + 1 : 0;
+    const input = { number, method, args: copy(args), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
+    if (number) {
+      this.#resend();
+      this.#write(input);
+      this.#pending.push(input);
+      this.#number = number;
+    }
+    if (method === STEER || method === WALK) this.#move = input;
+    return number;
   }
 
   #write({ number, method, args, time }) { this.#link.sendInput([this.zone, number, method, args, time], localTime()); }
@@ -1290,12 +1302,24 @@ class AvatarInputs {
   /** The avatar's route may no longer follow the held direction. */
   steerAgain() { this.#needsSteer ||= this.#isHeld; }
 
-  /** Forgets the inputs of an earlier session, whose acknowledgements have ended with it. */
-  forget() { this.#pending = []; }
+  /** The avatar has left the place that its player last clicked on. */
+  teleported() {
+    if (this.#move?.method === WALK) this.#move = undefined;
+    this.steerAgain();
+  }
 
-  acknowledge(ack) {
+  /** Forgets the inputs of an earlier session, whose acknowledgements have ended with it. */
+  forget() {
+    this.#pending = [];
+    this.#move = undefined;
+  }
+
+  /** Takes a frame's `ack` and `lost`. After a failover, `ack` can be lower than before. */
+  acknowledge(ack = this.#ack, [firstLost, lastLost] = []) {
+    this.#ack = ack;
     this.#number = max(this.#number, ack);
     this.#pending = this.#pending.filter(input => input.number > ack);
+    if (this.#move?.number >= firstLost && this.#move.number <= lastLost) this.#move.number = 0;
   }
 
   /** A whole frame has arrived from `zone`, which may lack the inputs that went elsewhere. */
@@ -1307,18 +1331,19 @@ class AvatarInputs {
 
   /** Forgets the inputs that must have been lost, and sends what is due. `time`: the server's. */
   flush(time) {
-    const now = localTime(), lastMove = this.#pending.findLast(({ method }) => method === STEER || method === "avatar.walk");
+    const now = localTime(), move = this.#move, isSteer = move?.method === STEER;
     this.#pending = this.#pending.filter(input => now - input.sentAt <= PENDING_S);
-    const isSteerPending = lastMove?.method === STEER;
-    // While the last one is unacknowledged, as in a failover, repeating it would only add movement to take back.
-    if (isSteerPending) this.#needsSteer ||= !this.#pending.includes(lastMove);
-    else if (now - this.#steeredAt >= STEER_REPEAT_S) this.steerAgain();
+    const isPending = this.#pending.includes(move), isLost = move && !isPending && (!move.number || move.number > this.#ack);
+    this.#needsSteer ||= isSteer && isLost;
+    // While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
+    if (!(isSteer && isPending) && now - this.#steeredAt >= STEER_REPEAT_S) this.steerAgain();
     if (!this.#isOpen) return;
     this.#resend();
-    if (!this.#needsSteer) return;
-    this.send(STEER, this.#held, time);
-    this.#needsSteer = false;
-    this.#steeredAt = now;
+    if (this.#needsSteer) {
+      this.send(STEER, this.#held, time);
+      this.#needsSteer = false;
+      this.#steeredAt = now;
+    } else if (isLost) this.send(WALK, move.args, move.time);
   }
 
   /** The route that the server will have made of `route` after the pending inputs. */
@@ -1444,7 +1469,8 @@ function setFields({ fields }, names, values) {
 /** The client's copy of a world, and the application's interface to it. */
 export class World {
   #link; #room; #inputs; #loader; #loadsChunks; #upkeep; #listeners = new Map(); #calls = [];
-  #views = new Map();  // id → { entity, route: the server's, trajectory, time }
+  #views = new Map();  // id → { entity, route: the server's, trajectory, time, departure }
+  #delayed = []; #delayTimer;  // { dueAt, leaving, events } of the frames that the render time has not reached
   #description; #epoch = -1; #delay; #easedAt;
   entities = new Map();
   me; map;
@@ -1487,7 +1513,7 @@ export class World {
 
   walkTo(x, y) {
     this.#inputs.release();
-    return this.input("avatar.walk", { x, y });
+    return this.input(WALK, { x, y });
   }
 
   input(method, args = {}) {
@@ -1516,6 +1542,7 @@ export class World {
 
   end(reason) {
     if (this.gone) return;
+    this.#showDelayed(Infinity);
     this.gone = reason;
     this.#inputs.zone = undefined;
     clearInterval(this.#upkeep);
@@ -1530,24 +1557,36 @@ export class World {
   }
 
   /** Applies a frame. Returns false if it is from a zone that the avatar has left. */
-  receive({ room: zone, all, epoch, avatar = this.me?.id, world, ack = 0, gone = [], set = {}, events = [] }) {
+  receive({ room: zone, t = 0, all, epoch, avatar = this.me?.id, world, ack, lost, gone = [], set = {}, events = [] }) {
     if (this.gone || (all ? epoch < this.#epoch : zone !== this.#inputs.zone)) return false;
     const rows = { ...set.near, [avatar]: set.self }, speed = this.me?.fields.speed;
     const hasMoved = all && this.#describe(world);
-    this.#inputs.acknowledge(ack);
+    this.#inputs.acknowledge(all ? ack ?? 0 : ack, lost);
+    if (hasMoved) this.#inputs.teleported();
     if (all) {
       this.#epoch = epoch;
       this.#inputs.redirect(zone);
     }
-    for (const id of all ? [...this.#views.keys()].filter(id => !rows[id]) : gone.map(path => path[1]))
-      if (id !== avatar) this.#remove(id);
-    const { renderTime } = this, modified = new Set();
+    const { renderTime } = this, modified = new Set(), wait = hasMoved ? 0 : min(t - renderTime, this.#delay);
+    const later = { dueAt: localTime() + wait, leaving: [], events: [] }, isDelayed = wait > 0 || this.#delayed.length;
+    for (const id of all ? this.#views.keys() : gone.map(path => path[1])) {
+      const view = this.#views.get(id);
+      if (!view || view.departure || id === avatar || all && rows[id]) continue;
+      view.departure = later;
+      later.leaving.push(view);
+    }
+    if (!isDelayed) this.#show(later);
     for (const id in rows) if (rows[id] && this.#setRow(id, rows[id], id === avatar, hasMoved, renderTime)) modified.add(id);
     const me = this.me = this.entities.get(avatar);
     if (set.own && setFields(me, this.#description.own, set.own) && speed !== undefined) modified.add(avatar);
     if (me.fields.speed !== speed) this.#inputs.steerAgain();
     for (const id of modified) this.#emit("change", this.entities.get(id));
-    for (const [name, entity, x, y, fields] of events) this.#emit("event", { name, entity, x: x / 100, y: y / 100, fields });
+    for (const [name, entity, x, y, fields] of events) {
+      const event = { name, entity, x: x / 100, y: y / 100, fields };
+      if (isDelayed && entity !== avatar) later.events.push(event);
+      else this.#emit("event", event);
+    }
+    if (isDelayed && later.leaving.length + later.events.length) this.#delayed.push(later);
     this.#update(all);
     return true;
   }
@@ -1555,13 +1594,26 @@ export class World {
   /** Takes the description of a whole frame. Returns whether the avatar is on another map or instance now. */
   #describe(description) {
     const { map } = this.#description = description, hasMoved = map.name !== this.map?.name || map.instance !== this.map.instance;
+    if (hasMoved) this.#showDelayed(Infinity);
     if (hasMoved || map.digest !== this.map.digest) this.#emit("map", this.map = new WorldMap(map, this.#loader.chunks));
     return hasMoved;
   }
 
-  #remove(id) {
-    if (this.#views.delete(id)) this.#emit("leave", this.entities.get(id));
-    this.entities.delete(id);
+  /** Shows the removals and events that are due at the local time `now`, and sets a timer for the next. */
+  #showDelayed(now = localTime()) {
+    const delayed = this.#delayed;
+    while (delayed[0]?.dueAt <= now) this.#show(delayed.shift());
+    clearTimeout(this.#delayTimer);
+    if (delayed.length) this.#delayTimer = setTimeout(() => this.#showDelayed(), (delayed[0].dueAt - now) * 1000);
+  }
+
+  #show(frame) {
+    for (const { entity, departure } of frame.leaving) if (departure === frame) {  // otherwise it has returned
+      this.#views.delete(entity.id);
+      this.entities.delete(entity.id);
+      this.#emit("leave", entity);
+    }
+    for (const event of frame.events) this.#emit("event", event);
   }
 
   /** Returns whether an entity that was in view has changed. */
@@ -1571,12 +1623,13 @@ export class World {
     const entity = view.entity ??= new Entity(id, view), previous = view.route;
     const isNewRoute = hasMoved || !same(numbers, previous?.numbers), hasNewFields = setFields(entity, kind.fields, values);
     entity.kind = kind.name;
+    view.departure = undefined;
     if (isNewRoute) {
       const route = view.route = new Route(numbers);
       if (!known || hasMoved) view.trajectory = new Trajectory(route);
       else if (!isAvatar) view.trajectory.add(route, max(route.start, renderTime), renderTime, route.isTeleportFrom(previous));
       else view.hasTeleported = route.isTeleportFrom(previous);
-      if (view.hasTeleported) this.#inputs.steerAgain();
+      if (view.hasTeleported) this.#inputs.teleported();
     }
     if (known) return isNewRoute || hasNewFields;
     this.#views.set(id, view);
@@ -1585,10 +1638,11 @@ export class World {
     return false;
   }
 
-  /** Sends the inputs that are due, predicts the avatar, and loads the chunks around it. */
+  /** Shows and sends what is due, predicts the avatar, and loads the chunks around it. */
   #update(loadsChunks = true) {
     if (this.gone) return;
     const view = this.#views.get(this.me.id), time = this.#link.now();
+    this.#showDelayed();
     this.#inputs.flush(time);
     const route = this.#inputs.predict(view.route, this.me.fields.speed, this.map);
     if (view.hasTeleported || !same(route.numbers, view.trajectory.route.numbers)) view.trajectory.add(route, time, time, view.hasTeleported);
@@ -1611,7 +1665,7 @@ const SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/reference/clients.md
 const MAX_HISTORY = 256;
 const MAX_RESUME_BYTES = 3072, ID_BYTES = 22;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick
-const now = () => Date.now();
+const now = () => performance.now();
 const bytes = text => new TextEncoder().encode(text).length;
 
 function some(map, test) {
@@ -1688,7 +1742,11 @@ export class Client extends Shares {
       this.#end("unreachable", `no session at ${this.#urls}: ${this.#refusal || this.failure}`), openMs);
     this.#connect();
     const { document } = globalThis;
-    const onVisibilityChange = () => { if (this.#isReady && this.#isLive) this.#scheduleSilenceCheck(); };
+    const onVisibilityChange = () => {
+      if (this.#isReady && this.#isLive) this.#scheduleSilenceCheck();
+      // A hidden page gets neither key events nor animation frames, so it would never notice the release.
+      if (document.hidden) for (const { world } of this.#worlds.values()) world.steer(0, 0);
+    };
     document?.addEventListener("visibilitychange", onVisibilityChange);
     this.#closed.then(() => document?.removeEventListener("visibilitychange", onVisibilityChange));
     return new Promise((resolve, reject) => { this.#opened = { resolve, reject }; })
@@ -2178,7 +2236,7 @@ export class Client extends Shares {
     if (left && !room.gone) (left.target = room).end("left");  // the kind was left before matchmaking chose this room
     if (call.reply && call.target !== room) call.target.message = undefined;  // removed from the earlier room
     Object.assign(call, { target: room, reply });
-    room.message = call.message;
+    room.message = reply.claim ? { ...call.message, claim: reply.claim } : call.message;
     // This may be a cached reply from an earlier connection, and a plugin may have removed the user since. Join again
     // if the state does not arrive.
     if (key && call.sends > 1 && !room.isMember && !room.gone)
@@ -2217,6 +2275,7 @@ export class Client extends Shares {
 
   #roomEvent(message) {
     const { msg, room: name } = message, [kind] = name.split(":", 1);
+    if (msg === "room.shared" || msg === "room.state") this.#clock.observe(message.t, localTime());
     // Only the whole state of an ordinary room has a `key`.
     if (msg === "room.shared" && (message.world || this.#worlds.has(kind) && !message.key && !this.rooms.get(name)?.isMember))
       return this.#worldFrame(kind, message);

@@ -233,6 +233,8 @@ class Session:
         if call.found is not None and call.found is not room and call.reply is not None:
             call.found._join_request = None  # the user was removed from the room of an earlier reply
         call.found, call.reply, room._join_request = room, reply, call.message
+        if "claim" in reply:
+            room._join_request = {**call.message, "claim": reply["claim"]}
         if "key" in reply and call.sends > 1 and not (room._is_member or room._end_reason):
             # This may be a cached reply from an earlier connection, and a plugin may have removed the user
             # since. Join again if the state does not arrive.

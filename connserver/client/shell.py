@@ -32,6 +32,7 @@ from connserver.client.effects import (
 from connserver.client.events import ClientEvent
 from connserver.client.keeping import Kept
 from connserver.client.machine import Machine
+from connserver.client.reading import number
 from connserver.client.room import Room
 from connserver.client.session import Session
 from connserver.client.shares import S, Shares
@@ -488,7 +489,10 @@ class Client(Shares[S]):
 
     def _received(self, attempt: int, message: Message) -> None:
         """Pass a received message to the machine. Subclasses can override this to observe the traffic."""
-        self._perform(self._machine.received(attempt, self._worlds.filter(message), self._now()))
+        now = self._now()
+        if message.get("msg") in ("room.shared", "room.state"):
+            self._machine.clock.observe(number(message, "t"), now)
+        self._perform(self._machine.received(attempt, self._worlds.filter(message), now))
 
     def _add_task(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)

@@ -90,6 +90,8 @@ class WorldChanges:
     changed: list[SeenEntity] = field(default_factory=list)
     left: list[SeenEntity] = field(default_factory=list)
     events: list[WorldEvent] = field(default_factory=list)
+    lost: range = range(0)
+    """The numbers of acknowledged inputs that may never have arrived."""
 
 
 class WorldState:
@@ -128,6 +130,8 @@ class WorldState:
         if "self" in values:
             rows[self.avatar] = values["self"]
         self.ack = frame.get("ack", self.ack)
+        if "lost" in frame:
+            changes.lost = range(frame["lost"][0], frame["lost"][1] + 1)
         changes.left = [self.entities.pop(key) for key in gone if key in self.entities and key != self.avatar]
         kinds = self.description["kinds"]
         for key, row in rows.items():

@@ -9,7 +9,7 @@ vectors" in docs/reference/netcode.md, there are these steps:
 * `position`: read the tile there.
 
 For each step, the runner returns `sent` and `told`, the other requests as `asked`, the corners of new
-chunks as `loaded`, and what it has read as `draw` or `tile`.
+chunks as `loaded`, and what it has read as `draw` or `tile`. `claim` is that of a join that it has sent.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ VECTORS = json.loads(Path(__file__).with_name("world_vectors.json").read_text())
 OFFSET = VECTORS["offset"]
 ZONE = "realm:land:0,0.1"
 NOW = 100 + OFFSET
-JOINED = {"room": "realm", "seq": 0, "key": "me"}
+JOINED = {"room": "realm", "seq": 0, "key": "me", "claim": 7}
+REPLACED = {"msg": "room.left", "room": "realm", "reason": "replaced"}
 SESSION = {"user": "ann", "resume": "token"}
 ARRIVED = [["joined", "realm"], ["map", "land"], ["enter", "me"]]
 STANDING = [0, [(NOW - 1) * 1000, 0, 1050, 1050], "Ann"]
@@ -142,6 +143,37 @@ SCENARIOS: dict[str, list[Step]] = {
         {"receive": whole({"near": {"orc": ORC}}, epoch=0), "told": [["enter", "orc"]]},
         {"steer": [1, 0], "sent": [steer(2, 1)]},
     ],
+    "a click while disconnected is sent after the resume": [
+        *IN_WORLD,
+        {"connect": True},
+        {"walk_to": [3, 4]},
+        {"reply": "session.resume", "fields": SESSION},
+        {"receive": whole(), "sent": [[ZONE, 1, "avatar.walk", {"x": 3, "y": 4}, NOW - 0.2]]},
+    ],
+    "a rejoin presents its claim, and accepts that it was replaced": [
+        *IN_WORLD,
+        {"connect": True},
+        {"reply": "session.resume", "fields": {"status": 1, "error": "session_expired", "reason": "late"}},
+        {"reply": "login", "fields": SESSION, "claim": 7},
+        {"reply": "room.join", "fields": {"room": "realm", "seq": 0}},
+        {"receive": REPLACED, "told": [["left", "replaced"]]},
+    ],
+    "delayed events precede the end of the world": [
+        *IN_WORLD,
+        {"receive": frame({}, t=NOW, events=[["bite", "orc", 0, 0, {}]])},
+        {"receive": REPLACED, "told": [["event", "bite"], ["left", "replaced"]]},
+    ],
+    "a frame from the future makes the clock follow a step": [
+        *IN_WORLD,
+        *(
+            step
+            for at in range(100, 301, 10)
+            for step in ({"at": at}, {"reply": "time", "fields": {"time": at + OFFSET}})
+        ),
+        {"at": 301, "receive": frame({}, t=601 + OFFSET)},
+        {"reply": "time", "fields": {"time": 601 + OFFSET}},
+        {"steer": [1, 0], "sent": [steer(1, 1, 601 + OFFSET)]},
+    ],
     "a walk is stopped, and a rejection is only a warning": [
         *IN_WORLD,
         {"walk_to": [12.5, 3], "sent": [[ZONE, 1, "avatar.walk", {"x": 12.5, "y": 3}, NOW - 0.2]]},
@@ -177,10 +209,7 @@ SCENARIOS: dict[str, list[Step]] = {
     ],
     "another session takes over, and the world can be joined again": [
         *IN_WORLD,
-        {
-            "receive": {"msg": "room.left", "room": "realm", "reason": "replaced"},
-            "told": [["left", "replaced"]],
-        },
+        {"receive": REPLACED, "told": [["left", "replaced"]]},
         {"receive": frame({"near": {"orc": ORC}})},
         {"input": "realm.hit", "args": {}},
         {"steer": [1, 0]},
@@ -223,7 +252,7 @@ def by_type(told: Sequence[list[str]]) -> list[list[list[str]]]:
 def check_results(results: Sequence[Sequence[Step]]) -> None:
     for (name, steps), actual_steps in zip(SCENARIOS.items(), results, strict=True):
         for index, (step, actual) in enumerate(zip(steps, actual_steps, strict=True)):
-            expected = {key: step[key] for key in ("asked", "loaded", "draw", "tile") if key in step}
+            expected = {key: step[key] for key in ("asked", "loaded", "draw", "tile", "claim") if key in step}
             expected |= {"sent": step.get("sent", []), "told": by_type(step.get("told", []))}
             found = {key: actual[key] for key in expected} | {"told": by_type(actual["told"])}
             assert is_close(found, expected), f"{name}, step {index}: {found} instead of {expected}"

@@ -38,15 +38,15 @@ async function play(options) {
  * only postpones itself does not count.
  */
 async function clock(story) {
-  const { setTimeout, clearTimeout, Date: { now } } = globalThis, timers = new Map();
-  let time = now();
+  const { setTimeout, clearTimeout, performance: { now } } = globalThis, timers = new Map();
+  let time = Math.ceil(performance.now());
   globalThis.setTimeout = (what, ms) => {
     const timer = ms >= 1000 ? {} : setTimeout(what, ms);
     if (ms >= 1000) timers.set(timer, { what, at: time + ms });
     return timer;
   };
   globalThis.clearTimeout = timer => { if (!timers.delete(timer)) clearTimeout(timer); };
-  Date.now = () => time;
+  performance.now = () => time;
   const next = (late = 0) => {
     const [timer, { what, at }] = [...timers].sort(([, one], [, other]) => one.at - other.at)[0], before = time;
     timers.delete(timer);
@@ -57,7 +57,7 @@ async function clock(story) {
     return time - before + (isPostponed ? next(late) : 0);
   };
   try { await story(next); }
-  finally { Object.assign(globalThis, { setTimeout, clearTimeout }); Date.now = now; }
+  finally { Object.assign(globalThis, { setTimeout, clearTimeout }); performance.now = now; }
 }
 
 const stories = {

@@ -5,12 +5,14 @@ import { slide } from "./slide.js";
 import { abs, copy, localTime, max } from "./values.js";
 
 const STEER = "avatar.steer";
+export const WALK = "avatar.walk";
 
 const toHundredths = coordinate => Math.floor(coordinate * 100 + 0.000001);
 
 export class AvatarInputs {
-  #link; #number = 0; #pending = []; #needsResend = false;
+  #link; #number = 0; #ack = 0; #pending = []; #needsResend = false;
   #held = { dx: 0, dy: 0 }; #steeredAt = 0; #needsSteer = false;
+  #move;  // the last steer or walk; its number is 0 if it was dropped or lost
   zone;  // where inputs go; undefined until the connection's first whole frame
 
   constructor(link) { this.#link = link; }
@@ -20,12 +22,16 @@ export class AvatarInputs {
 
   /** Returns the input's number, or 0 if it was dropped. `time`: a server time. */
   send(method, args, time) {
-    if (!this.#isOpen) return 0;
-    this.#resend();
-    const input = { number: this.#number + 1, method, args: copy(args), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
-    this.#write(input);
-    this.#pending.push(input);
-    return ++this.#number;
+    const number = this.#isOpen ? this.#number + 1 : 0;
+    const input = { number, method, args: copy(args), time: Math.round(time * 1000) / 1000, sentAt: localTime() };
+    if (number) {
+      this.#resend();
+      this.#write(input);
+      this.#pending.push(input);
+      this.#number = number;
+    }
+    if (method === STEER || method === WALK) this.#move = input;
+    return number;
   }
 
   #write({ number, method, args, time }) { this.#link.sendInput([this.zone, number, method, args, time], localTime()); }
@@ -53,12 +59,24 @@ export class AvatarInputs {
   /** The avatar's route may no longer follow the held direction. */
   steerAgain() { this.#needsSteer ||= this.#isHeld; }
 
-  /** Forgets the inputs of an earlier session, whose acknowledgements have ended with it. */
-  forget() { this.#pending = []; }
+  /** The avatar has left the place that its player last clicked on. */
+  teleported() {
+    if (this.#move?.method === WALK) this.#move = undefined;
+    this.steerAgain();
+  }
 
-  acknowledge(ack) {
+  /** Forgets the inputs of an earlier session, whose acknowledgements have ended with it. */
+  forget() {
+    this.#pending = [];
+    this.#move = undefined;
+  }
+
+  /** Takes a frame's `ack` and `lost`. After a failover, `ack` can be lower than before. */
+  acknowledge(ack = this.#ack, [firstLost, lastLost] = []) {
+    this.#ack = ack;
     this.#number = max(this.#number, ack);
     this.#pending = this.#pending.filter(input => input.number > ack);
+    if (this.#move?.number >= firstLost && this.#move.number <= lastLost) this.#move.number = 0;
   }
 
   /** A whole frame has arrived from `zone`, which may lack the inputs that went elsewhere. */
@@ -70,18 +88,19 @@ export class AvatarInputs {
 
   /** Forgets the inputs that must have been lost, and sends what is due. `time`: the server's. */
   flush(time) {
-    const now = localTime(), lastMove = this.#pending.findLast(({ method }) => method === STEER || method === "avatar.walk");
+    const now = localTime(), move = this.#move, isSteer = move?.method === STEER;
     this.#pending = this.#pending.filter(input => now - input.sentAt <= PENDING_S);
-    const isSteerPending = lastMove?.method === STEER;
-    // While the last one is unacknowledged, as in a failover, repeating it would only add movement to take back.
-    if (isSteerPending) this.#needsSteer ||= !this.#pending.includes(lastMove);
-    else if (now - this.#steeredAt >= STEER_REPEAT_S) this.steerAgain();
+    const isPending = this.#pending.includes(move), isLost = move && !isPending && (!move.number || move.number > this.#ack);
+    this.#needsSteer ||= isSteer && isLost;
+    // While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
+    if (!(isSteer && isPending) && now - this.#steeredAt >= STEER_REPEAT_S) this.steerAgain();
     if (!this.#isOpen) return;
     this.#resend();
-    if (!this.#needsSteer) return;
-    this.send(STEER, this.#held, time);
-    this.#needsSteer = false;
-    this.#steeredAt = now;
+    if (this.#needsSteer) {
+      this.send(STEER, this.#held, time);
+      this.#needsSteer = false;
+      this.#steeredAt = now;
+    } else if (isLost) this.send(WALK, move.args, move.time);
   }
 
   /** The route that the server will have made of `route` after the pending inputs. */

@@ -17,7 +17,7 @@ const SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/reference/clients.md
 const MAX_HISTORY = 256;
 const MAX_RESUME_BYTES = 3072, ID_BYTES = 22;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick
-const now = () => Date.now();
+const now = () => performance.now();
 const bytes = text => new TextEncoder().encode(text).length;
 
 function some(map, test) {
@@ -94,7 +94,11 @@ export class Client extends Shares {
       this.#end("unreachable", `no session at ${this.#urls}: ${this.#refusal || this.failure}`), openMs);
     this.#connect();
     const { document } = globalThis;
-    const onVisibilityChange = () => { if (this.#isReady && this.#isLive) this.#scheduleSilenceCheck(); };
+    const onVisibilityChange = () => {
+      if (this.#isReady && this.#isLive) this.#scheduleSilenceCheck();
+      // A hidden page gets neither key events nor animation frames, so it would never notice the release.
+      if (document.hidden) for (const { world } of this.#worlds.values()) world.steer(0, 0);
+    };
     document?.addEventListener("visibilitychange", onVisibilityChange);
     this.#closed.then(() => document?.removeEventListener("visibilitychange", onVisibilityChange));
     return new Promise((resolve, reject) => { this.#opened = { resolve, reject }; })
@@ -584,7 +588,7 @@ export class Client extends Shares {
     if (left && !room.gone) (left.target = room).end("left");  // the kind was left before matchmaking chose this room
     if (call.reply && call.target !== room) call.target.message = undefined;  // removed from the earlier room
     Object.assign(call, { target: room, reply });
-    room.message = call.message;
+    room.message = reply.claim ? { ...call.message, claim: reply.claim } : call.message;
     // This may be a cached reply from an earlier connection, and a plugin may have removed the user since. Join again
     // if the state does not arrive.
     if (key && call.sends > 1 && !room.isMember && !room.gone)
@@ -623,6 +627,7 @@ export class Client extends Shares {
 
   #roomEvent(message) {
     const { msg, room: name } = message, [kind] = name.split(":", 1);
+    if (msg === "room.shared" || msg === "room.state") this.#clock.observe(message.t, localTime());
     // Only the whole state of an ordinary room has a `key`.
     if (msg === "room.shared" && (message.world || this.#worlds.has(kind) && !message.key && !this.rooms.get(name)?.isMember))
       return this.#worldFrame(kind, message);

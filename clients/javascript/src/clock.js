@@ -1,6 +1,6 @@
 // The estimate of the server's clock: docs/reference/netcode.md, "Clock". Times are in seconds.
 import {
-  CLOCK_FIRST_POLL_S, CLOCK_POLL_S, CLOCK_RTT_SAMPLES, CLOCK_SAMPLES, CLOCK_SLEW, CLOCK_STEP_S,
+  CLOCK_FIRST_POLL_S, CLOCK_POLL_S, CLOCK_RECHECK_S, CLOCK_RTT_SAMPLES, CLOCK_SAMPLES, CLOCK_SLEW, CLOCK_STEP_S,
 } from "./constants.js";
 import { abs, clamp, min } from "./values.js";
 
@@ -22,6 +22,11 @@ export class Clock {
     this.#target = fastestFirst(CLOCK_SAMPLES)[0].offset;
     if (!(abs(this.#target - this.#offset) <= CLOCK_STEP_S)) this.#offset = this.#target;
     this.#advancedAt = now;
+  }
+
+  /** Takes note of an update's timestamp. One from the future suggests that the server's clock has stepped. */
+  observe(serverTime, now) {
+    if (serverTime - now - this.#target > CLOCK_STEP_S) this.#pollInterval = min(this.#pollInterval, CLOCK_RECHECK_S);
   }
 
   /** The server's time. Before the first sample, the device's own. */

@@ -17,6 +17,7 @@ export const CLOCK_SLEW = 0.05;
 export const CLOCK_STEP_S = 0.25;
 export const CLOCK_FIRST_POLL_S = 0.2;
 export const CLOCK_POLL_S = 10.0;
+export const CLOCK_RECHECK_S = 1.0;
 export const BEHIND_STEPS = 1.5;
 export const WEIGHT = 0.1;
 export const FIRST_STEP_S = 0.1;

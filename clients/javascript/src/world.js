@@ -1,5 +1,5 @@
 // The client's copy of a world: docs/reference/protocol.md and docs/reference/netcode.md, "Worlds".
-import { AvatarInputs } from "./avatar.js";
+import { AvatarInputs, WALK } from "./avatar.js";
 import { DELAY_TICKS, MAX_STEER_DELAY_S, UPKEEP_S } from "./constants.js";
 import { checkInputArguments } from "./inputs.js";
 import { Route, Trajectory } from "./route.js";
@@ -37,7 +37,8 @@ function setFields({ fields }, names, values) {
 /** The client's copy of a world, and the application's interface to it. */
 export class World {
   #link; #room; #inputs; #loader; #loadsChunks; #upkeep; #listeners = new Map(); #calls = [];
-  #views = new Map();  // id → { entity, route: the server's, trajectory, time }
+  #views = new Map();  // id → { entity, route: the server's, trajectory, time, departure }
+  #delayed = []; #delayTimer;  // { dueAt, leaving, events } of the frames that the render time has not reached
   #description; #epoch = -1; #delay; #easedAt;
   entities = new Map();
   me; map;
@@ -80,7 +81,7 @@ export class World {
 
   walkTo(x, y) {
     this.#inputs.release();
-    return this.input("avatar.walk", { x, y });
+    return this.input(WALK, { x, y });
   }
 
   input(method, args = {}) {
@@ -109,6 +110,7 @@ export class World {
 
   end(reason) {
     if (this.gone) return;
+    this.#showDelayed(Infinity);
     this.gone = reason;
     this.#inputs.zone = undefined;
     clearInterval(this.#upkeep);
@@ -123,24 +125,36 @@ export class World {
   }
 
   /** Applies a frame. Returns false if it is from a zone that the avatar has left. */
-  receive({ room: zone, all, epoch, avatar = this.me?.id, world, ack = 0, gone = [], set = {}, events = [] }) {
+  receive({ room: zone, t = 0, all, epoch, avatar = this.me?.id, world, ack, lost, gone = [], set = {}, events = [] }) {
     if (this.gone || (all ? epoch < this.#epoch : zone !== this.#inputs.zone)) return false;
     const rows = { ...set.near, [avatar]: set.self }, speed = this.me?.fields.speed;
     const hasMoved = all && this.#describe(world);
-    this.#inputs.acknowledge(ack);
+    this.#inputs.acknowledge(all ? ack ?? 0 : ack, lost);
+    if (hasMoved) this.#inputs.teleported();
     if (all) {
       this.#epoch = epoch;
       this.#inputs.redirect(zone);
     }
-    for (const id of all ? [...this.#views.keys()].filter(id => !rows[id]) : gone.map(path => path[1]))
-      if (id !== avatar) this.#remove(id);
-    const { renderTime } = this, modified = new Set();
+    const { renderTime } = this, modified = new Set(), wait = hasMoved ? 0 : min(t - renderTime, this.#delay);
+    const later = { dueAt: localTime() + wait, leaving: [], events: [] }, isDelayed = wait > 0 || this.#delayed.length;
+    for (const id of all ? this.#views.keys() : gone.map(path => path[1])) {
+      const view = this.#views.get(id);
+      if (!view || view.departure || id === avatar || all && rows[id]) continue;
+      view.departure = later;
+      later.leaving.push(view);
+    }
+    if (!isDelayed) this.#show(later);
     for (const id in rows) if (rows[id] && this.#setRow(id, rows[id], id === avatar, hasMoved, renderTime)) modified.add(id);
     const me = this.me = this.entities.get(avatar);
     if (set.own && setFields(me, this.#description.own, set.own) && speed !== undefined) modified.add(avatar);
     if (me.fields.speed !== speed) this.#inputs.steerAgain();
     for (const id of modified) this.#emit("change", this.entities.get(id));
-    for (const [name, entity, x, y, fields] of events) this.#emit("event", { name, entity, x: x / 100, y: y / 100, fields });
+    for (const [name, entity, x, y, fields] of events) {
+      const event = { name, entity, x: x / 100, y: y / 100, fields };
+      if (isDelayed && entity !== avatar) later.events.push(event);
+      else this.#emit("event", event);
+    }
+    if (isDelayed && later.leaving.length + later.events.length) this.#delayed.push(later);
     this.#update(all);
     return true;
   }
@@ -148,13 +162,26 @@ export class World {
   /** Takes the description of a whole frame. Returns whether the avatar is on another map or instance now. */
   #describe(description) {
     const { map } = this.#description = description, hasMoved = map.name !== this.map?.name || map.instance !== this.map.instance;
+    if (hasMoved) this.#showDelayed(Infinity);
     if (hasMoved || map.digest !== this.map.digest) this.#emit("map", this.map = new WorldMap(map, this.#loader.chunks));
     return hasMoved;
   }
 
-  #remove(id) {
-    if (this.#views.delete(id)) this.#emit("leave", this.entities.get(id));
-    this.entities.delete(id);
+  /** Shows the removals and events that are due at the local time `now`, and sets a timer for the next. */
+  #showDelayed(now = localTime()) {
+    const delayed = this.#delayed;
+    while (delayed[0]?.dueAt <= now) this.#show(delayed.shift());
+    clearTimeout(this.#delayTimer);
+    if (delayed.length) this.#delayTimer = setTimeout(() => this.#showDelayed(), (delayed[0].dueAt - now) * 1000);
+  }
+
+  #show(frame) {
+    for (const { entity, departure } of frame.leaving) if (departure === frame) {  // otherwise it has returned
+      this.#views.delete(entity.id);
+      this.entities.delete(entity.id);
+      this.#emit("leave", entity);
+    }
+    for (const event of frame.events) this.#emit("event", event);
   }
 
   /** Returns whether an entity that was in view has changed. */
@@ -164,12 +191,13 @@ export class World {
     const entity = view.entity ??= new Entity(id, view), previous = view.route;
     const isNewRoute = hasMoved || !same(numbers, previous?.numbers), hasNewFields = setFields(entity, kind.fields, values);
     entity.kind = kind.name;
+    view.departure = undefined;
     if (isNewRoute) {
       const route = view.route = new Route(numbers);
       if (!known || hasMoved) view.trajectory = new Trajectory(route);
       else if (!isAvatar) view.trajectory.add(route, max(route.start, renderTime), renderTime, route.isTeleportFrom(previous));
       else view.hasTeleported = route.isTeleportFrom(previous);
-      if (view.hasTeleported) this.#inputs.steerAgain();
+      if (view.hasTeleported) this.#inputs.teleported();
     }
     if (known) return isNewRoute || hasNewFields;
     this.#views.set(id, view);
@@ -178,10 +206,11 @@ export class World {
     return false;
   }
 
-  /** Sends the inputs that are due, predicts the avatar, and loads the chunks around it. */
+  /** Shows and sends what is due, predicts the avatar, and loads the chunks around it. */
   #update(loadsChunks = true) {
     if (this.gone) return;
     const view = this.#views.get(this.me.id), time = this.#link.now();
+    this.#showDelayed();
     this.#inputs.flush(time);
     const route = this.#inputs.predict(view.route, this.me.fields.speed, this.map);
     if (view.hasTeleported || !same(route.numbers, view.trajectory.route.numbers)) view.trajectory.add(route, time, time, view.hasTeleported);

@@ -19,7 +19,9 @@ namespace ConnServer
         readonly Client client;
         readonly InputWriter writer;
         readonly List<Input> pending = new List<Input>();
-        long lastNumber;
+        long lastNumber, ack;
+        /// <summary>The last steer or walk. Its number is 0 if it was dropped or lost.</summary>
+        Input move;
         bool needsResend;
         int heldX, heldY;
         bool needsSteer;
@@ -48,17 +50,25 @@ namespace ConnServer
         /// <summary>Returns the input's number, or 0 if it was dropped. The time is the server's.</summary>
         public long Send(string method, Map args, double time)
         {
-            if (!IsOpen)
-                return 0;
-            Resend();
             var input = new Input
             {
-                Number = lastNumber + 1, Method = method, Args = (Map)Map.Copy(args ?? new Map()),
+                Number = IsOpen ? lastNumber + 1 : 0, Method = method, Args = (Map)Map.Copy(args ?? new Map()),
                 Time = Round(time * 1000) / 1000, SentAt = Shares.Clock(),
             };
-            client.Connection.SendInput(writer.Checked(Frame(input), method));
-            pending.Add(input);
-            return ++lastNumber;
+            if (IsOpen)
+            {
+                Resend();
+                client.Connection.SendInput(writer.Checked(Frame(input), method));
+                pending.Add(input);
+                lastNumber++;
+            }
+            else if (method == Walk)
+            {
+                writer.Frame("", 0, method, input.Args, input.Time);  // invalid arguments throw now, not in Flush
+            }
+            if (method == Steer || method == Walk)
+                move = input;
+            return input.Number;
         }
 
         /// <summary>Holds the nearest of the eight directions. Returns whether that is a change.</summary>
@@ -83,14 +93,31 @@ namespace ConnServer
         /// <summary>Call it when the avatar's route may no longer follow the held direction.</summary>
         public void SteerAgain() => needsSteer |= IsHeld;
 
-        /// <summary>Forgets the inputs of an earlier session, whose acknowledgements have ended with it.</summary>
-        public void Forget() => pending.Clear();
-
-        public void Acknowledge(long ack)
+        /// <summary>Call it when the avatar has left the place that its player last clicked on.</summary>
+        public void Teleported()
         {
+            if (move?.Method == Walk)
+                move = null;
+            SteerAgain();
+        }
+
+        /// <summary>Forgets the inputs of an earlier session, whose acknowledgements have ended with it.</summary>
+        public void Forget()
+        {
+            pending.Clear();
+            move = null;
+        }
+
+        /// <summary>Takes a frame's <c>ack</c>, which a failover can lower, and its <c>lost</c>.</summary>
+        public void Acknowledge(Map frame)
+        {
+            ack = frame.GetInteger("ack", frame.GetFlag("all") ? 0 : ack);
             lastNumber = Math.Max(lastNumber, ack);
             while (pending.Count > 0 && pending[0].Number <= ack)
                 pending.RemoveAt(0);
+            if (frame.Get("lost") is List<object> lost
+                && move?.Number >= (double)lost[0] && move.Number <= (double)lost[1])
+                move.Number = 0;
         }
 
         /// <summary>Handles a whole frame. Its zone may lack the inputs that went elsewhere.</summary>
@@ -102,21 +129,23 @@ namespace ConnServer
         }
 
         /// <summary>Forgets the inputs that must have been lost, and sends what is due.</summary>
-        /// <returns>Whether the pending inputs have changed.</returns>
+        /// <returns>Whether the pending steers may have changed.</returns>
         public bool Flush(double serverTime)
         {
             double now = Shares.Clock();
             int count = pending.Count;
-            var lastMove = pending.FindLast(input => input.Method == Steer || input.Method == Walk);
             while (pending.Count > 0 && now - pending[0].SentAt > PendingS)
                 pending.RemoveAt(0);
+            bool isSteer = move?.Method == Steer, isPending = pending.Contains(move);
+            bool isLost = move != null && !isPending && (move.Number == 0 || move.Number > ack);
+            needsSteer |= isSteer && isLost;
             // While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
-            if (lastMove?.Method == Steer)
-                needsSteer |= !pending.Contains(lastMove);
-            else if (now - steeredAt >= SteerRepeatS)
+            if (!(isSteer && isPending) && now - steeredAt >= SteerRepeatS)
                 SteerAgain();
             if (IsOpen)
                 Resend();
+            if (IsOpen && isLost && !needsSteer)
+                Send(Walk, move.Args, move.Time);
             if (!IsOpen || !needsSteer)
                 return pending.Count < count;
             Send(Steer, new Map { ["dx"] = heldX, ["dy"] = heldY }, serverTime);

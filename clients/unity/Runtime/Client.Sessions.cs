@@ -208,6 +208,8 @@ namespace ConnServer
         void Receive(Map message)
         {
             string name = message.GetText("msg");
+            if (name == "room.shared" || name == "room.state")
+                serverClock.Observe(message.GetNumber("t"), Clock());
             if (message.ContainsKey("status"))
                 ReceiveReply(name, message);
             else if (name == "session.gap")

@@ -21,6 +21,7 @@ namespace ConnServer
         public const double ClockStepS = 0.25;
         public const double ClockFirstPollS = 0.2;
         public const double ClockPollS = 10.0;
+        public const double ClockRecheckS = 1.0;
         public const double BehindSteps = 1.5;
         public const double Weight = 0.1;
         public const double FirstStepS = 0.1;

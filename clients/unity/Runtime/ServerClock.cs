@@ -46,6 +46,15 @@ namespace ConnServer
             advancedAt = now;
         }
 
+        /// <summary>
+        /// Takes note of an update's timestamp. One from the future suggests that the server's clock has stepped.
+        /// </summary>
+        public void Observe(double serverTime, double now)
+        {
+            if (serverTime - now - target > ClockStepS)
+                pollInterval = Math.Min(pollInterval, ClockRecheckS);
+        }
+
         /// <summary>The server's time. Before the first sample, the device's own.</summary>
         public double Read(double now)
         {

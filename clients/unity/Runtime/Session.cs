@@ -211,7 +211,7 @@ namespace ConnServer
                 call.Target.Join = null;  // removed from the room of an earlier reply
             call.Target = target;
             call.Reply = reply;
-            target.Join = call.Message;
+            target.Join = reply.Get("claim") is double claim ? call.Message.With("claim", claim) : call.Message;
             if (reply.GetText("key") != "" && call.Sends > 1 && !target.IsMember && target.EndReason == null)
             {
                 // This may be a cached reply from an earlier connection, and a plugin may have removed the user since.

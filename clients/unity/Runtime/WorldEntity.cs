@@ -16,6 +16,8 @@ namespace ConnServer
         /// <summary>The newest route from the server.</summary>
         internal Route Route;
         internal Trajectory Trajectory;
+        /// <summary>The delayed removal that will take it out of the view, if any.</summary>
+        internal object Departure;
 
         readonly WorldView world;
 

@@ -12,6 +12,15 @@ namespace ConnServer
         long epoch = -1;
         /// <summary>Whether the avatar has teleported since the last prediction.</summary>
         bool hasTeleported;
+        readonly Queue<Delayed> delayed = new Queue<Delayed>();
+
+        /// <summary>A removal or an event, and the local time at which the render time reaches its frame.</summary>
+        sealed class Delayed
+        {
+            public double DueAt;
+            public WorldEntity Leaving;
+            public WorldEvent Event;
+        }
 
         /// <summary>Prepares for a new connection, on which frames of any epoch are accepted.</summary>
         internal void Restart(bool isNewSession)
@@ -29,7 +38,7 @@ namespace ConnServer
             bool isWhole = frame.GetFlag("all"), isNewPlace = false;
             if (isWhole ? frame.GetInteger("epoch") < epoch : frame.GetText("room") != inputs.Zone)
                 return false;
-            inputs.Acknowledge(frame.GetInteger("ack"));
+            inputs.Acknowledge(frame);
             if (isWhole)
             {
                 isNewPlace = Describe(frame.GetMap("world"));
@@ -38,10 +47,19 @@ namespace ConnServer
             }
             AdvanceTime();
             string avatar = isWhole ? frame.GetText("avatar") : Me.Id;
-            RemoveGone(frame, avatar);
+            double now = Shares.Clock();
+            double dueAt = isNewPlace ? now : now + Math.Min(frame.GetNumber("t") - RenderTime, delay);
+            RemoveGone(frame, avatar, dueAt);
+            ShowDelayed(now);
             SetRows(frame.GetMap("set"), avatar, isNewPlace);
             foreach (List<object> items in frame.ReadList("events"))
-                Notify(Notification.EventReceived, new WorldEvent(items));
+            {
+                if ((string)items[1] == avatar)
+                    Notify(Notification.EventReceived, new WorldEvent(items));
+                else
+                    delayed.Enqueue(new Delayed { DueAt = dueAt, Event = new WorldEvent(items) });
+                ShowDelayed(now);
+            }
             Update();
             if (isWhole)
                 LoadChunks();
@@ -54,30 +72,51 @@ namespace ConnServer
             var map = new WorldMap(world.GetMap("map"), chunks);
             description = world;
             bool isNewPlace = map.Name != CurrentMap?.Name || map.Instance != CurrentMap.Instance;
+            if (isNewPlace)
+            {
+                ShowDelayed(double.PositiveInfinity);
+                inputs.Teleported();
+            }
             if (isNewPlace || map.Digest != CurrentMap.Digest)
                 Notify(Notification.MapChanged, CurrentMap = map);
             return isNewPlace;
         }
 
-        void RemoveGone(Map frame, string avatar)
+        void RemoveGone(Map frame, string avatar, double dueAt)
         {
             foreach (List<object> path in frame.ReadList("gone"))
-                Remove((string)path[1], avatar);
+                Remove((string)path[1], avatar, dueAt);
             if (!frame.GetFlag("all"))
                 return;
             var rows = frame.GetMap("set").GetMap("near");
-            foreach (string id in new List<string>(entities.Keys))
+            foreach (string id in entities.Keys)
             {
                 if (!rows.ContainsKey(id))
-                    Remove(id, avatar);
+                    Remove(id, avatar, dueAt);
             }
         }
 
-        void Remove(string id, string avatar)
+        void Remove(string id, string avatar, double dueAt)
         {
             var entity = Find(id);
-            if (id != avatar && entities.Remove(id))
-                Notify(Notification.EntityLeft, entity);
+            if (id == avatar || entity == null || entity.Departure != null)
+                return;
+            var removal = new Delayed { DueAt = dueAt, Leaving = entity };
+            entity.Departure = removal;
+            delayed.Enqueue(removal);
+        }
+
+        /// <summary>Shows the removals and events that are due at this local time.</summary>
+        void ShowDelayed(double now)
+        {
+            while (delayed.Count > 0 && delayed.Peek().DueAt <= now)
+            {
+                var due = delayed.Dequeue();
+                if (due.Leaving == null)
+                    Notify(Notification.EventReceived, due.Event);
+                else if (due.Leaving.Departure == due && entities.Remove(due.Leaving.Id))  // unless it has returned
+                    Notify(Notification.EntityLeft, due.Leaving);
+            }
         }
 
         void SetRows(Map values, string avatar, bool isNewPlace)
@@ -108,6 +147,7 @@ namespace ConnServer
             entity = entity ?? new WorldEntity(id, this);
             var kind = (Map)description.ReadList("kinds")[(int)(double)row[0]];
             entity.Kind = kind.GetText("name");
+            entity.Departure = null;
             bool isNewRoute = isPlaced || !Map.IsSame(row[1], entity.Route.Numbers);
             if (isNewRoute)
                 SetRoute(entity, new Route((List<object>)row[1]), isAvatar, isPlaced);
@@ -134,7 +174,7 @@ namespace ConnServer
             else if (isTeleport)
             {
                 hasTeleported = true;
-                inputs.SteerAgain();
+                inputs.Teleported();
             }
         }
     }

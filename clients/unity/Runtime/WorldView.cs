@@ -24,9 +24,9 @@ namespace ConnServer
         public event Action<WorldEntity> EntityEntered;
         /// <summary>An entity has a new route or new field values.</summary>
         public event Action<WorldEntity> EntityChanged;
-        /// <summary>An entity has left the view, or was removed.</summary>
+        /// <summary>An entity has left the view, or was removed. It is delayed like its movement.</summary>
         public event Action<WorldEntity> EntityLeft;
-        /// <summary>An entity has emitted an event.</summary>
+        /// <summary>An entity has emitted an event. It is delayed like that entity's movement.</summary>
         public event Action<WorldEvent> EventReceived;
         /// <summary>
         /// The player is no longer in the world. The reason is <c>replaced</c> if another device has taken the avatar
@@ -121,7 +121,16 @@ namespace ConnServer
         internal void Attach(Room joined)
         {
             room = joined;
-            room.Left += why => Left?.Invoke(why);
+            room.Left += why =>
+            {
+                ShowDelayed(double.PositiveInfinity);
+                client.Deferred.Enqueue(() => Left?.Invoke(why));
+            };
+            if (HasEnded)
+            {
+                delayed.Clear();
+                return;
+            }
             Notify(Notification.MapChanged, CurrentMap);
             foreach (var entity in Entities)
                 Notify(Notification.EntityEntered, entity);
@@ -133,6 +142,7 @@ namespace ConnServer
             if (Me == null || HasEnded)
                 return;
             AdvanceTime();
+            ShowDelayed(Shares.Clock());
             if (Shares.Clock() < UpkeepAt)
                 return;
             UpkeepAt = Shares.Clock() + UpkeepS;
@@ -176,7 +186,7 @@ namespace ConnServer
 
         void OnChunkLoaded(WorldMap map, TileArea area)
         {
-            if (map.Digest == CurrentMap.Digest)
+            if (map.Digest == CurrentMap.Digest && !HasEnded)
                 Notify(Notification.ChunkLoaded, area);
             Update();
             LoadChunks();
@@ -189,7 +199,7 @@ namespace ConnServer
         /// </summary>
         void Notify(Notification notification, object argument)
         {
-            if (room != null && !HasEnded)
+            if (room != null)
                 client.Deferred.Enqueue(() => Raise(notification, argument));
         }
 

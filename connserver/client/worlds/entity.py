@@ -24,7 +24,7 @@ class Entity(Generic[S]):
             print(entity.kind, entity.x, entity.y, entity.fields)
     """
 
-    __slots__ = ("_drawn_time", "_now", "_seen", "_trajectory", "id", "kind")
+    __slots__ = ("_departure", "_drawn_time", "_now", "_seen", "_trajectory", "id", "kind")
 
     def __init__(self, seen: SeenEntity, now: Callable[[], float], drawn_time: Callable[[], float]) -> None:
         self.id = seen.id
@@ -33,6 +33,8 @@ class Entity(Generic[S]):
         self._now = now
         self._drawn_time = drawn_time
         self._trajectory: Trajectory | None = None
+        self._departure: object = None
+        """The delayed frame that removes it, if any."""
 
     def __repr__(self) -> str:
         return f"<Entity {self.kind} {self.id} {self.fields}>"

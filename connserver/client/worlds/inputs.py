@@ -29,7 +29,9 @@ class AvatarInputs:
         self.held = (0, 0)
         self._link = link
         self._zone = ""
-        self._number = 0
+        self._number = self._ack = 0
+        self._move: _Input | None = None
+        """The last steer or walk. Its number is 0 if it was dropped or lost."""
         self._pending: list[_Input] = []
         self._needs_resend = self._needs_steer = False
         self._steered_at = 0.0
@@ -38,7 +40,11 @@ class AvatarInputs:
     def needs_upkeep(self) -> bool:
         """Whether `flush` can have something to do before the next frame."""
         is_due = self._needs_resend or self._needs_steer or self.held != (0, 0)
-        return is_due or any(each.method == STEER for each in self._pending)
+        return is_due or self._is_move_unconfirmed
+
+    @property
+    def _is_move_unconfirmed(self) -> bool:
+        return self._move is not None and not 0 < self._move.number <= self._ack
 
     def send(self, method: str, args: Message, time: float) -> int:
         """Return the input's number, or 0 if it was dropped. `time`: a server time."""
@@ -50,10 +56,13 @@ class AvatarInputs:
         new = _Input(
             self._number + 1, method, args if is_flat else deepcopy(args), round(time, 3), local_time()
         )
-        if not self._write(new):
-            return 0
-        self._pending.append(new)
-        self._number = new.number
+        if self._write(new):
+            self._pending.append(new)
+            self._number = new.number
+        else:
+            new = new._replace(number=0)
+        if method in (STEER, WALK):
+            self._move = new
         return new.number
 
     def _write(self, each: _Input) -> bool:
@@ -75,12 +84,21 @@ class AvatarInputs:
         """Note that the avatar's route may no longer follow the held direction."""
         self._needs_steer |= self.held != (0, 0)
 
+    def teleported(self) -> None:
+        """Note that the avatar has left the place that its player last clicked on."""
+        if self._move is not None and self._move.method == WALK:
+            self._move = None
+        self.steer_again()
+
     def forget(self) -> None:
         """Forget the inputs of an earlier session, whose acknowledgements have ended with it."""
-        self._pending = []
+        self._pending, self._move = [], None
 
-    def acknowledge(self, ack: int) -> None:
-        self._number = max(self._number, ack)
+    def acknowledge(self, ack: int, lost: range) -> None:
+        """Take a frame's `ack` and `lost`. After a failover, `ack` can be lower than before."""
+        self._ack, self._number = ack, max(self._number, ack)
+        if self._move is not None and self._move.number in lost:
+            self._move = self._move._replace(number=0)
         if self._pending and self._pending[0].number <= ack:
             self._pending = [each for each in self._pending if each.number > ack]
 
@@ -91,20 +109,21 @@ class AvatarInputs:
 
     def flush(self) -> None:
         """Forget the inputs that must have been lost, and send what is due."""
-        now = local_time()
-        last = next((each for each in reversed(self._pending) if each.method in (STEER, WALK)), None)
+        now, move = local_time(), self._move
         self._pending = [each for each in self._pending if now - each.sent_at <= PENDING_S]
-        if last is not None and last.method == STEER:
-            # While it is unacknowledged, as in a failover, repeating it would only add movement to take back.
-            self._needs_steer |= now - last.sent_at > PENDING_S
-        elif now - self._steered_at >= STEER_REPEAT_S:
+        is_steer, is_pending = move is not None and move.method == STEER, move in self._pending
+        is_lost = self._is_move_unconfirmed and not is_pending
+        self._needs_steer |= is_steer and is_lost
+        # While a steer is unacknowledged, as in a failover, repeating it only adds movement to take back.
+        if not (is_steer and is_pending) and now - self._steered_at >= STEER_REPEAT_S:
             self.steer_again()
         if self._needs_resend:
             self._needs_resend = not all(map(self._write, self._pending))
-        if self._needs_steer and self._send(
-            STEER, {"dx": self.held[0], "dy": self.held[1]}, self._link.now()
-        ):
-            self._needs_steer, self._steered_at = False, now
+        if self._needs_steer:
+            if self._send(STEER, {"dx": self.held[0], "dy": self.held[1]}, self._link.now()):
+                self._needs_steer, self._steered_at = False, now
+        elif is_lost and move is not None:
+            self._send(WALK, move.args, move.time)
 
 
 def _sign(along: float, across: float) -> int:

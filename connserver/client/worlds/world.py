@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, Generic
+from math import inf
+from typing import Any, Final, Generic, NamedTuple
 
 from connserver.client.events import RoomLost
 from connserver.client.inputs import Inputs
+from connserver.client.reading import number
 from connserver.client.room import Room
 from connserver.client.shares import S, local_time
 from connserver.client.timeline import ease
@@ -19,10 +22,18 @@ from connserver.client.worlds.trajectory import is_teleport
 from connserver.client_constants import CHUNK_TILES, DELAY_TICKS, MAX_STEER_DELAY_S, UPKEEP_S
 from connserver.errors import SessionExpired, SessionKicked, SessionOver, SessionReplaced
 from connserver.protocol.model import Message, Value
-from connserver.protocol.world_state import WorldChanges, WorldState
+from connserver.protocol.world_state import WorldChanges, WorldEvent, WorldState
 
 EVENT_TYPES: Final = ("map", "chunk", "enter", "change", "leave", "event", "left")
 _END_REASONS: Final = {SessionExpired: "expired", SessionKicked: "kicked", SessionReplaced: "replaced"}
+
+
+class _DelayedFrame(NamedTuple):
+    """The removals and events of a frame, and the local time at which the render time reaches it."""
+
+    due_at: float
+    leaving: list[Entity[Any]]
+    events: list[WorldEvent]
 
 
 class World(Generic[S]):
@@ -64,6 +75,8 @@ class World(Generic[S]):
         self._place = ("", "", "")
         """The name, instance and digest of the map."""
         self._delay = self._eased_at = 0.0
+        self._delayed: deque[_DelayedFrame] = deque()
+        self._delay_timer: asyncio.TimerHandle | None = None
 
     # --- for the application --------------------------------------------------------------------------------
 
@@ -94,6 +107,8 @@ class World(Generic[S]):
         * `map`: the `WorldMap`, at once and whenever the map, its instance or its tiles change.
         * `chunk`: `(x, y, size)` of a square of the map that has loaded.
         * `left`: the value of `gone`. This is the last event.
+
+        `leave` and `event` are delayed like the movement of their entity.
         """
         if type not in EVENT_TYPES:
             raise ValueError(f"a world has no event type {type!r}; use one of {', '.join(EVENT_TYPES)}")
@@ -135,7 +150,11 @@ class World(Generic[S]):
         the client logs a warning. Raises `ClientError` if the fields are not a valid message of up to 4 KiB.
         """
         self._link.check_input(self._state.zone, method, fields)
-        return 0 if self.gone else self._inputs.send(method, fields, self.render_time)
+        if self.gone:
+            return 0
+        input_number = self._inputs.send(method, fields, self.render_time)
+        self._schedule_upkeep()
+        return input_number
 
     async def call(self, method: str, /, **fields: Value) -> Message:
         """Call a method of the avatar, and return the fields of its result. It raises as `Room.call` does."""
@@ -163,6 +182,7 @@ class World(Generic[S]):
 
     def _end(self, reason: str) -> None:
         if not self.gone:
+            self._show_delayed(inf)
             self.gone = reason
             if self._upkeep is not None:
                 self._upkeep.cancel()
@@ -177,17 +197,19 @@ class World(Generic[S]):
     def _receive(self, frame: Message) -> bool:
         """Apply a frame. Returns False if it is from a zone that the avatar has left."""
         state, inputs = self._state, self._inputs
-        avatar = state.entities.get(state.avatar) if inputs.held != (0, 0) else None
+        avatar = state.entities.get(state.avatar) if inputs.needs_upkeep else None
         before = (avatar.route, avatar["speed"]) if avatar else None
         changes = None if self.gone else state.apply(frame)
         if changes is None:
             return False
-        inputs.acknowledge(state.ack)
+        inputs.acknowledge(state.ack, changes.lost)
         if changes.is_whole:
             inputs.redirect(state.zone)
-            self._set_map(state.description["map"])
-        self._apply(changes)
-        if avatar and before and (avatar["speed"] != before[1] or is_teleport(before[0], avatar.route)):
+        is_new_place = changes.is_whole and self._set_map(state.description["map"])
+        self._apply(changes, 0.0 if is_new_place else number(frame, "t"))
+        if is_new_place or (avatar and before and is_teleport(before[0], avatar.route)):
+            inputs.teleported()
+        elif avatar and before and avatar["speed"] != before[1]:
             inputs.steer_again()
         if changes.is_whole:
             self.me = self._entities[state.avatar]
@@ -195,28 +217,73 @@ class World(Generic[S]):
             self._update()
         return True
 
-    def _set_map(self, description: Mapping[str, Any]) -> None:
+    def _set_map(self, description: Mapping[str, Any]) -> bool:
+        """Return whether the avatar is on another map or instance now."""
         place = description["name"], description["instance"], description["digest"]
-        if place[:2] != self._place[:2]:
+        if is_new_place := place[:2] != self._place[:2]:
+            self._show_delayed(inf)
             for entity in self._entities.values():
                 entity._trajectory = None
         if place != self._place:
             self._place, self.map = place, WorldMap(description, self._loader.chunks)
             self._notify("map", [self.map])
+        return is_new_place
 
-    def _apply(self, changes: WorldChanges) -> None:
+    def _apply(self, changes: WorldChanges, time: float) -> None:
+        """Apply a frame's changes. Removals and others' events wait until `time` is drawn."""
         entities, avatar, now = self._entities, self._state.avatar, self._link.now
-        left = [entities.pop(seen.id) for seen in changes.left]
+        events = changes.events if self._listeners.get("event") else []
+        if changes.left or events:
+            events = self._delay_until(time, [entities[seen.id] for seen in changes.left], events)
+        entered, changed = [], [entities[seen.id] for seen in changes.changed]
         for seen in changes.entered:
-            entities[seen.id] = Entity(seen, now, now if seen.id == avatar else self._read_render_time)
-        for seen in changes.changed:
-            if (entity := entities[seen.id])._trajectory is not None:
-                entity._follow_route(is_avatar=seen.id == avatar)
+            if (entity := entities.get(seen.id)) is None:
+                entities[seen.id] = Entity(seen, now, now if seen.id == avatar else self._read_render_time)
+                entered.append(entities[seen.id])
+            else:  # it has returned before its removal was shown
+                entity._seen, entity._departure = seen, None
+                changed.append(entity)
+        for entity in changed:
+            if entity._trajectory is not None:
+                entity._follow_route(is_avatar=entity.id == avatar)
         if self._listeners:
-            self._notify("leave", left)
-            self._notify("enter", (entities[seen.id] for seen in changes.entered))
-            self._notify("change", (entities[seen.id] for seen in changes.changed))
-            self._notify("event", changes.events)
+            self._notify("enter", entered)
+            self._notify("change", changed)
+            self._notify("event", events)
+
+    def _delay_until(
+        self, time: float, leaving: list[Entity[Any]], events: list[WorldEvent]
+    ) -> list[WorldEvent]:
+        """Queue removals and events until `time` is drawn, and return the events that do not wait."""
+        wait_s, avatar = min(time - self.render_time, self._delay), self._state.avatar
+        later = _DelayedFrame(local_time() + wait_s, leaving, [])
+        for entity in leaving:
+            entity._departure = later
+        if wait_s <= 0 and not self._delayed:
+            self._show(later)
+            return events
+        later.events.extend(event for event in events if event.entity != avatar)
+        self._delayed.append(later)
+        if len(self._delayed) == 1:
+            self._show_delayed()
+        return [event for event in events if event.entity == avatar]
+
+    def _show_delayed(self, ahead_s: float = 0.0) -> None:
+        """Show the removals and events that are due within `ahead_s`, and set a timer for the next."""
+        delayed, now = self._delayed, local_time()
+        while delayed and delayed[0].due_at <= now + ahead_s:
+            self._show(delayed.popleft())
+        if self._delay_timer is not None:
+            self._delay_timer.cancel()
+        if delayed:
+            wait_s = delayed[0].due_at - now
+            self._delay_timer = asyncio.get_running_loop().call_later(wait_s, self._show_delayed)
+
+    def _show(self, frame: _DelayedFrame) -> None:
+        left = [self._entities.pop(entity.id) for entity in frame.leaving if entity._departure is frame]
+        frame.leaving.clear()  # breaks the reference cycle
+        self._notify("leave", left)
+        self._notify("event", frame.events)
 
     def _read_render_time(self) -> float:
         return self.render_time
@@ -234,6 +301,9 @@ class World(Generic[S]):
         self._inputs.flush()
         if self._loads_chunks:
             self._loader.load_around(self.map, *self.me.position, self._state.description["sight"])
+        self._schedule_upkeep()
+
+    def _schedule_upkeep(self) -> None:
         if self._upkeep is None and (self._loads_chunks or self._inputs.needs_upkeep):
             self._upkeep = asyncio.get_running_loop().call_later(UPKEEP_S, self._on_upkeep)
 

@@ -57,11 +57,39 @@ inline Value room_step(connserver::Client& client, FakeGateway& gateway, const V
   return Value::Map();
 }
 
+/// Whether a client whose clock has settled asks for the time a second later, after an update `ahead` of it.
+inline bool rechecks_clock(double ahead) {
+  auto connection = std::make_unique<FakeGateway>();
+  FakeGateway& gateway = *connection;
+  connserver::Client client;
+  const auto deliver = [&](const Value& message) {
+    gateway.frames.push_back(message.json());
+    client.update();
+  };
+  const auto read_clock = [&] {
+    gateway.last_sent = "{}";
+    client.now();
+    return *Value::parse(gateway.last_sent);
+  };
+  client.connect = [&](const std::string&) { return std::move(connection); };
+  client.open("ann");
+  deliver({{"msg", "login"}, {"status", 0}, {"user", "ann"}, {"resume", "token"}});
+  for (local_time = 0; local_time <= 200; local_time += 10)
+    deliver({{"msg", "time"}, {"status", 0}, {"id", read_clock()["id"]}, {"time", 5000 + local_time}});
+  local_time = 201;
+  deliver({{"msg", "room.shared"}, {"room", "match:a"}, {"t", 5201 + ahead}});
+  return read_clock()["msg"].text() == "time";
+}
+
 inline void run() {
   std::string text;
   for (int next = std::getchar(); next != EOF; next = std::getchar()) text += static_cast<char>(next);
   const Value all = *Value::parse(text);
   connserver::Shared::clock = [] { return local_time; };
+  if (rechecks_clock(0) || !rechecks_clock(300)) {
+    std::fputs("a clock sample must be due after an update from the future, and only then\n", stderr);
+    std::exit(1);
+  }
   for (const Value& scenario : all["clock"].list()) {
     connserver::detail::ServerClock clock;
     for (const Value& step : scenario["steps"].list()) std::puts(clock_step(clock, step).json().c_str());

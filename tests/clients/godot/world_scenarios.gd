@@ -55,6 +55,8 @@ func _play_step(step: Dictionary) -> Dictionary:
 			_result.sent.append(message)
 			continue
 		_unanswered.append(message)
+		if "claim" in message:
+			_result.claim = message.claim
 		if not message.msg in ["time", "hello"]:
 			_result.asked.append(message.msg)
 	_client._link._connection.sent.clear()

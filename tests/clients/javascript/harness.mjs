@@ -16,7 +16,7 @@ export const random = seed => () => (seed = seed * 48271 % 2147483647) / 2147483
 /** Logs in. `hello`: fields of the gateway's reply to hello. Call `close` at the end, to stop the client's timers. */
 export async function connect(hello = {}, options = {}) {
   const sent = [];
-  let socket;
+  let socket, refusesResume;
   const receive = message => socket.onmessage({ data: message instanceof ArrayBuffer ? message : JSON.stringify(message) });
   class Socket {
     readyState = 1;
@@ -26,6 +26,7 @@ export async function connect(hello = {}, options = {}) {
       const message = JSON.parse(text), reply = fields => queueMicrotask(() => receive({ msg: message.msg, status: 0, ...fields }));
       sent.push(message);
       if (message.protocol) reply({ limits: { message_bytes: 65536 }, ...hello });
+      else if (refusesResume && message.resume) reply({ status: 1, error: "session_expired" });
       else if (/^(login|session\.resume|logout)$/.test(message.msg)) reply({ user: "ann", oid: "0a", resume: "token" });
     }
   }
@@ -37,8 +38,9 @@ export async function connect(hello = {}, options = {}) {
     get room() { return client.rooms.get(ROOM); },
     shared: fields => receive({ msg: "room.shared", room: ROOM, ...fields.all && { key: "ann", seq: 0 }, ...fields }),
     inputs: () => sent.filter(message => message[0] === ROOM),
-    /** Breaks the connection. Resolves when the session has been resumed. */
-    cut() {
+    /** Breaks the connection. Resolves when the session has been resumed, or a new one has begun. */
+    cut({ isExpired } = {}) {
+      refusesResume = isExpired;
       socket.onclose({ code: 1006, reason: "" });
       return new Promise(resolve => { onReady = resolve; });
     },

@@ -11,6 +11,9 @@ const steer = (at, dx, dy) => ({ at, steer: [dx, dy] });
 const self = hero(99, 0, 10.5, 10.5), first = near => receive(100, whole({ self, near }));
 const orcMoves = (at, ...numbers) => receive(at, frame({ near: { orc: orc(...numbers) } }));
 const heroMoves = (at, ack, ...numbers) => receive(at, frame({ self: hero(...numbers) }, { ack }));
+const hit = at => ({ at, input: "realm.hit", args: {} });
+const orcDies = (at, t = at) =>
+  receive(at, frame({}, { t: OFFSET + t, gone: [["near", "orc"]], events: [["died", "orc", 900, 500, {}], ["swing", "me", 1050, 1050, {}]] }));
 const walker = { orc: orc(99.5, 4, 5, 5, 25, 5) };
 
 const SCENARIOS = {
@@ -45,6 +48,20 @@ const SCENARIOS = {
     receive(100.3, whole({ self: hero(100.1, 4, 10.5, 10.5, 18.5, 10.5) }, { room: OTHER_ZONE, epoch: 2, ack: 1 }))],
   "a failover takes movement back": [first(), steer(100.1, 1, 0), heroMoves(100.2, 1, 100.1, 4, 10.5, 10.5, 18.5, 10.5),
     receive(100.9, whole({ self }, { ack: 7 })), ...draws(100.8, 8)],
+  "a stop that a failover takes back is sent again": [first(), steer(100.1, 1, 0), steer(100.2, 0, 0), heroMoves(100.3, 2, 100.2, 0, 10.9, 10.5),
+    receive(100.5, whole({ self }, { ack: 2 })), receive(100.9, whole({ self: hero(100.1, 4, 10.5, 10.5, 18.5, 10.5) }, { ack: 1 }))],
+  "a lost stop is not hidden by a later input": [first(), steer(100.1, 1, 0), steer(100.2, 0, 0), hit(100.25),
+    receive(100.3, frame({}, { ack: 3, lost: [2, 2] })), hit(100.4), hit(100.45), receive(100.5, frame({}, { ack: 6, lost: [5, 5] }))],
+  "a lost click is sent again until it is acknowledged": [first(), { at: 100.1, walk_to: [12.5, 10.5] }, ...upkeeps(102, 2),
+    receive(102.4, frame({}, { ack: 2 })), receive(102.5, frame({})), ...upkeeps(105, 1), receive(106, whole({ self }))],
+  "a lost click ends with a teleport or another map": [first(), { at: 100.1, walk_to: [12.5, 10.5] }, heroMoves(100.4, 0, 100.3, 0, 20, 20), ...upkeeps(103, 1),
+    { at: 104, walk_to: [1, 1] }, receive(106.1, whole({ self: hero(106, 0, 20, 20) }, { epoch: 2 }, { name: "cave" }))],
+  "removals and others' events wait for the render time": [first(walker), orcDies(100.5), ...upkeeps(100.6, 2), ...draws(100.62, 2, 0.25)],
+  "an entity that returns in time never leaves": [first(walker), orcDies(100.5), orcMoves(100.6, 100.5, 0, 9, 5), ...upkeeps(100.9, 1), ...draws(101, 1)],
+  "a whole frame delays removals too": [first(walker), receive(100.5, whole({ self }, { t: OFFSET + 100.5 })), ...upkeeps(100.6, 2)],
+  "nothing is delayed onto another map": [first({ ...walker, imp: orc(99, 0, 6, 6) }), orcDies(100.5),
+    receive(100.6, whole({ self: hero(100.6, 0, 2, 2) }, { t: OFFSET + 100.6, epoch: 2 }, { name: "cave" }))],
+  "a frame from the future waits no longer than others": [first(walker), orcDies(100.5, 400), ...upkeeps(100.6, 2)],
 };
 
 async function record([start, ...steps], rtt) {

@@ -4,7 +4,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { slide } from "../../../clients/javascript/src/slide.js";
 import { connect, time, warnings } from "./harness.mjs";
-import { OTHER_ZONE, ZONE, chunk, enter, frame, hero, orc, settle, upkeep, whole } from "./world_harness.mjs";
+import { OFFSET, OTHER_ZONE, ZONE, chunk, enter, frame, hero, orc, settle, upkeep, whole } from "./world_harness.mjs";
 
 const self = hero(99, 0, 10.5, 10.5), walker = { orc: orc(99.5, 4, 5, 5, 25, 5) };
 const near = (actual, expected) => assert.ok(Math.abs(actual - expected) < 0.02, `${actual} is not ${expected}`);
@@ -115,6 +115,84 @@ inWorld("a key that is released while disconnected stops the avatar after the re
   peer.receive(whole({ self }, { epoch: 0, ack: 1 }));
   assert.deepEqual(peer.takeInputs().map(input => input[3]), [{ dx: 0, dy: 0 }]);
 });
+
+inWorld("a click while disconnected is sent after the resume", async (peer, world) => {
+  const resumed = peer.cut();
+  world.walkTo(1, 1);
+  world.walkTo(3, 4);
+  await resumed;
+  peer.receive(whole({ self }));
+  assert.deepEqual(peer.takeInputs().map(input => input[3]), [{ x: 3, y: 4 }]);
+});
+
+inWorld("a stop is repeated if it was lost or rolled back, and only then", (peer, world) => {
+  const sentAfter = message => {
+    peer.takeInputs();
+    peer.receive(message);
+    return peer.takeInputs().map(input => input[3]);
+  };
+  world.steer(1, 0);
+  world.steer(0, 0);
+  world.input("a");
+  assert.deepEqual(sentAfter(frame({}, { ack: 3, lost: [2, 2] })), [{ dx: 0, dy: 0 }]);
+  assert.deepEqual(sentAfter(whole({ self }, { ack: 4 })), []);
+  assert.deepEqual(sentAfter(whole({ self }, { ack: 1 })), [{ dx: 0, dy: 0 }]);
+});
+
+test("hiding the page releases the held direction", async context => {
+  const document = globalThis.document = new EventTarget(), peer = await enter(whole({ self }));
+  context.after(() => delete globalThis.document && peer.close());
+  peer.world.steer(1, 0);
+  document.hidden = true;
+  document.dispatchEvent(new Event("visibilitychange"));
+  assert.deepEqual(peer.takeInputs().map(input => input[3].dx), [1, 0]);
+});
+
+inWorld("an arrow is drawn until it has arrived", async (peer, world) => {
+  const flown = new Promise(resolve => world.on("leave", arrow => resolve(arrow.x)));
+  time.now = 100.5;
+  peer.receive(frame({}, { t: OFFSET + 100.5, gone: [["near", "arrow"]] }));
+  await settle();
+  time.now = 100.701;
+  near(await flown, 8);
+}, whole({ self, near: { arrow: orc(100, 16, 0, 0, 8, 0) } }));
+
+inWorld("delayed events precede the end of the world", async peer => {
+  peer.receive(frame({}, { t: OFFSET + 100, events: [["bite", "orc", 0, 0, {}]] }));
+  peer.receive({ msg: "room.left", room: "realm", reason: "removed" });
+  await settle();
+  assert.deepEqual(peer.told.slice(-2), [["event", "bite"], ["left", "removed"]]);
+});
+
+inWorld("a rejoin presents its claim, and accepts that it was replaced", async (peer, world) => {
+  await peer.cut({ isExpired: true });
+  assert.equal(requests(peer, "room.join")[1].claim, 7);
+  peer.replyTo("room.join", { room: "realm", seq: 0 });
+  peer.receive({ msg: "room.left", room: "realm", reason: "replaced" });
+  await settle();
+  assert.equal(world.gone, "replaced");
+}, undefined, { clientOptions: { loginAgain: true } });
+
+inWorld("a frame from the future makes the clock follow a step", peer => {
+  const answer = step => peer.replyTo("time", { time: OFFSET + time.now + step });
+  for (answer(0); time.now < 300; answer(0)) {
+    time.now += 10;
+    peer.client.now();
+  }
+  time.now += 1;
+  peer.receive(frame({}, { t: OFFSET + time.now + 300 }));
+  answer(300);
+  near(peer.client.now(), OFFSET + time.now + 300);
+});
+
+inWorld("setting the device's clock does not end a call's patience", async peer => {
+  const wallClock = Date.now, call = peer.client.call("a");
+  Date.now = () => wallClock() + 3_600_000;
+  peer.replyTo("a", { status: 1, error: "unavailable" });
+  Date.now = wallClock;
+  peer.replyTo("a");
+  await call;
+}, undefined, { clientOptions: { patienceMs: 5000 } });
 
 inWorld("chunks load by digest, and walls stop the prediction", (peer, world) => {
   assert.deepEqual([world.map.isFree(12, 3), world.map.tile(0, 0, 0), world.map.isFree(-0.5, 3)], [undefined, undefined, false]);

@@ -34,7 +34,7 @@ export async function enter(first, { rtt = 0, options, clientOptions } = {}) {
   time.now = 100;
   const joining = peer.client.world("realm", options);
   peer.receive(first);
-  replyTo("room.join", { room: "realm", seq: 0, key: "me" });
+  replyTo("room.join", { room: "realm", seq: 0, key: "me", claim: 7 });
   const world = await joining, told = [];
   for (const type of ["map", "enter", "change", "leave", "event", "left"])
     world.on(type, value => told.push([type, type === "map" || type === "event" ? value.name : value.id ?? value]));

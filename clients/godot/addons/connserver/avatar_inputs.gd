@@ -13,6 +13,8 @@ var zone := ""
 
 var _client: ConnServerClient
 var _number := 0
+var _ack := 0
+var _move: Pending  # the last steer or walk; its number is 0 if it was dropped or lost
 var _pending: Array[Pending] = []
 var _needs_resend := false
 var _held := Vector2i.ZERO
@@ -26,16 +28,18 @@ func _init(client: ConnServerClient) -> void:
 
 ## Returns the input's number, or 0 if it was dropped. [param time] is a server time.
 func send(method: String, args: Dictionary, time: float) -> int:
-	if not _is_open():
-		return 0
-	_resend()
-	_number += 1
 	var input := Pending.new()
-	input.number = _number
 	input.method = method
 	input.args = args.duplicate(true)
 	input.time = roundf(time * 1000) / 1000
 	input.sent_at = ConnServerShared.clock.call()
+	if method in [STEER, WALK]:
+		_move = input
+	if not _is_open():
+		return 0
+	_resend()
+	_number += 1
+	input.number = _number
 	_pending.append(input)
 	_write(input)
 	return _number
@@ -62,15 +66,27 @@ func steer_again() -> void:
 	_needs_steer = _needs_steer or _held != Vector2i.ZERO
 
 
+## Call it when the avatar has left the place that its player last clicked on.
+func teleported() -> void:
+	if _move and _move.method == WALK:
+		_move = null
+	steer_again()
+
+
 ## Forgets the inputs of an earlier session, whose acknowledgements have ended with it.
 func forget() -> void:
 	_pending.clear()
+	_move = null
 
 
-func acknowledge(ack: int) -> void:
-	_number = maxi(_number, ack)
-	while _pending and _pending[0].number <= ack:
+## Takes a frame's `ack`, which a failover can lower, and its `lost`.
+func acknowledge(frame: Dictionary) -> void:
+	_ack = int(frame.get("ack", 0 if frame.get("all") else _ack))
+	_number = maxi(_number, _ack)
+	while _pending and _pending[0].number <= _ack:
 		_pending.pop_front()
+	if _move and "lost" in frame and _move.number >= frame.lost[0] and _move.number <= frame.lost[1]:
+		_move.number = 0
 
 
 ## Handles a whole frame. Its zone may lack the inputs that went elsewhere.
@@ -83,16 +99,14 @@ func redirect(to_zone: String) -> void:
 ## Forgets the inputs that must have been lost, and sends what is due. [param time] is the server's.
 func flush(time: float) -> void:
 	var now: float = ConnServerShared.clock.call()
-	var last_move: Pending
-	for input in _pending:
-		if input.method in [STEER, WALK]:
-			last_move = input
 	while _pending and now - _pending[0].sent_at > Constants.PENDING_S:
 		_pending.pop_front()
+	var is_steer := _move != null and _move.method == STEER
+	var is_pending := _move != null and _move in _pending
+	var is_lost := _move != null and not is_pending and (_move.number == 0 or _move.number > _ack)
+	_needs_steer = _needs_steer or (is_steer and is_lost)
 	# While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
-	if last_move and last_move.method == STEER:
-		_needs_steer = _needs_steer or not last_move in _pending
-	elif now - _steered_at >= Constants.STEER_REPEAT_S:
+	if not (is_steer and is_pending) and now - _steered_at >= Constants.STEER_REPEAT_S:
 		steer_again()
 	if not _is_open():
 		return
@@ -101,6 +115,8 @@ func flush(time: float) -> void:
 		send(STEER, {dx = _held.x, dy = _held.y}, time)
 		_needs_steer = false
 		_steered_at = now
+	elif is_lost:
+		send(WALK, _move.args, _move.time)
 
 
 ## The route that the server will have made of [param route] after the pending inputs.

@@ -32,6 +32,12 @@ func sample(sent_at: float, server_time: float, now: float) -> void:
 	_slewed_at = now
 
 
+## Takes note of an update's timestamp. One from the future suggests that the server's clock has stepped.
+func observe(server_time: float, now: float) -> void:
+	if server_time - now - _target > Constants.CLOCK_STEP_S:
+		_poll_interval = minf(_poll_interval, Constants.CLOCK_RECHECK_S)
+
+
 ## The server's time. Before the first sample, the device's own.
 func read(now: float) -> float:
 	if not _samples:

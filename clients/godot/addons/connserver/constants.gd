@@ -19,6 +19,7 @@ const CLOCK_SLEW := 0.05
 const CLOCK_STEP_S := 0.25
 const CLOCK_FIRST_POLL_S := 0.2
 const CLOCK_POLL_S := 10.0
+const CLOCK_RECHECK_S := 1.0
 const BEHIND_STEPS := 1.5
 const WEIGHT := 0.1
 const FIRST_STEP_S := 0.1

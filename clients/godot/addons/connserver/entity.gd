@@ -30,6 +30,7 @@ var _clock: WorldClock
 var _is_avatar := false
 var _route: Route  # the newest from the server
 var _trajectory: Trajectory
+var _leaves_at := INF  # the local time at which its removal is shown
 
 
 func _init(entity_id: String, clock: WorldClock) -> void:

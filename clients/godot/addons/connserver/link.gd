@@ -312,6 +312,8 @@ func _renew() -> void:
 
 func _received(message: Dictionary) -> void:
 	var msg: String = message.msg
+	if msg == "room.shared" or msg == "room.state":
+		clock.observe(message.get("t", 0.0), ConnServerShared.clock.call())
 	if "status" in message:
 		_reply(message)
 	elif msg == "room.rejected":

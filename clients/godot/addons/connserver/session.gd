@@ -202,6 +202,8 @@ func _joined(call: Calls.Call, reply: Dictionary, now: int) -> void:
 	call.target = target
 	call.reply = reply
 	target._join_request = call.message
+	if "claim" in reply:
+		target._join_request = call.message.merged({claim = int(reply.claim)}, true)
 	if reply.get("key") and call.sends > 1 and not target._is_member and not target._end_reason:
 		# This may be a cached reply from an earlier connection, and a plugin may have removed the
 		# user since. Join again if the state does not arrive.

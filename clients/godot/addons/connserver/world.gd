@@ -25,9 +25,9 @@ signal chunk_loaded(area: Rect2i)
 signal entity_entered(entity: ConnServerEntity)
 ## An entity has a new route or new field values.
 signal entity_changed(entity: ConnServerEntity)
-## An entity has left the view, or was removed.
+## An entity has left the view, or was removed. It is delayed like the entity's movement.
 signal entity_left(entity: ConnServerEntity)
-## An entity, which may not be in view, has emitted an event.
+## An entity, which may not be in view, has emitted an event. It is delayed like that entity's movement.
 signal event_received(event: String, entity_id: String, position: Vector2, fields: Dictionary)
 ## The player is no longer in the world. The reason is [code]replaced[/code] if another device has
 ## taken the avatar over, and otherwise one of [signal ConnServerRoom.left].
@@ -69,6 +69,7 @@ var _description := {}  # the `world` of the last whole frame
 var _epoch := -1
 var _has_teleported := false  # the avatar has, since the last update
 var _upkeep_at := 0.0
+var _delayed: Array[Array] = []  # removals and events, as [local time at which it is due, Callable]
 
 
 func _init(world_name: String, client: ConnServerClient, loads_chunks: bool) -> void:
@@ -137,11 +138,19 @@ func _join() -> void:
 	if error:
 		_client._session.worlds.erase(name)
 	else:
-		room.left.connect(left.emit)
+		room.left.connect(_on_left)
+	if error or _has_ended():
+		_delayed.clear()
+	else:
 		_notify(map_changed, [map])
 		for entity: ConnServerEntity in entities.values():
 			_notify(entity_entered, [entity])
 	_settled.emit()
+
+
+func _on_left(why: String) -> void:
+	_show_delayed(INF)
+	_notify(left, [why])
 
 
 func _has_ended() -> bool:
@@ -162,6 +171,7 @@ func _step() -> void:
 	if not me or _has_ended():
 		return
 	var now: float = ConnServerShared.clock.call()
+	_show_delayed(now)
 	if now < _upkeep_at:
 		return _clock.advance(_client)
 	_upkeep_at = now + UPKEEP_S
@@ -173,16 +183,25 @@ func _receive(frame: Dictionary) -> bool:
 	var is_whole: bool = frame.get("all", false)
 	if frame.epoch < _epoch if is_whole else frame.room != _inputs.zone:
 		return false
-	_inputs.acknowledge(int(frame.get("ack", 0)))
+	_inputs.acknowledge(frame)
 	var is_new_place := false
 	if is_whole:
 		_epoch = int(frame.epoch)
 		_inputs.redirect(frame.room)
 		is_new_place = _describe(frame.world)
 	_clock.advance(_client)
+	var now: float = ConnServerShared.clock.call()
+	var due_at := now if is_new_place else now + (minf(frame.get("t", 0.0), _clock.time) - render_time)
+	_remove_gone(frame, is_whole, due_at)
+	_show_delayed(now)
 	_apply_rows(frame, is_whole, is_new_place)
 	for event: Array in frame.get("events", []):
-		_notify(event_received, [event[0], event[1], Vector2(event[2], event[3]) / 100, event[4]])
+		var arguments := [event[0], event[1], Vector2(event[2], event[3]) / 100, event[4]]
+		if event[1] == me.id:
+			_notify(event_received, arguments)
+		else:
+			_delayed.append([due_at, _notify.bind(event_received, arguments)])
+			_show_delayed(now)
 	_update(is_whole)
 	return true
 
@@ -193,10 +212,36 @@ func _describe(description: Dictionary) -> bool:
 	_clock.hz = description.hz
 	var described: Dictionary = description.map
 	var is_new_place: bool = not map or described.name != map.name or described.instance != map.instance
+	if is_new_place:
+		_show_delayed(INF)
+		_inputs.teleported()
 	if is_new_place or described.digest != map.digest:
 		map = ConnServerWorldMap.new(described, _chunks)
 		_notify(map_changed, [map])
 	return is_new_place
+
+
+func _remove_gone(frame: Dictionary, is_whole: bool, due_at: float) -> void:
+	var avatar: String = frame.avatar if is_whole else me.id
+	var gone: Array = frame.get("gone", []).map(func(path: Array) -> String: return path[1])
+	if is_whole:
+		var rows: Dictionary = frame["set"].get("near", {})
+		gone = entities.keys().filter(func(id: String) -> bool: return not id in rows)
+	for id: String in gone:
+		if id != avatar and id in entities and entities[id]._leaves_at == INF:
+			entities[id]._leaves_at = due_at
+			_delayed.append([due_at, _remove.bind(entities[id], due_at)])
+
+
+func _remove(entity: ConnServerEntity, due_at: float) -> void:
+	if entity._leaves_at == due_at and entities.erase(entity.id):  # unless it has returned
+		_notify(entity_left, [entity])
+
+
+## Shows the removals and events that are due at this local time.
+func _show_delayed(now: float) -> void:
+	while _delayed and _delayed[0][0] <= now:
+		_delayed.pop_front()[1].call()
 
 
 func _apply_rows(frame: Dictionary, is_whole: bool, is_new_place: bool) -> void:
@@ -207,13 +252,6 @@ func _apply_rows(frame: Dictionary, is_whole: bool, is_new_place: bool) -> void:
 	rows.erase(avatar)
 	if "self" in values:
 		rows[avatar] = values["self"]
-	var gone: Array = frame.get("gone", []).map(func(path: Array) -> String: return path[1])
-	if is_whole:
-		gone = entities.keys().filter(func(id: String) -> bool: return not id in rows)
-	for id: String in gone:
-		if id != avatar and id in entities:
-			_notify(entity_left, [entities[id]])
-			entities.erase(id)
 	var changed: Array[ConnServerEntity] = []
 	for id: String in rows:
 		if _set_row(id, rows[id], id == avatar, is_new_place):
@@ -241,6 +279,7 @@ func _set_row(id: String, row: Array, is_avatar: bool, is_new_place: bool) -> bo
 	var is_placed := is_new_place or not is_known
 	var is_new_route := is_placed or numbers != entity._route.numbers
 	entity.kind = kind.name
+	entity._leaves_at = INF
 	entity._is_avatar = is_avatar
 	if is_new_route:
 		_set_route(entity, Route.new(numbers), is_placed)
@@ -256,7 +295,7 @@ func _set_route(entity: ConnServerEntity, route: Route, is_placed: bool) -> void
 		entity._trajectory.add(route, from, render_time, route.is_teleport_from(entity._route))
 	elif route.is_teleport_from(entity._route):
 		_has_teleported = true
-		_inputs.steer_again()
+		_inputs.teleported()
 	entity._route = route
 
 
@@ -275,12 +314,12 @@ func _update(checks_chunks := true) -> void:
 
 
 func _on_chunk_loaded(digest: String, area: Rect2i) -> void:
-	if digest == map.digest:
+	if digest == map.digest and not _has_ended():
 		_notify(chunk_loaded, [area])
 	_update()
 
 
 ## Emits a signal once the whole frame has been applied. Before the join returns, nothing listens.
 func _notify(emitted: Signal, arguments: Array) -> void:
-	if _room and not _has_ended():
+	if _room:
 		_client._session.deferred.append(emitted.emit.bindv(arguments))

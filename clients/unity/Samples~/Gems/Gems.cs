@@ -22,7 +22,6 @@ public sealed class Gems : MonoBehaviour
     string title = "Connecting …";
     float playAt = float.PositiveInfinity;
     float sendAt;
-    Vector2 goal;
 
     async void Start()
     {
@@ -70,10 +69,11 @@ public sealed class Gems : MonoBehaviour
             playAt = float.PositiveInfinity;
             Play();
         }
-        if (match != null && Time.time >= sendAt && Pointer() != goal)
+        // An input can be lost, for example in a failover, so the goal is sent repeatedly.
+        if (match != null && Time.time >= sendAt)
         {
             sendAt = Time.time + 0.05f;
-            goal = Pointer();
+            var goal = Pointer();
             match.Input("match.go", new Map { ["x"] = goal.x, ["y"] = goal.y });
         }
     }

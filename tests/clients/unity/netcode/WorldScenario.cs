@@ -58,6 +58,7 @@ sealed class WorldScenario
                 asked.Add(request["msg"]);
         }
         var result = new Map { ["sent"] = sent, ["asked"] = asked, ["told"] = told, ["loaded"] = loaded };
+        result["claim"] = unanswered.FindLast(request => request.ContainsKey("claim"))?["claim"];
         if (step.ContainsKey("draw"))
             result["draw"] = Draw();
         if (step.Get("position") is List<object> position)

@@ -24,6 +24,7 @@ class Gateway:
     """Answers logins, joins, leaves and the method `echo`, and records what it is sent."""
 
     received_at = 0.0
+    claim = 7
 
     def __init__(self, monkeypatch, rtt=0.0):
         self.now, self.first, self.sent, self.is_expired = 100.0, FIRST, [], False
@@ -49,9 +50,12 @@ class Gateway:
         reply = {"msg": msg, "status": 0, "id": message.get("id"), "resume": "token", "time_ms": 1}
         if msg == "session.resume" and self.is_expired:
             reply |= {"status": 1, "error": "session_expired"}
-        if is_join and message["room"] == "realm":
+        if is_join and message.get("claim", self.claim) < self.claim:
+            self.receive(reply)
+            reply = {"msg": "room.left", "room": "realm", "reason": "replaced"}
+        elif is_join and message["room"] == "realm":
             self.receive(self.first)
-            reply["key"] = "me"
+            reply |= {"key": "me", "claim": self.claim}
         if msg not in ("time", "realm.chunk"):
             self.receive(reply)
         if msg == "session.resume" and not self.is_expired:
@@ -89,6 +93,7 @@ def perform(step, gateway, world):
         world.input(step["input"], **step["args"])
     elif "upkeep" in step:
         world._update()
+        world._show_delayed()
 
 
 @pytest.mark.parametrize("scenario", VECTORS["worlds"], ids=lambda scenario: scenario["name"])
@@ -182,6 +187,62 @@ def test_another_session_takes_over_and_the_world_is_joined_again(monkeypatch, c
             assert (reasons, world.input("a"), client._session.rooms) == (["replaced"], 0, {})
             again = await client.world("realm", chunks=False)
             assert (again.me.fields["gold"], len(gateway.requests("realm.chunk"))) == (100, 1)
+
+    asyncio.run(run())
+
+
+def test_a_rejoin_presents_its_claim_and_accepts_that_it_was_replaced(monkeypatch):
+    gateway = Gateway(monkeypatch)
+
+    async def run():
+        async with entered(login_again=True) as (_, world):
+            gateway.is_expired, gateway.claim = True, 8
+            gateway.lose("cut", 0)
+            await until(lambda: world.gone)
+            assert world.gone == "replaced"
+
+    asyncio.run(run())
+
+
+def test_a_click_while_disconnected_is_sent_after_the_resume(monkeypatch):
+    gateway = Gateway(monkeypatch)
+
+    async def run():
+        async with entered() as (_, world):
+            gateway.lose("cut", 0)
+            world.walk_to(3, 4)
+            await until(lambda: world.input("a"))
+            assert [each[3] for each in gateway.take_inputs()] == [{"x": 3, "y": 4}, {}]
+
+    asyncio.run(run())
+
+
+def test_a_delayed_removal_needs_no_further_frame(monkeypatch):
+    gateway = Gateway(monkeypatch)
+
+    async def run():
+        async with entered() as (_, world):
+            time = world.render_time + 0.01
+            gateway.receive({"msg": "room.shared", "room": ZONE, "t": time, "gone": [["near", "orc"]]})
+            assert "orc" in world.entities
+            gateway.now += 0.02
+            await until(lambda: "orc" not in world.entities)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("step_s", [0, 300])
+def test_a_frame_from_the_future_makes_a_clock_sample_due(monkeypatch, step_s):
+    sample, gateway = Clock.sample, Gateway(monkeypatch)
+
+    async def run():
+        async with entered() as (client, _):
+            clock, now = client._machine.clock, client._now()
+            for at in range(0, 201, 10):
+                clock.poll(now + at)
+                sample(clock, now + at, 5000 + at, now + at)
+            gateway.receive({"msg": "room.shared", "room": ZONE, "t": 5000 + step_s})
+            assert clock.poll(now + 201.5) == bool(step_s)
 
     asyncio.run(run())
 
