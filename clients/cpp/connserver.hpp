@@ -2345,7 +2345,8 @@ class Client final : public Shared {
     const double sent_at = clock();
     if (state_ != State::ready || !server_clock_.poll(sent_at)) return;
     request({{"msg", "time"}}, [this, sent_at](const Value& reply) {
-      if (reply["time"].is_number()) server_clock_.sample(sent_at, reply["time"].number(), clock());
+      if (reply["time"].is_number())
+        server_clock_.sample(sent_at, reply["time"].number() + reply["unix_offset"].number(), clock());
     });
   }
 
@@ -2543,7 +2544,7 @@ class Client final : public Shared {
     if (const std::int64_t bytes = reply["wake_bytes"].integer(); bytes > 0 && bytes <= MAX_WAKE_BYTES)
       wake_bytes_ = static_cast<std::size_t>(bytes);
     if (reply["time_ms"].is_number())
-      server_clock_.sample(*sent_at, reply["time_ms"].number() / 1000, clock());
+      server_clock_.sample(*sent_at, reply["time_ms"].number() / 1000 + reply["unix_offset"].number(), clock());
   }
 
   void replied(const std::string& msg, const Value& reply) {

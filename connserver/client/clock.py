@@ -23,6 +23,8 @@ class Clock:
 
     def __init__(self) -> None:
         self.rtt = 0.0
+        self.unix_offset = 0.0
+        """Unix time minus this clock, which shows world time."""
         self._samples: deque[tuple[float, float]] = deque(maxlen=CLOCK_SAMPLES)
         """Round trips with their offsets."""
         self._offset = self._target = inf
@@ -48,7 +50,7 @@ class Clock:
 
     def observe(self, server_time: float, now: float) -> None:
         """Note an update's timestamp. One from the future suggests that the server's clock has stepped."""
-        if server_time - now - self._target > CLOCK_STEP_S:
+        if server_time - now - self._target > CLOCK_STEP_S + max(0.0, self.unix_offset):
             self._poll_interval = min(self._poll_interval, CLOCK_RECHECK_S)
 
     def read(self, now: float) -> float:

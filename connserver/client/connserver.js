@@ -102,9 +102,11 @@ class Clock {
   #samples = []; #offset; #target; #advancedAt; #polledAt = -Infinity; #pollInterval = CLOCK_FIRST_POLL_S;
   #wallOffset;  // the device's wall clock minus the local time, at the last request
   rtt = 0;
+  unixOffset = 0;  // Unix time minus this clock, which shows world time
 
   /** Adds a sample: a request sent at the local time `sentAt` was answered with `serverTime` at `now`. */
-  sample(sentAt, serverTime, now) {
+  sample(sentAt, serverTime, now, unixOffset = 0) {
+    this.unixOffset = unixOffset;
     const rtt = now - sentAt, offset = serverTime + rtt / 2 - now;
     this.read(now);
     // The round trip cannot explain such a difference: one of the clocks was set, or the device slept.
@@ -120,7 +122,8 @@ class Clock {
 
   /** Takes note of an update's timestamp. One from the future suggests that the server's clock has stepped. */
   observe(serverTime, now) {
-    if (serverTime - now - this.#target > CLOCK_STEP_S) this.#pollInterval = min(this.#pollInterval, CLOCK_RECHECK_S);
+    if (serverTime - now - this.#target > CLOCK_STEP_S + max(0, this.unixOffset))
+      this.#pollInterval = min(this.#pollInterval, CLOCK_RECHECK_S);
   }
 
   /** The server's time. Before the first sample, the device's own. */
@@ -1716,7 +1719,7 @@ export class Client extends Shares {
     warnRejected: rejection => this.#warnRejected(rejection),
     isReady: () => this.#isReady,
     isDev: () => !!this.#hello.dev,
-    now: () => this.now(),
+    now: () => this.#worldTime(),
     rtt: () => this.#clock.rtt,
   };
   #worlds = new Map();  // name → { world, joining }. One that has ended stays, to absorb its late frames.
@@ -1795,7 +1798,9 @@ export class Client extends Shares {
   }
 
   /** The server's clock, in Unix seconds. */
-  now() {
+  now() { return this.#worldTime() + this.#clock.unixOffset; }
+
+  #worldTime() {
     this.#pollClock();
     return this.#clock.read(localTime());
   }
@@ -1810,7 +1815,8 @@ export class Client extends Shares {
   #pollClock() {
     const sentAt = localTime();
     if (this.#isReady && this.#clock.poll(sentAt))
-      this.#request({ msg: "time" }, reply => reply?.time && this.#clock.sample(sentAt, reply.time, localTime()));
+      this.#request({ msg: "time" }, reply =>
+        reply?.time && this.#clock.sample(sentAt, reply.time, localTime(), reply.unix_offset));
   }
 
   /** Joins a room by name, or by kind through matchmaking. Its last `history` messages are replayed first. */
@@ -1904,7 +1910,8 @@ export class Client extends Shares {
     const [url] = this.#urls, socket = new this.#options.WebSocket(url, "connserver.v1.json");
     const ifCurrent = callback => event => { if (socket === this.#socket) callback(event); };
     this.#socket = socket;
-    this.#decoder = new CompactDecoder(name => this.rooms.get(name)?.time || this.#clock.read(localTime()));
+    this.#decoder = new CompactDecoder(name =>
+      this.rooms.get(name)?.time || this.#clock.read(localTime()) + this.#clock.unixOffset);
     socket.binaryType = "arraybuffer";
     this.#scheduleSilenceCheck();
     socket.onopen = ifCurrent(async () => {
@@ -2335,7 +2342,7 @@ export class Client extends Shares {
     Object.assign(this.#hello, reply);
     if (this.#helloAt === undefined) return;  // it answers a later hello, which only lists the open calls
     this.#wakeBytes = reply.wake_bytes ?? 0;
-    if (reply.time_ms) this.#clock.sample(this.#helloAt, reply.time_ms / 1000, localTime());
+    if (reply.time_ms) this.#clock.sample(this.#helloAt, reply.time_ms / 1000, localTime(), reply.unix_offset);
     this.#helloAt = undefined;
   }
 

@@ -430,11 +430,11 @@ class Machine:
             return
         match reply.get("msg"):
             case "time" if text(reply, "id") in self._clock_requests:
-                self._sample_clock(text(reply, "id"), number(reply, "time"), now)
+                self._sample_clock(text(reply, "id"), number(reply, "time"), reply, now)
             case _ if request_id is not None:
                 self._session.input_answered(reply)
             case "hello" if reply["status"] == 0:
-                self._sample_clock("hello", number(reply, "time_ms") / 1000, now)
+                self._sample_clock("hello", number(reply, "time_ms") / 1000, reply, now)
                 self._on_hello_reply(reply)
             case "login" | "session.resume" if self.state is State.ENTERING:
                 self._on_login_reply(reply, now)
@@ -443,10 +443,11 @@ class Machine:
             case "error":
                 self._last_error = str(error_of(reply))
 
-    def _sample_clock(self, request: str, server_time: float, now: float) -> None:
+    def _sample_clock(self, request: str, server_time: float, reply: Message, now: float) -> None:
         sent_at = self._clock_requests.pop(request, None)
         if sent_at is not None and server_time:
             self.clock.sample(sent_at, server_time, now)
+            self.clock.unix_offset = number(reply, "unix_offset")
 
     def _on_hello_reply(self, reply: Message) -> None:
         self._keepalive_s = max(1.0, integer(reply, "keepalive_ms", int(KEEPALIVE_S * 1000)) / 1000)

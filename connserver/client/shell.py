@@ -139,7 +139,7 @@ class Client(Shares[S]):
             silence_s=silence_s,
             compact=websockets if compact and self._encoding is Encoding.JSON else (),
         )
-        link = Link(self.now, lambda: self._machine.clock.rtt, self._check_input, self._send_once)
+        link = Link(self._world_time, lambda: self._machine.clock.rtt, self._check_input, self._send_once)
         self._worlds = Worlds(self._session, link, self._add_task)
         self._on_state = on_state
         self._answers: dict[int, asyncio.Future[Answered]] = {}
@@ -239,6 +239,9 @@ class Client(Shares[S]):
         Small corrections are applied gradually, so the clock does not run backwards. The client keeps it
         synchronized for as long as you read it.
         """
+        return self._world_time() + self._machine.clock.unix_offset
+
+    def _world_time(self) -> float:
         now = self._now()
         if effects := self._machine.poll_clock(now):
             self._perform(effects)

@@ -45,8 +45,8 @@ class FeatureLevel(IntEnum):
     INPUTS = 6
     """The input stream, compact updates made by workers, and snapshots of large transient fields."""
     CLUSTER_TIME = 7
-    """One clock for the movement in all partition groups, the preloading of plugin versions, plugins
-    above 32 MiB, claims on avatars, and paced, partial heartbeats."""
+    """The preloading of plugin versions, plugins above 32 MiB, claims on avatars, and paced, partial
+    heartbeats. The cluster's clock came with this level, but its readings are sent at any level."""
 
 
 KNOWN: Final = max(FeatureLevel)

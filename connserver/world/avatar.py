@@ -3,10 +3,10 @@
 A key press takes effect at the moment at which the player made it, so the last part of an avatar's route is
 only a guess. Two rules keep a client from exploiting that:
 
-1. The avatar's handlers run behind the present by the player's latency, `input_lag_s`. They see the avatar
+1. The avatar's handlers run behind the present by the player's latency, `cs_input_lag_s`. They see the avatar
    and its neighbors at a time for which the player's keys have arrived.
-2. Once a handler has changed anything, the route is final up to the handler's time, `route_final_at`. Because
-   of the first rule, that does not delay the keys of an honest player.
+2. Once a handler has changed anything, the route is final up to the handler's time, `cs_route_final_at`.
+   Because of the first rule, that does not delay the keys of an honest player.
 """
 
 from __future__ import annotations
@@ -76,8 +76,8 @@ class Avatar(Entity):
     user: Ref[Object]
     input_ack: int = transient(0)
     input_source: str = transient("")
-    input_lag_s: float = transient(0.0)
-    route_final_at: float = transient(0.0)
+    cs_input_lag_s: float = transient(0.0)
+    cs_route_final_at: float = transient(0.0)
     teleported_at: float = transient(0.0)
 
     def on_join(self, ctx: Context) -> None:
@@ -103,7 +103,7 @@ class Avatar(Entity):
         if ctx.render_time < self.teleported_at <= ctx.now + MAX_LAG_S:  # or the clock was set back
             return  # the player clicked on the place that the avatar has left
         handler = running.get()
-        handler.world_time, self.input_lag_s = handler.present, 0.0  # clients do not predict clicks
+        handler.world_time, self.cs_input_lag_s = handler.present, 0.0  # clients do not predict clicks
         tiles = self.tiles
         if 0 <= x < tiles.width and 0 <= y < tiles.height:
             goal = (x, y) if tiles.is_free(x, y) else tiles.nearest_free(x, y, CLICK_RANGE)
@@ -114,7 +114,7 @@ class Avatar(Entity):
     def steer(self, ctx: Context, dx: Direction, dy: Direction) -> None:
         """Walk in the direction of the keys that the player holds, sliding along walls; (0, 0) stops."""
         present, age_s = running.get().present, ctx.now - ctx.render_time
-        self.input_lag_s = min(max(LAG_MARGIN * age_s, LAG_DECAY * self.input_lag_s), MAX_LAG_S)
+        self.cs_input_lag_s = min(max(LAG_MARGIN * age_s, LAG_DECAY * self.cs_input_lag_s), MAX_LAG_S)
         time = max(present - min(age_s, MAX_STEER_DELAY_S), self._final_time(present))
         (start, (x, y)), speed = self._departure(round(time, 3)), self._checked_speed(None)
         self.route = pack_route(start, speed, self.tiles.slide(x, y, dx, dy, speed * STEER_S))
@@ -125,10 +125,10 @@ class Avatar(Entity):
         self.teleported_at = running.get().now
 
     def _own_time(self, present: float) -> float:
-        return max(present - self.input_lag_s, self._final_time(present))
+        return max(present - self.cs_input_lag_s, self._final_time(present))
 
     def _final_time(self, present: float) -> float:
-        return min(max(read_route(self.route).start, self.route_final_at), present)
+        return min(max(read_route(self.route).start, self.cs_route_final_at), present)
 
     def _departure(self, time: float) -> tuple[float, Point]:
         # The point is rounded as clients predict it, which can move it ahead. The route then starts as much

@@ -74,7 +74,7 @@ class Entity(Object):
     place: str = transient("")
     route: bytes = transient(b"")
     area_ids: str = transient("")
-    areas_due_at: float = transient(0.0)  # the next crossing on its route that has not been handled, or 0
+    cs_areas_due_at: float = transient(0.0)  # the next crossing on its route that has not been handled, or 0
 
     speed: float = own(4.0, fast=True)
     cs_class_speed: float | None = transient(None)
@@ -347,7 +347,7 @@ resolve_markers(Entity)
 SERVER_FIELDS: Final = frozenset(
     {"entity_id", "zone", "epoch", "spawn_point", "spawn_x", "spawn_y", "place", "route", "area_ids"}
     | {CLASS_SPEED, "user", "input_ack", "input_source", "teleported_at"}
-    | {"areas_due_at", "input_lag_s", "route_final_at"}
+    | {"cs_areas_due_at", "cs_input_lag_s", "cs_route_final_at"}
 )
 """The fields of `Entity` and `Avatar` that only the server sets."""
 

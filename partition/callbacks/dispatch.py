@@ -510,7 +510,7 @@ class Dispatcher:
         try:
             targets = () if me is None else (self._target(method, transaction, me, named, values),)
             avatar = targets[0] if targets and isinstance(targets[0], Avatar) else None
-            if avatar is not None and avatar.input_lag_s:
+            if avatar is not None and avatar.cs_input_lag_s:
                 context.world_time = avatar._own_time(context.present)
             self._context = context
             if batch is None:
@@ -530,7 +530,7 @@ class Dispatcher:
             if avatar is not None and (
                 images or context.effects or (me in self.store.changed_entities and method.name != STEER)
             ):
-                self.store.set_transient(avatar._oid, "route_final_at", context.world_time)
+                self.store.set_transient(avatar._oid, "cs_route_final_at", context.world_time)
             outcome = Outcome(
                 result=result,
                 error=error,

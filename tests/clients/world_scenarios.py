@@ -62,7 +62,11 @@ def steer(number: int, dx: int, time: float = NOW) -> list[object]:
 def log_in(rtt: float = 0) -> list[Step]:
     return [
         {"at": 90, "connect": True},
-        {"at": 90 + rtt, "reply": "hello", "fields": {"time_ms": (90 + rtt / 2 + OFFSET) * 1000}},
+        {
+            "at": 90 + rtt,
+            "reply": "hello",
+            "fields": {"time_ms": (90 + rtt / 2 + OFFSET) * 1000, "unix_offset": -60},
+        },
         {"reply": "login", "fields": SESSION},
     ]
 

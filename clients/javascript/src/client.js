@@ -68,7 +68,7 @@ export class Client extends Shares {
     warnRejected: rejection => this.#warnRejected(rejection),
     isReady: () => this.#isReady,
     isDev: () => !!this.#hello.dev,
-    now: () => this.now(),
+    now: () => this.#worldTime(),
     rtt: () => this.#clock.rtt,
   };
   #worlds = new Map();  // name → { world, joining }. One that has ended stays, to absorb its late frames.
@@ -147,7 +147,9 @@ export class Client extends Shares {
   }
 
   /** The server's clock, in Unix seconds. */
-  now() {
+  now() { return this.#worldTime() + this.#clock.unixOffset; }
+
+  #worldTime() {
     this.#pollClock();
     return this.#clock.read(localTime());
   }
@@ -162,7 +164,8 @@ export class Client extends Shares {
   #pollClock() {
     const sentAt = localTime();
     if (this.#isReady && this.#clock.poll(sentAt))
-      this.#request({ msg: "time" }, reply => reply?.time && this.#clock.sample(sentAt, reply.time, localTime()));
+      this.#request({ msg: "time" }, reply =>
+        reply?.time && this.#clock.sample(sentAt, reply.time, localTime(), reply.unix_offset));
   }
 
   /** Joins a room by name, or by kind through matchmaking. Its last `history` messages are replayed first. */
@@ -256,7 +259,8 @@ export class Client extends Shares {
     const [url] = this.#urls, socket = new this.#options.WebSocket(url, "connserver.v1.json");
     const ifCurrent = callback => event => { if (socket === this.#socket) callback(event); };
     this.#socket = socket;
-    this.#decoder = new CompactDecoder(name => this.rooms.get(name)?.time || this.#clock.read(localTime()));
+    this.#decoder = new CompactDecoder(name =>
+      this.rooms.get(name)?.time || this.#clock.read(localTime()) + this.#clock.unixOffset);
     socket.binaryType = "arraybuffer";
     this.#scheduleSilenceCheck();
     socket.onopen = ifCurrent(async () => {
@@ -687,7 +691,7 @@ export class Client extends Shares {
     Object.assign(this.#hello, reply);
     if (this.#helloAt === undefined) return;  // it answers a later hello, which only lists the open calls
     this.#wakeBytes = reply.wake_bytes ?? 0;
-    if (reply.time_ms) this.#clock.sample(this.#helloAt, reply.time_ms / 1000, localTime());
+    if (reply.time_ms) this.#clock.sample(this.#helloAt, reply.time_ms / 1000, localTime(), reply.unix_offset);
     this.#helloAt = undefined;
   }
 

@@ -2,15 +2,17 @@
 import {
   CLOCK_FIRST_POLL_S, CLOCK_POLL_S, CLOCK_RECHECK_S, CLOCK_RTT_SAMPLES, CLOCK_SAMPLES, CLOCK_SLEW, CLOCK_STEP_S,
 } from "./constants.js";
-import { abs, clamp, min } from "./values.js";
+import { abs, clamp, max, min } from "./values.js";
 
 export class Clock {
   #samples = []; #offset; #target; #advancedAt; #polledAt = -Infinity; #pollInterval = CLOCK_FIRST_POLL_S;
   #wallOffset;  // the device's wall clock minus the local time, at the last request
   rtt = 0;
+  unixOffset = 0;  // Unix time minus this clock, which shows world time
 
   /** Adds a sample: a request sent at the local time `sentAt` was answered with `serverTime` at `now`. */
-  sample(sentAt, serverTime, now) {
+  sample(sentAt, serverTime, now, unixOffset = 0) {
+    this.unixOffset = unixOffset;
     const rtt = now - sentAt, offset = serverTime + rtt / 2 - now;
     this.read(now);
     // The round trip cannot explain such a difference: one of the clocks was set, or the device slept.
@@ -26,7 +28,8 @@ export class Clock {
 
   /** Takes note of an update's timestamp. One from the future suggests that the server's clock has stepped. */
   observe(serverTime, now) {
-    if (serverTime - now - this.#target > CLOCK_STEP_S) this.#pollInterval = min(this.#pollInterval, CLOCK_RECHECK_S);
+    if (serverTime - now - this.#target > CLOCK_STEP_S + max(0, this.unixOffset))
+      this.#pollInterval = min(this.#pollInterval, CLOCK_RECHECK_S);
   }
 
   /** The server's time. Before the first sample, the device's own. */

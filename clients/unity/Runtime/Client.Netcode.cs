@@ -19,7 +19,9 @@ namespace ConnServer
         }
 
         /// <summary>The server's clock, in Unix seconds. Small corrections never make it go back.</summary>
-        public double Now()
+        public double Now() => WorldTime() + serverClock.UnixOffset;
+
+        internal double WorldTime()
         {
             PollClock();
             return serverClock.Read(Clock());
@@ -45,11 +47,12 @@ namespace ConnServer
         void RequestTime(double sentAt) => connection.Request(new Map { ["msg"] = "time" }, reply =>
         {
             if (reply.Get("time") is double time)
-                serverClock.Sample(sentAt, time, Clock());
+                serverClock.Sample(sentAt, time, Clock(), reply.GetNumber("unix_offset"));
         });
 
         /// <summary>A recent server time, for expanding the short timestamps of a room's compact updates.</summary>
         double LastTimeOf(string name) =>
-            session.ByName.TryGetValue(name, out var room) && room.Time > 0 ? room.Time : serverClock.Read(Clock());
+            session.ByName.TryGetValue(name, out var room) && room.Time > 0
+                ? room.Time : serverClock.Read(Clock()) + serverClock.UnixOffset;
     }
 }

@@ -79,7 +79,7 @@ namespace ConnServer
             IsDev = reply.GetFlag("dev");
             connection.EnablePadding(reply.GetInteger("wake_bytes"));
             if (reply.Get("time_ms") is double timeMs)
-                serverClock.Sample(helloAt, timeMs / 1000, Clock());
+                serverClock.Sample(helloAt, timeMs / 1000, Clock(), reply.GetNumber("unix_offset"));
             helloAt = double.NaN;
         }
 

@@ -11,6 +11,8 @@ namespace ConnServer
     internal sealed class ServerClock
     {
         public double Rtt { get; private set; }
+        /// <summary>Unix time minus this clock, which shows world time.</summary>
+        public double UnixOffset { get; private set; }
 
         /// <summary>The round-trip times and clock offsets of the latest samples, oldest first.</summary>
         readonly List<double> rtts = new List<double>(), offsets = new List<double>();
@@ -25,8 +27,9 @@ namespace ConnServer
         public static double DeviceTime() => DateTimeOffset.UtcNow.ToUnixTimeMilliseconds() / 1000.0;
 
         /// <summary>Adds a sample. <paramref name="sentAt"/> and <paramref name="now"/> are local times.</summary>
-        public void Sample(double sentAt, double serverTime, double now)
+        public void Sample(double sentAt, double serverTime, double now, double unixOffset = 0)
         {
+            UnixOffset = unixOffset;
             double rtt = now - sentAt, measured = serverTime + rtt / 2 - now;
             Read(now);
             // The round trip cannot explain such a difference: one of the clocks was set, or the device slept.
@@ -51,7 +54,7 @@ namespace ConnServer
         /// </summary>
         public void Observe(double serverTime, double now)
         {
-            if (serverTime - now - target > ClockStepS)
+            if (serverTime - now - target > ClockStepS + Math.Max(0, UnixOffset))
                 pollInterval = Math.Min(pollInterval, ClockRecheckS);
         }
 

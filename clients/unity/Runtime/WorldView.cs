@@ -157,7 +157,7 @@ namespace ConnServer
             double goal = oneWay + Math.Min(oneWay, MaxSteerDelayS) + DelayTicks / description.GetNumber("hz");
             delay = double.IsNaN(delay) ? goal : Timeline.Ease(delay, goal, now - easedAt);
             easedAt = now;
-            Time = client.Now();
+            Time = client.WorldTime();
         }
 
         /// <summary>Sends the inputs that are due, and predicts the avatar.</summary>

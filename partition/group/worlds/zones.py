@@ -123,8 +123,8 @@ class ZoneRegistry:
         now, route = self._turn.world_time, read_route(entity.route)
         if route.start > now + STEP_S:
             self._store.set_transient(entity._oid, "route", route.restarted(now))
-        if entity.__dict__.get("route_final_at", 0.0) > now:
-            self._store.set_transient(entity._oid, "route_final_at", now)
+        if entity.__dict__.get("cs_route_final_at", 0.0) > now:
+            self._store.set_transient(entity._oid, "cs_route_final_at", now)
 
     def plan_crossings(self, entity: Entity, zone: Zone, entry: Entry) -> None:
         """Update the crossings of an entity with area handlers, if it has a new route."""
@@ -133,7 +133,7 @@ class ZoneRegistry:
             return
         since, passed = route.start, []
         if former is None:  # it has walked on during a handover or a failover
-            since = max(since, min(entity.areas_due_at or now, now))
+            since = max(since, min(entity.cs_areas_due_at or now, now))
         elif dist(former.position(since), route.origin) <= ROUNDING_TILES:
             passed = [crossing for crossing in entry.crossings if crossing.begin < since]
         current = passed[-1].area_ids if passed else entity.area_ids
@@ -147,7 +147,7 @@ class ZoneRegistry:
     def set_crossings(self, zone: Zone, entry: Entry, crossings: tuple[Crossing, ...]) -> None:
         """Set the crossings that have not been handled. The time of the first is stored with the entity."""
         entry.crossings = crossings
-        self._store.set_transient(entry.body, "areas_due_at", crossings[0].begin if crossings else 0.0)
+        self._store.set_transient(entry.body, "cs_areas_due_at", crossings[0].begin if crossings else 0.0)
         if crossings:
             zone.crossing[entry.id] = entry
             self.wake(zone)

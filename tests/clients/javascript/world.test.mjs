@@ -174,7 +174,7 @@ inWorld("a rejoin presents its claim, and accepts that it was replaced", async (
 }, undefined, { clientOptions: { loginAgain: true } });
 
 inWorld("a frame from the future makes the clock follow a step", peer => {
-  const answer = step => peer.replyTo("time", { time: OFFSET + time.now + step });
+  const answer = step => peer.replyTo("time", { time: OFFSET + time.now + step, unix_offset: -60 });
   for (answer(0); time.now < 300; answer(0)) {
     time.now += 10;
     peer.client.now();
@@ -182,7 +182,7 @@ inWorld("a frame from the future makes the clock follow a step", peer => {
   time.now += 1;
   peer.receive(frame({}, { t: OFFSET + time.now + 300 }));
   answer(300);
-  near(peer.client.now(), OFFSET + time.now + 300);
+  near(peer.client.now(), OFFSET + time.now + 300 - 60);
 });
 
 inWorld("setting the device's clock does not end a call's patience", async peer => {

@@ -164,7 +164,7 @@ func smooth(field: String, angles := {}, fields: Variant = null, snap: Variant =
 ## backwards. The client keeps it synchronized for as long as you read it.
 func now() -> float:
 	_link.poll_clock()
-	return _link.clock.read(ConnServerShared.clock.call())
+	return _link.clock.read(ConnServerShared.clock.call()) + _link.clock.unix_offset
 
 
 ## See [method ConnServerShared.on].

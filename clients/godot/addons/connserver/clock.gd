@@ -4,6 +4,8 @@ extends RefCounted
 const Constants := preload("constants.gd")
 
 var rtt := 0.0
+## Unix time minus this clock, which shows world time.
+var unix_offset := 0.0
 
 var _samples: Array[Array] = []  # [round trip, offset]
 var _offset := INF
@@ -34,7 +36,7 @@ func sample(sent_at: float, server_time: float, now: float) -> void:
 
 ## Takes note of an update's timestamp. One from the future suggests that the server's clock has stepped.
 func observe(server_time: float, now: float) -> void:
-	if server_time - now - _target > Constants.CLOCK_STEP_S:
+	if server_time - now - _target > Constants.CLOCK_STEP_S + maxf(0.0, unix_offset):
 		_poll_interval = minf(_poll_interval, Constants.CLOCK_RECHECK_S)
 
 

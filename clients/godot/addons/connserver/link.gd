@@ -352,7 +352,7 @@ func _reply(reply: Dictionary) -> void:
 	elif reply.msg == "hello":
 		if not is_nan(_hello_at):
 			is_dev = reply.get("dev", false)
-			_sample_clock(_hello_at, reply.get("time_ms", 0.0) / 1000)
+			_sample_clock(_hello_at, reply.get("time_ms", 0.0) / 1000, reply)
 			_hello_at = NAN
 		_connection.wake_bytes = int(reply.get("wake_bytes", _connection.wake_bytes))
 		silence.keepalive_ms = int(reply.get("keepalive_ms", silence.keepalive_ms))
@@ -366,9 +366,10 @@ func _reply(reply: Dictionary) -> void:
 
 
 func _time_reply(reply: Dictionary, sent_at: float) -> void:
-	_sample_clock(sent_at, reply.get("time", 0.0))
+	_sample_clock(sent_at, reply.get("time", 0.0), reply)
 
 
-func _sample_clock(sent_at: float, server_time: float) -> void:
+func _sample_clock(sent_at: float, server_time: float, reply: Dictionary) -> void:
 	if server_time:
+		clock.unix_offset = reply.get("unix_offset", 0.0)
 		clock.sample(sent_at, server_time, ConnServerShared.clock.call())

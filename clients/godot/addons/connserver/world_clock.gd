@@ -22,5 +22,5 @@ func advance(client: ConnServerClient) -> void:
 	var goal := one_way + minf(one_way, Constants.MAX_STEER_DELAY_S) + Constants.DELAY_TICKS / hz
 	_delay = goal if is_nan(_delay) else Timeline.ease_toward(_delay, goal, now - _eased_at)
 	_eased_at = now
-	time = client.now()
+	time = client._link.clock.read(now)
 	render_time = time - _delay

@@ -25,7 +25,7 @@ static class Program
 
     static FakeGateway InRoom()
     {
-        var gateway = new FakeGateway(new Map { ["time_ms"] = 5000000 });
+        var gateway = new FakeGateway(new Map { ["time_ms"] = 5060000, ["unix_offset"] = -60 });
         gateway.DeliverState(Ship(0));
         return gateway;
     }

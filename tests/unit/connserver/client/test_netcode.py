@@ -64,10 +64,11 @@ def greeted(**hello: Any) -> Story:
 
 
 def test_only_the_first_hello_of_a_connection_samples_the_clock() -> None:
-    story = greeted(time_ms=5_000_000)
+    story = greeted(time_ms=5_000_000, unix_offset=-60)
     story.now += 60
     story.hear({"msg": "hello", "status": 0, "time_ms": 9_000_000})
     assert story.machine.clock.read(story.now) == pytest.approx(5060.05)
+    assert story.machine.clock.unix_offset == -60
     assert story.machine.clock.rtt == pytest.approx(0.1)
 
 

@@ -47,7 +47,14 @@ class Gateway:
 
     def answer(self, message):
         msg, is_join = message["msg"], message["msg"] == "room.join"
-        reply = {"msg": msg, "status": 0, "id": message.get("id"), "resume": "token", "time_ms": 1}
+        reply = {
+            "msg": msg,
+            "status": 0,
+            "id": message.get("id"),
+            "resume": "token",
+            "time_ms": 1,
+            "unix_offset": -60,
+        }
         if msg == "session.resume" and self.is_expired:
             reply |= {"status": 1, "error": "session_expired"}
         if is_join and message.get("claim", self.claim) < self.claim:
