@@ -18,6 +18,7 @@ import zmq
 from msgspec.structs import replace
 
 from connserver.admin.operator_log import OperatorLog
+from connserver.admin.polling import Clock, attempts
 from connserver.admin.roles import OPERATOR, Operator, login_name
 from connserver.cluster.admin_api.base import Page, Request
 from connserver.cluster.admin_api.status import ListRoutes, describe_operation
@@ -57,7 +58,7 @@ class Admin:
     """One operator's connection to the running cluster. Not thread-safe.
 
     `operator` defaults to the account that runs this process. The constructor raises ClusterError if the
-    cluster does not run on this host; with `lazy`, the first request does.
+    cluster does not run on this host; with `lazy`, the first request does. Operations wait on `clock`.
     """
 
     def __init__(
@@ -67,7 +68,9 @@ class Admin:
         operator: Operator | None = None,
         *,
         lazy: bool = False,
+        clock: Clock = time,
     ) -> None:
+        self.clock = clock
         self.config = config
         self.locations = locations
         self.operator = operator or Operator(login_name(), OPERATOR)
@@ -123,12 +126,12 @@ class Admin:
 
     def retrying(self) -> Admin:
         """Open a second connection for the same operator, as a `RetryingAdmin`."""
-        return RetryingAdmin(self.config, self.locations, self.operator)
+        return RetryingAdmin(self.config, self.locations, self.operator, clock=self.clock)
 
     def on_node(self, node: str) -> Admin:
         """Open a second connection for the same operator, to the gossip process of one local node."""
         config = dataclasses.replace(self.config, local=dataclasses.replace(self.config.local, node=node))
-        return Admin(config, self.locations, self.operator)
+        return Admin(config, self.locations, self.operator, clock=self.clock)
 
     def audit(self, operation: str, arguments: Mapping[str, object], error: str) -> None:
         """Add an entry to the audit log, unless the cluster has no state on this host."""
@@ -152,16 +155,14 @@ class RetryingAdmin(Admin):
 
     def send(self, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
         """Raise the last error if no attempt succeeds."""
-        deadline = time.monotonic() + FAILOVER_TIMEOUT_S
-        while True:
+        for _ in attempts(self.clock, FAILOVER_TIMEOUT_S, RETRY_INTERVAL_S):
             try:
                 return super().send(command, arguments, timeout_s)
             except NotFound:
                 raise  # the primary has answered, so waiting for a failover does not help
-            except ClusterError:
-                if time.monotonic() > deadline:
-                    raise
-            time.sleep(RETRY_INTERVAL_S)
+            except ClusterError as error:
+                last_error = error
+        raise last_error
 
 
 def _check_encodable(arguments: Mapping[str, object]) -> None:

@@ -5,19 +5,18 @@ The imports of `partition` are deferred, because most objects are found at their
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
+from connserver.admin.polling import attempts
 from connserver.cluster.admin_api.objects import GetObject, StoredObject
 from connserver.errors import TRY_AGAIN, NotFound, Retryable
 from connserver.protocol.ids import format_oid
 
 HANDOVER_TIMEOUT_S: Final = 2.0
-POLL_INTERVAL_S: Final = 0.02
 
 
 class RemoteEntity(StoredObject, kw_only=True):
@@ -28,9 +27,8 @@ class RemoteEntity(StoredObject, kw_only=True):
 
 def read_object(admin: Admin, oid: int) -> StoredObject:
     """Read an object, or an entity wherever it is. Raises NotFound."""
-    deadline = time.monotonic() + HANDOVER_TIMEOUT_S
     request = GetObject(oid=format_oid(oid))
-    while time.monotonic() < deadline:
+    for _ in attempts(admin.clock, HANDOVER_TIMEOUT_S):
         with suppress(NotFound):
             return admin.call(request)
         if (body := _locate(admin, oid)) is None:
@@ -38,7 +36,6 @@ def read_object(admin: Admin, oid: int) -> StoredObject:
         with suppress(NotFound):  # during a handover, no partition has the body
             stored = admin.call(GetObject(oid=body))
             return RemoteEntity(**{**asdict(stored), "oid": request.oid}, body=body)
-        time.sleep(POLL_INTERVAL_S)
     raise Retryable(f"the entity {request.oid} is moving between two zones; {TRY_AGAIN}")
 
 

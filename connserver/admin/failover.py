@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from msgspec import field
 
 from connserver.admin.client import Admin
-from connserver.admin.following import follow
+from connserver.admin.following import follow_operations
 from connserver.admin.operations import Effect, Group, Name, Progress, operation
 from connserver.admin.pauses import probe
 from connserver.admin.polling import until
@@ -110,11 +109,11 @@ def hand_off(admin: Admin, group: int, to: str | None) -> Handoff:
     """Move a group's primary, and wait until another node serves the group, which need not be `to`."""
     before = route_of(admin, group)
     _require_served(before)
-    started_at = time.monotonic()
+    started_at = admin.clock.monotonic()
     admin.call(HandOff(group=group, to=to))
     after = _wait_for_new_primary(admin, group, before.node)
     probe(admin, group)  # the route is ready before the new primary has loaded its sessions and rooms
-    took_ms = round((time.monotonic() - started_at) * 1000)
+    took_ms = round((admin.clock.monotonic() - started_at) * 1000)
     return Handoff(group=group, from_node=before.node, to_node=after.node, view=after.view, took_ms=took_ms)
 
 
@@ -128,7 +127,7 @@ def _wait_for_new_primary(admin: Admin, group: int, old_primary: str) -> Route:
         route = route_of(admin, group)
         return route if route.node != old_primary and route.state == "ready" else None
 
-    if route := until(new_route, HANDOFF_TIMEOUT_S):
+    if route := until(admin.clock, new_route, HANDOFF_TIMEOUT_S):
         return route
     route = route_of(admin, group)
     is_unmoved = route.node == old_primary
@@ -145,7 +144,7 @@ def _spread_groups(admin: Admin, progress: Progress) -> list[ReplicaMove]:
     if before.level < FeatureLevel.RECONFIGURATION:  # replicas cannot move until the upgrade is finished
         return []
     admin.call(SpreadGroups())
-    after = follow(admin, lambda each: each.kind == "move", progress.say)
+    after = follow_operations(admin, lambda each: each.kind == "move", progress.say)
     return [
         ReplicaMove(group=new.id, from_nodes=old.replicas, to_nodes=new.replicas)
         for old, new in zip(before.groups, after.groups, strict=True)

@@ -5,12 +5,13 @@ Invariant: following changes nothing, so a command can end at any moment once it
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from math import inf
 from typing import Final, TypeVar
 
 from connserver.admin.client import Admin, is_starting_or_running
+from connserver.admin.polling import Waiting, attempts, follow
 from connserver.cluster.admin_api.base import Request
 from connserver.cluster.admin_api.status import GetStatus, OperationStatus, Status, describe_operation
 from connserver.cluster.feature_levels import FeatureLevel
@@ -42,15 +43,15 @@ def continuing(say: Callable[[str], None]) -> Iterator[None]:
 
 def call_across_restart(admin: Admin, request: Request[ResultT]) -> ResultT:
     """Send a request that changes nothing. If this host's node is restarting, wait for it."""
-    deadline = time.monotonic() + RESTART_TIMEOUT_S
-    while True:
+    for _ in attempts(admin.clock, RESTART_TIMEOUT_S, POLL_INTERVAL_S):
         try:
             return admin.call(request, timeout_s=REPLY_TIMEOUT_S)
-        except ClusterError:
-            if time.monotonic() >= deadline or not is_starting_or_running(admin.locations):
-                raise
+        except ClusterError as error:
+            last_error = error
+        if not is_starting_or_running(admin.locations):
+            break
         admin.disconnect()
-        time.sleep(POLL_INTERVAL_S)
+    raise last_error
 
 
 def refuse_previous_release(status: Status) -> None:
@@ -63,7 +64,7 @@ def refuse_previous_release(status: Status) -> None:
         )
 
 
-def follow(
+def follow_operations(
     admin: Admin,
     select: Callable[[OperationStatus], bool],
     say: Callable[[str], None],
@@ -75,8 +76,11 @@ def follow(
 
     `is_done` is called with every status. Raises ClusterError if a problem lasts for BLOCKED_TIMEOUT_S.
     """
-    reported, blocker, since = list[str](), "", time.monotonic()
-    with continuing(say):
+    status: Status
+
+    def observe() -> Iterator[Waiting]:
+        nonlocal status
+        reported: list[str] = []
         while True:
             try:
                 status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
@@ -86,7 +90,7 @@ def follow(
             else:
                 operations = [each for each in status.operations if select(each)]
                 if is_done(status) and not operations:
-                    return status
+                    return
                 lines = [describe_operation(each) for each in operations]
                 for line in lines:
                     if line not in reported:
@@ -94,8 +98,9 @@ def follow(
                 reported = lines or reported
                 problem = next((describe_operation(each) for each in operations if each.problem), "")
                 problem = problem if operations else "the cluster does not list the operation"
-            if problem != blocker:
-                blocker, since = problem, time.monotonic()
-            if problem and time.monotonic() - since >= BLOCKED_TIMEOUT_S:
-                raise ClusterError(f"{problem}. {CONTINUES}")
-            time.sleep(POLL_INTERVAL_S if every_s is None else every_s)
+            yield Waiting(problem, BLOCKED_TIMEOUT_S if problem else inf)
+
+    with continuing(say):
+        if blocked := follow(admin.clock, observe(), POLL_INTERVAL_S if every_s is None else every_s):
+            raise ClusterError(f"{blocked.reason}. {CONTINUES}")
+    return status

@@ -55,7 +55,7 @@ def add_gateway(admin: Admin, listen: Endpoint, node: str | None = None) -> Gate
         process = _process_of(admin, gateway)
         return process if process and process.state != "starting" else None
 
-    process = until(started_process, START_TIMEOUT_S)
+    process = until(admin.clock, started_process, START_TIMEOUT_S)
     if process is None or process.state != "ready":
         write_added(directory, [other for other in read_added(directory) if other != gateway])
         reason = (process.reason or process.state) if process else "starting"
@@ -79,7 +79,7 @@ def remove_gateway(admin: Admin, gateway: str) -> Gateway:
             "removed there, and one that has joined from another machine by stopping it"
         )
     write_added(directory, [other for other in added if other != removed])
-    if not until(lambda: _process_of(admin, removed) is None, STOP_TIMEOUT_S):
+    if not until(admin.clock, lambda: _process_of(admin, removed) is None, STOP_TIMEOUT_S):
         raise ClusterError(f"{removed.name} still runs; see `cs-cluster status`")
     return Gateway(name=removed.name, node=removed.node, endpoint=removed.listen)
 

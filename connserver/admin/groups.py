@@ -7,18 +7,17 @@ splits of the same group request the same partition boundaries, and so result in
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from connserver.admin.client import Admin
-from connserver.admin.following import follow, refuse_previous_release
+from connserver.admin.following import follow_operations, refuse_previous_release
 from connserver.admin.group_ports import next_ports
 from connserver.admin.operations import Effect, Group, Progress, operation
 from connserver.admin.pauses import SplitPause
-from connserver.admin.polling import POLL_INTERVAL_S
+from connserver.admin.polling import POLL_INTERVAL_S, retry
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import live_nodes
 from connserver.cluster.admin_api.base import AdminRecord, Request
@@ -75,7 +74,7 @@ def split_group(
         # A primary of release 4ef248e does not say that it has split, so `poll` may not have asked both.
         return pause.poll() and len(status.groups) > new and status.groups[new].state == "ready"
 
-    follow(
+    follow_operations(
         admin,
         lambda each: (each.kind, each.subject) == ("split", f"group {group}"),
         progress.say,
@@ -121,12 +120,4 @@ def groups_after_split(groups: Groups, group: int) -> Groups:
 
 def _retry(admin: Admin, request: Request[object], timeout_s: float) -> None:
     """Send an idempotent request, and repeat it while the cluster is busy or a worker fails."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        try:
-            admin.call(request)
-            return
-        except (Retryable, OutcomeUnknown):
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(RETRY_INTERVAL_S)
+    retry(admin.clock, lambda: admin.call(request), (Retryable, OutcomeUnknown), timeout_s, RETRY_INTERVAL_S)

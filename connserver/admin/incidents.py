@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from msgspec import field
 
 from connserver.admin.client import Admin, listens
 from connserver.admin.operations import Effect, Limit, Name, operation
+from connserver.admin.polling import attempts
 from connserver.admin.roles import VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.incidents import ReadIncidents
@@ -17,7 +17,6 @@ from connserver.errors import ClusterError
 from connserver.runtime.log_files import LogFields, read_incidents
 
 SEARCH_TIMEOUT_S: Final = 3.0
-POLL_INTERVAL_S: Final = 0.02
 
 
 class Incident(AdminRecord):
@@ -94,9 +93,7 @@ def _ask_other_machines(admin: Admin, incident: str, limit: int) -> tuple[list[L
 
 
 def _ask(admin: Admin, request: ReadIncidents) -> list[LogFields]:
-    deadline = time.monotonic() + SEARCH_TIMEOUT_S
-    while (lines := admin.call(request).lines) is None:
-        if time.monotonic() > deadline:
-            raise ClusterError(f"searching its logs takes more than {SEARCH_TIMEOUT_S:g} s")
-        time.sleep(POLL_INTERVAL_S)
-    return lines
+    for _ in attempts(admin.clock, SEARCH_TIMEOUT_S):
+        if (lines := admin.call(request).lines) is not None:
+            return lines
+    raise ClusterError(f"searching its logs takes more than {SEARCH_TIMEOUT_S:g} s")

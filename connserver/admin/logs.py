@@ -10,6 +10,7 @@ from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Limit, Name, operation
+from connserver.admin.polling import attempts
 from connserver.admin.roles import VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ClusterError
@@ -39,8 +40,7 @@ def tail(folder: Path, processes: Collection[str], count: int, *, follow: bool) 
     files = _open_logs(folder, processes)
     existing = _read_merged(files.values())
     yield from existing[max(0, len(existing) - count) :]
-    while follow:
-        time.sleep(POLL_INTERVAL_S)
+    for _ in attempts(time, every_s=POLL_INTERVAL_S) if follow else ():
         files = _open_logs(folder, processes) | files  # processes may have started since
         yield from _read_merged(files.values())
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from contextlib import suppress
 
@@ -79,7 +78,7 @@ def list_objects(
 ) -> ObjectPage:
     """Return a page of the objects of a kind ("": of all plugins) that contain the text `search`."""
     rows: list[StoredObject] = []
-    deadline = time.monotonic() + PAGE_TIMEOUT_S
+    deadline = admin.clock.monotonic() + PAGE_TIMEOUT_S
     while True:
         page = admin.call(
             ListObjects(kind=kind, search=search, after=after, limit=limit - len(rows), group=group)
@@ -87,7 +86,7 @@ def list_objects(
         rows += page.rows
         after = page.next
         # A worker scans a limited number of objects per request, so a search may need several to fill a page.
-        if not after or not search or len(rows) >= limit or time.monotonic() > deadline:
+        if not after or not search or len(rows) >= limit or admin.clock.monotonic() > deadline:
             return ObjectPage(rows, after)
 
 

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final
 
 from connserver.admin.client import Admin
@@ -33,7 +32,7 @@ class SplitPause:
         self._admin = admin
         self._group = group
         self._new = new
-        self._served_at = time.monotonic()
+        self._served_at = admin.clock.monotonic()
         self.longest_s = 0.0
 
     def poll(self) -> bool:
@@ -41,6 +40,6 @@ class SplitPause:
         usage = probe(self._admin, self._group)
         if usage is None or (usage.groups > self._new and probe(self._admin, self._new) is None):
             return False
-        now = time.monotonic()
+        now = self._admin.clock.monotonic()
         self.longest_s, self._served_at = max(self.longest_s, now - self._served_at), now
         return True

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
 from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
 from connserver.admin.cluster_secret import generate_secret
 from connserver.admin.operations import Effect, Name, ignore, operation
-from connserver.admin.polling import POLL_INTERVAL_S
+from connserver.admin.polling import retry
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord, Request
 from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRow, Secrets, SetSecret
@@ -129,9 +128,4 @@ def _call_all_groups(
 
 
 def _call_through_failover(admin: Admin, request: Request[ResultT]) -> ResultT:
-    deadline = time.monotonic() + FAILOVER_TIMEOUT_S
-    while time.monotonic() < deadline:
-        with suppress(Retryable, OutcomeUnknown):
-            return admin.call(request)
-        time.sleep(POLL_INTERVAL_S)
-    return admin.call(request)
+    return retry(admin.clock, lambda: admin.call(request), (Retryable, OutcomeUnknown), FAILOVER_TIMEOUT_S)

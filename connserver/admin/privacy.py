@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -10,6 +9,7 @@ from connserver.admin.client import Admin
 from connserver.admin.entities import stored_id
 from connserver.admin.methods import call_method, parse_reply
 from connserver.admin.operations import Effect, Name, operation
+from connserver.admin.polling import attempts
 from connserver.admin.roles import OPERATOR
 from connserver.admin.users import identify_user, require_user
 from connserver.cluster.admin_api.base import AdminRecord, GameFields
@@ -123,8 +123,8 @@ def wait_for_erasure(
     admin: Admin, user: str, timeout_s: float, on_change: Callable[[Erasure], None]
 ) -> FinishedErasure | UnfinishedErasure:
     """Wait until the erasure of a login name is done, or for `timeout_s`. `on_change` gets each new state."""
-    deadline, previous = time.monotonic() + timeout_s, None
-    while True:
+    previous = None
+    for left_s in attempts(admin.clock, timeout_s, POLL_INTERVAL_S):
         try:
             erasure = find_erasure(admin, user)
         except ClusterError as error:  # the group is failing over, or this host's node is restarting
@@ -132,12 +132,11 @@ def wait_for_erasure(
             erasure = Erasure(user, previous.phase if previous else next(iter(ERASURE_PHASES)), str(error))
         if erasure is None:
             return FinishedErasure(user)
-        if time.monotonic() >= deadline:
-            return UnfinishedErasure(user, erasure.phase, erasure.problem)
-        if erasure != previous:
+        if erasure != previous and left_s > 0:
             on_change(erasure)
-            previous = erasure
-        time.sleep(POLL_INTERVAL_S)
+        previous = erasure
+    assert previous is not None
+    return UnfinishedErasure(user, previous.phase, previous.problem)
 
 
 def find_erasure(admin: Admin, user: str) -> Erasure | None:

@@ -30,7 +30,7 @@ def status_with_gateways(admin: Admin) -> Status:
         status = admin.call(GetStatus())
         return status if status.gateways else None
 
-    return until(poll, GATEWAY_REPORT_TIMEOUT_S) or admin.call(GetStatus())
+    return until(admin.clock, poll, GATEWAY_REPORT_TIMEOUT_S) or admin.call(GetStatus())
 
 
 def route_of(admin: Admin, group: int) -> Route:
@@ -80,5 +80,5 @@ def wait_until_listed(config: ClusterConfig, locations: Locations, started: Sequ
         for node in [process.node for process in ready if process.role == "gossip"]:
             only_node = replace(config, local=replace(config.local, node=node))
             with Admin(only_node, locations) as admin:
-                if not until(partial(are_listed, admin), LISTED_TIMEOUT_S):
+                if not until(admin.clock, partial(are_listed, admin), LISTED_TIMEOUT_S):
                     return  # a process has been replaced meanwhile, so no other node will list it either

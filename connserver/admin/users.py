@@ -8,7 +8,6 @@ first, and show the operator whom it means.
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -201,12 +200,12 @@ def list_users(admin: Admin, search: Text = "", after: Text = "", limit: Limit =
         exact_match = _find_login(admin, search) if len(search) <= USER_NAME_CHARS else None
         users += _with_names(admin, kinds, [exact_match] if exact_match else [])
         after = "names.0."
-    scans, deadline = name_scans(kinds, search), time.monotonic() + PAGE_TIMEOUT_S
+    scans, deadline = name_scans(kinds, search), admin.clock.monotonic() + PAGE_TIMEOUT_S
     while cursor := _parse_name_cursor(after):
         number = int(cursor[1])
         if number >= len(scans):
             after = FIRST_PAGE
-        elif len(users) >= limit or time.monotonic() > deadline:
+        elif len(users) >= limit or admin.clock.monotonic() > deadline:
             return Users(users, after)
         else:
             page = _search_names(admin, kinds, scans[number], search, cursor[2], limit - len(users))

@@ -7,7 +7,7 @@ themselves (`gossip.web_files`). They finish without the command, and a node tha
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -15,6 +15,7 @@ from typing import Final
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Progress, operation
 from connserver.admin.output_files import write_errors
+from connserver.admin.polling import Waiting, follow
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.topology import GetActiveSettings
@@ -106,6 +107,7 @@ class _Cluster:
         self._local = self.names if is_one_machine(first.nodes) else list(running)
         self._files = PublishedFiles(self.config)
         self._owner = admin.locations.owner
+        self._clock = admin.clock
 
     def publish(self, sources: Mapping[str, Path], progress: Progress) -> Publication:
         entries: list[FileEntry] = []
@@ -136,22 +138,25 @@ class _Cluster:
     def _distribute(self, offer: GetState, progress: Progress) -> dict[str, FilesState]:
         """Offer a version until each node has it, has failed, or makes no progress."""
         states: dict[str, FilesState] = {}
-        waiting, changed_at = self.names, time.monotonic()
-        while True:
-            latest = {name: self.state_of(name, offer) for name in waiting}
-            if any(states.get(name) != state for name, state in latest.items()):
-                changed_at = time.monotonic()
-            states |= latest
-            waiting = [
-                name for name in waiting if states[name].version < offer.offered and not states[name].problem
-            ]
-            progress.show("; ".join(f"{name}: {states[name].progress or 'starting'}" for name in waiting))
-            if not waiting or time.monotonic() - changed_at > STALL_TIMEOUT_S:
-                stalled = {
-                    name: FilesState(states[name].version, "", "its download has stalled") for name in waiting
-                }
-                return states | stalled
-            time.sleep(POLL_INTERVAL_S)
+        waiting = list(self.names)
+
+        def observe() -> Iterator[Waiting]:
+            while True:
+                states.update({name: self.state_of(name, offer) for name in waiting})
+                waiting[:] = [
+                    name
+                    for name in waiting
+                    if states[name].version < offer.offered and not states[name].problem
+                ]
+                progress.show("; ".join(f"{name}: {states[name].progress or 'starting'}" for name in waiting))
+                if not waiting:
+                    return
+                yield Waiting(stall_timeout_s=STALL_TIMEOUT_S, progress=dict(states))
+
+        follow(self._clock, observe(), POLL_INTERVAL_S)
+        return states | {
+            name: FilesState(states[name].version, "", "its download has stalled") for name in waiting
+        }
 
     def state_of(self, name: str, request: GetState) -> FilesState:
         if name in self._local:

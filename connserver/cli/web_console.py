@@ -70,7 +70,7 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
         previous = read_console_request(folder)
         listen = config.console.listen or (previous.listen if previous else f"{LOOPBACK}:{_free_port()}")
         wanted = want(folder, listen)
-        state = until(lambda: _settled_state(cluster, listen), START_TIMEOUT_S) or "starting"
+        state = until(cluster.clock, lambda: _settled_state(cluster, listen), START_TIMEOUT_S) or "starting"
     if state != "ready":
         raise ClusterError(
             f"the console is not ready: {state}. `cs-cluster logs --process console` shows more"

@@ -15,6 +15,19 @@ from connserver.config import ClusterConfig, LocalConfig, Locations
 from tests.support import shared
 
 
+class VirtualClock:
+    """A clock for `Admin.clock` on which sleeping takes no real time."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, seconds: float) -> None:
+        self.now += seconds
+
+
 class WireAdmin(Admin):
     """An `Admin` that also exchanges plain maps, so that a test sees exactly what a release sends."""
 

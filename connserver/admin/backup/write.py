@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
@@ -16,7 +15,7 @@ from connserver.admin.client import Admin
 from connserver.admin.host.database import database_of_stopped, is_running
 from connserver.admin.operations import Effect, Name, Progress, operation
 from connserver.admin.output_files import has_content, write_errors
-from connserver.admin.polling import until
+from connserver.admin.polling import attempts, until
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus
@@ -151,7 +150,7 @@ def wait_until_archived(admin: Admin, dsn: str) -> str:
 
     with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
         started_at = connection.execute("SELECT now()").fetchone()
-        time.sleep(STATUS_DELAY_S)
+        admin.clock.sleep(STATUS_DELAY_S)
         with suppress(ClusterError):
             commits = {group.id: group.commit for group in admin.call(GetStatus()).groups}
 
@@ -160,14 +159,13 @@ def wait_until_archived(admin: Admin, dsn: str) -> str:
                 groups = admin.call(GetStatus()).groups
                 return all(group.archived >= commits.get(group.id, 0) for group in groups)
 
-            until(is_archived, ARCHIVE_TIMEOUT_S)
+            until(admin.clock, is_archived, ARCHIVE_TIMEOUT_S)
 
-        deadline = time.monotonic() + ARCHIVE_TIMEOUT_S
-        while True:
+        for _ in attempts(admin.clock, ARCHIVE_TIMEOUT_S, POLL_INTERVAL_S):
             is_later, moment = connection.execute(READ_MOMENT, started_at).fetchone() or (True, "")
-            if is_later or time.monotonic() > deadline:
-                return moment or ""
-            time.sleep(POLL_INTERVAL_S)
+            if is_later:
+                break
+        return moment or ""
 
 
 def refuse_incomplete(config: ClusterConfig, locations: Locations, dsn: str) -> None:

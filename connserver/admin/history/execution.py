@@ -88,7 +88,7 @@ def _wait_for_result(admin: Admin, undo: UUID, first_oid: int) -> None:
         finished = (state for state in states if state.state in ("done", "refused"))
         return next((state for state in finished if state.action == undo.bytes), None)
 
-    result = until(find_finished, RESULT_TIMEOUT_S, POLL_INTERVAL_S)
+    result = until(admin.clock, find_finished, RESULT_TIMEOUT_S, POLL_INTERVAL_S)
     if result is None:
         raise ClusterError(
             f"the undo {undo} is not finished yet, and continues when all groups are served: see "

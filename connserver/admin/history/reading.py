@@ -6,7 +6,6 @@ the object's state *before* the change, so each state is computed from the next 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ from uuid import UUID
 from connserver.admin.backup.loading import READ_MOMENT
 from connserver.admin.client import Admin
 from connserver.admin.history.declarations import Declarations
+from connserver.admin.polling import Clock, attempts
 from connserver.cluster.admin_api.objects import GetLogPosition
 from connserver.cluster.messages import Image
 from connserver.config.active_settings import active_config
@@ -393,38 +393,30 @@ def open_history(admin: Admin, *, consistent: bool = False) -> Iterator[HistoryR
     positions = [admin.call(GetLogPosition(group=group)).op for group in admin.groups]
     declarations = Declarations.read(admin)
     with connect(dsn, "history", BOUNDS) as connection, storage_errors(dsn):
-        _wait_until_archived(connection, positions)
+        _wait_until_archived(admin.clock, connection, positions)
         if consistent:
-            _wait_for_common_moment(connection)
+            _wait_for_common_moment(admin.clock, connection)
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         yield HistoryReader(connection, storage.history_days, declarations, consistent=consistent)
 
 
-def _wait_until_archived(connection: BoundedConnection, positions: list[int]) -> None:
-    deadline = time.monotonic() + ARCHIVE_TIMEOUT_S
-    while True:
+def _wait_until_archived(clock: Clock, connection: BoundedConnection, positions: list[int]) -> None:
+    for _ in attempts(clock, ARCHIVE_TIMEOUT_S, POLL_INTERVAL_S):
         rows = connection.execute("SELECT group_id, archived_op FROM partition_groups").fetchall()
         missing = [group for group, op in rows if op < positions[group]]
         if not missing:
             return
-        if time.monotonic() > deadline:
-            raise ClusterError(
-                f"PostgreSQL lacks the last changes of groups {', '.join(map(str, missing))}; "
-                "`cs-cluster status` says why"
-            )
-        time.sleep(POLL_INTERVAL_S)
+    raise ClusterError(
+        f"PostgreSQL lacks the last changes of groups {', '.join(map(str, missing))}; "
+        "`cs-cluster status` says why"
+    )
 
 
-def _wait_for_common_moment(connection: BoundedConnection) -> None:
+def _wait_for_common_moment(clock: Clock, connection: BoundedConnection) -> None:
     """Wait until the archive has a consistent state of all groups that is later than this call."""
     start = connection.execute("SELECT now()").fetchone()
-    deadline = time.monotonic() + ARCHIVE_TIMEOUT_S
-    while True:
+    for _ in attempts(clock, ARCHIVE_TIMEOUT_S, POLL_INTERVAL_S):
         row = connection.execute(READ_MOMENT, start).fetchone()
         if row is not None and row[0]:
             return
-        if time.monotonic() > deadline:
-            raise ClusterError(
-                "PostgreSQL has no common moment of all groups yet; `cs-cluster status` says why"
-            )
-        time.sleep(POLL_INTERVAL_S)
+    raise ClusterError("PostgreSQL has no common moment of all groups yet; `cs-cluster status` says why")

@@ -94,7 +94,7 @@ def follow_running_move(admin: Admin, progress: Progress) -> bool:
     task = running_task(admin.locations.cluster_dir)
     if task is None or task.kind != KIND:
         return False
-    follow_task(admin.locations.cluster_dir, progress)
+    follow_task(admin.locations.cluster_dir, progress, admin.clock)
     return True
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from connserver.admin.client import Admin
 from connserver.admin.host.tasks import cancel_task
 from connserver.admin.operations import Effect, operation
+from connserver.admin.polling import Clock, until
 from connserver.admin.roles import OPERATOR
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ClusterError
@@ -46,9 +47,9 @@ def stop_host(admin: Admin) -> Shutdown:
     worker_logs = [LogFile(path, 0) for path in admin.locations.log_dir.glob("w-*.log")]
     is_upgrading = (task := running_task(folder)) is not None and task.kind == "upgrade"
     if is_upgrading:  # it would start the processes again
-        cancel_task(folder, SHUTDOWN_TIMEOUT_S)
+        cancel_task(folder, SHUTDOWN_TIMEOUT_S, admin.clock)
     if is_running := is_locked(lock):
-        stop_supervisor(holder(lock))
+        stop_supervisor(holder(lock), admin.clock)
     errors = _archive_errors(worker_logs)
     return Shutdown(
         cluster=admin.config.cluster.name,
@@ -68,14 +69,11 @@ def _archive_errors(worker_logs: Iterable[LogFile]) -> dict[int, str]:
     return errors
 
 
-def stop_supervisor(supervisor: psutil.Process) -> None:
+def stop_supervisor(supervisor: psutil.Process, clock: Clock = time) -> None:
     """Send SIGTERM to the supervisor and wait for its exit, which is shortly after it releases the lock."""
     os.kill(supervisor.pid, signal.SIGTERM)
-    deadline = time.monotonic() + SHUTDOWN_TIMEOUT_S
-    while time.monotonic() < deadline:
-        if _has_exited(supervisor):
-            return
-        time.sleep(POLL_INTERVAL_S)
+    if until(clock, lambda: _has_exited(supervisor), SHUTDOWN_TIMEOUT_S, POLL_INTERVAL_S):
+        return
     raise ClusterError(
         f"the supervisor (pid {supervisor.pid}) has not stopped within {SHUTDOWN_TIMEOUT_S:g} s; "
         f"`kill -9 {supervisor.pid}` kills it and all of its processes"

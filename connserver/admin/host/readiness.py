@@ -17,8 +17,6 @@ READY_TIMEOUT_S: Final = 300.0
 POLL_INTERVAL_S: Final = 0.2
 REPLY_TIMEOUT_S: Final = 2.0
 """Short, because the gossip process that is asked may be restarting."""
-REPORT_DELAY_S: Final = 3.0
-"""What a node is waiting for is reported once it has been unchanged for this long."""
 NO_ANSWER: Final = "no gossip process of this host answers"
 WAITING_ALERTS: Final = ("settings-differ", "settings-wait", "operation-blocked", "sql-stale")
 """Alerts about work that may itself be waiting for the restarted node."""

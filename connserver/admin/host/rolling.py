@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -15,7 +14,6 @@ from connserver.admin.host.readiness import (
     POLL_INTERVAL_S,
     READY_TIMEOUT_S,
     REPLY_TIMEOUT_S,
-    REPORT_DELAY_S,
     new_failure,
     why_needed,
     why_not_ready,
@@ -23,6 +21,7 @@ from connserver.admin.host.readiness import (
     why_not_restarted,
 )
 from connserver.admin.operations import ignore
+from connserver.admin.polling import Waiting, follow
 from connserver.admin.status import route_of
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Status
 from connserver.errors import ClusterError
@@ -62,7 +61,7 @@ class RollingRestart:
             status = self._status()
             return NO_ANSWER if status is None else why_not(status) or why_needed(status, node)
 
-        if problem := _wait(poll, PEERS_TIMEOUT_S, lambda text: self._say(f"{node} waits: {text}")):
+        if problem := self._wait(poll, PEERS_TIMEOUT_S, lambda text: self._say(f"{node} waits: {text}")):
             raise ClusterError(
                 f"{node} was not restarted, because its groups would stop: {problem}. See `cs-cluster "
                 "status`, and run this command again when that has changed"
@@ -71,7 +70,7 @@ class RollingRestart:
     def restart_node(self, node: str, restart: Callable[[], None], version: str) -> None:
         """Hand off a node's primaries, call `restart`, wait for the node, and move the primaries back."""
         self.wait_until_dispensable(node)
-        started_at = time.monotonic()
+        started_at = self._admin.clock.monotonic()
         # A group's alerts disappear at a handoff until its new primary reports them. They are not new then.
         alerts = self._admin.call(GetStatus()).alerts
         routes = self._admin.call(ListRoutes()).routes
@@ -91,7 +90,9 @@ class RollingRestart:
                     hand_off(self._admin, group, node)
             except ClusterError as error:
                 self._say(f"{node}: {error}. `cs-cluster balance` moves it back later")
-        self._say(f"{node}: runs with version {version}, after {time.monotonic() - started_at:.1f} s")
+        self._say(
+            f"{node}: runs with version {version}, after {self._admin.clock.monotonic() - started_at:.1f} s"
+        )
 
     def wait_until_recovered(self, before: Status, node: str) -> None:
         """Wait until a node has restarted, and the cluster is as healthy as it was `before`."""
@@ -106,8 +107,8 @@ class RollingRestart:
                 raise ClusterError(f"{node} is not complete again: {failure}")
             return why_not_recovered(before, status, node)
 
-        problem = _wait(lambda: why_not_restarted(before, self._status(), node), STOP_TIMEOUT_S)
-        if problem := problem or _wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
+        problem = self._wait(lambda: why_not_restarted(before, self._status(), node), STOP_TIMEOUT_S)
+        if problem := problem or self._wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
             raise ClusterError(f"{node} is not complete again: {problem}")
 
     def wait_until_ready(self, node: str) -> None:
@@ -117,29 +118,15 @@ class RollingRestart:
             status = self._status()
             return NO_ANSWER if status is None else why_not_ready(status, node)
 
-        if problem := _wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
+        if problem := self._wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
             raise ClusterError(f"{node} is not complete: {problem}")
 
     def _status(self) -> Status | None:
         self._checkpoint()
         return try_status(self._admin)
 
-
-def _wait(poll: Callable[[], str], timeout_s: float, report: Callable[[str], None] = ignore) -> str:
-    """Call `poll` until it returns "" or the timeout expires, and return its last result.
-
-    A problem that persists for REPORT_DELAY_S is reported once.
-    """
-    since = time.monotonic()
-    deadline, previous, is_reported = since + timeout_s, "", False
-    while problem := poll():
-        now = time.monotonic()
-        if problem != previous:
-            previous, since, is_reported = problem, now, False
-        elif now - since >= REPORT_DELAY_S and not is_reported:
-            report(problem)
-            is_reported = True
-        if now >= deadline:
-            break
-        time.sleep(POLL_INTERVAL_S)
-    return problem
+    def _wait(self, poll: Callable[[], str], timeout_s: float, report: Callable[[str], None] = ignore) -> str:
+        """Call `poll` until it returns "" or the timeout expires, and return its last result."""
+        problems = map(Waiting, iter(poll, ""))
+        last = follow(self._admin.clock, problems, POLL_INTERVAL_S, timeout_s=timeout_s, report=report)
+        return last.reason if last else ""

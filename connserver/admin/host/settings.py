@@ -5,8 +5,7 @@ The nodes coordinate the restart themselves (`gossip.settings`), so it continues
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -17,12 +16,12 @@ from connserver.admin.host.readiness import (
     NO_ANSWER,
     POLL_INTERVAL_S,
     READY_TIMEOUT_S,
-    REPORT_DELAY_S,
     has_restarted,
     processes_of,
     why_not_ready,
 )
 from connserver.admin.host.secret_access import require_access, secret_files
+from connserver.admin.polling import Waiting, follow
 from connserver.cluster.admin_api.status import GetStatus, Status
 from connserver.cluster.admin_api.topology import (
     ActiveSettings,
@@ -196,18 +195,25 @@ def follow_change(
 
     Raises ClusterError if a node fails, another change supersedes this one, or progress stops.
     """
+    restarts = _observe_restarts(admin, change, before, number, say)
+    if stalled := follow(admin.clock, restarts, POLL_INTERVAL_S, report=say):
+        raise ClusterError(f"{stalled.reason or 'no node restarts'}. {CONTINUES}")
+
+
+def _observe_restarts(
+    admin: Admin, change: SettingsChange, before: Snapshot, number: int, say: Callable[[str], None]
+) -> Iterator[Waiting]:
     proposed = number, digest_of(change.text)
     # The cluster drops a drained node by itself, which continues this change rather than superseding it.
     drained = {without_node_in(change.text, node) for node in removing_in(change.text)}
     remaining, restarted_at = list(change.nodes), dict[str, float]()
-    last_progress, since, is_reported = ("", 0, 0), time.monotonic(), False
     while remaining:
         if change.locally_changed and (refusal := read_refusal(admin.locations.cluster_dir)):
             raise ClusterError(
                 f"the supervisor has refused this host's new settings: {refusal}. Correct that, and run this "
                 "command again"
             )
-        snapshot, now = _try_snapshot(admin), time.monotonic()
+        snapshot, now = _try_snapshot(admin), admin.clock.monotonic()
         waiting_for = NO_ANSWER
         if snapshot is not None and snapshot.settings.number > number and snapshot.settings.text in drained:
             proposed = snapshot.settings.number, snapshot.settings.digest
@@ -224,14 +230,8 @@ def follow_change(
                     remaining.remove(node)
                     say(f"{node}: runs with the new settings, after {now - restarted_at[node]:.1f} s")
                 waiting_for = waiting_for or reason
-        if (progress := (waiting_for, len(restarted_at), len(remaining))) != last_progress:
-            last_progress, since, is_reported = progress, now, False
-        elif now - since >= (READY_TIMEOUT_S if restarted_at.keys() & remaining else STALL_TIMEOUT_S):
-            raise ClusterError(f"{waiting_for or 'no node restarts'}. {CONTINUES}")
-        elif now - since >= REPORT_DELAY_S and waiting_for and not is_reported:
-            say(waiting_for)
-            is_reported = True
-        time.sleep(POLL_INTERVAL_S)
+        timeout_s = READY_TIMEOUT_S if restarted_at.keys() & remaining else STALL_TIMEOUT_S
+        yield Waiting(waiting_for, timeout_s, progress=(len(restarted_at), len(remaining)))
 
 
 def _try_snapshot(admin: Admin) -> Snapshot | None:

@@ -43,7 +43,7 @@ def plan_edit(
     on_differences: Callable[[Sequence[Difference]], None],
 ) -> ApplyPlan:
     """Plan the change from a draft to `text`. Changes that others have made in the meantime are kept."""
-    with Admin(load_config(text), admin.locations, admin.operator, lazy=True) as edited:
+    with Admin(load_config(text), admin.locations, admin.operator, lazy=True, clock=admin.clock) as edited:
         return plan_apply(edited, undo=False, on_differences=on_differences, base=draft.state.active)
 
 

@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self, TypeAlias
@@ -19,7 +19,7 @@ from typing import Final, Self, TypeAlias
 from connserver.admin.client import Admin
 from connserver.admin.following import continuing
 from connserver.admin.operations import Progress
-from connserver.admin.polling import until
+from connserver.admin.polling import Clock, Waiting, follow, until
 from connserver.cluster.admin_api.status import describe_operation
 from connserver.cluster.messages import OperationRecord
 from connserver.errors import ClusterError
@@ -108,7 +108,7 @@ def _take_lock(folder: Path) -> int:
             return False
         return True
 
-    if not until(try_lock, LOCK_TIMEOUT_S):
+    if not until(time, try_lock, LOCK_TIMEOUT_S):
         os.close(descriptor)
         other = running_task(folder)
         which = f" ({describe_operation(other)})" if other else ""
@@ -117,7 +117,7 @@ def _take_lock(folder: Path) -> int:
     return descriptor
 
 
-def cancel_task(folder: Path, timeout_s: float) -> None:
+def cancel_task(folder: Path, timeout_s: float, clock: Clock = time) -> None:
     """End the running task at its next checkpoint. Raises ClusterError if it has not ended in time."""
     try:
         open_appending(folder / CANCEL_FILE).close()
@@ -126,7 +126,7 @@ def cancel_task(folder: Path, timeout_s: float) -> None:
             f"cannot create {folder / CANCEL_FILE} ({error.strerror}); run this command again when the "
             "operation that `cs-cluster status` shows has ended"
         ) from None
-    if not until(lambda: not is_task_running(folder), timeout_s):
+    if not until(clock, lambda: not is_task_running(folder), timeout_s):
         raise ClusterError(
             f"the operation on this machine has not ended within {timeout_s:g} s; see `cs-cluster status`, "
             "and run this command again"
@@ -165,25 +165,31 @@ def run_detached(
     finally:
         os.close(lock)
     try:
-        follow_task(folder, progress)
+        follow_task(folder, progress, admin.clock)
     except ClusterError:
         process.wait()
         raise
     process.wait()
 
 
-def follow_task(folder: Path, progress: Progress) -> None:
+def follow_task(folder: Path, progress: Progress, clock: Clock = time) -> None:
     """Report this host's task until it has ended. Raises ClusterError unless it has succeeded."""
-    reported, is_running, state = 0, True, None
-    with continuing(progress.say):
+    state: TaskState | None = None
+
+    def observe() -> Iterator[Waiting]:
+        nonlocal state
+        reported, is_running = 0, True
         while is_running:
-            time.sleep(POLL_INTERVAL_S)
+            yield Waiting()
             is_running = is_task_running(folder)  # first, so that the last state read is the final one
             if (state := read_task(folder)) is not None:
                 for line in state.lines[reported:]:
                     progress.say(line)
                 reported = len(state.lines)
                 progress.show(state.shown)
+
+    with continuing(progress.say):
+        follow(clock, observe(), POLL_INTERVAL_S)
     if state is None or not state.is_done:
         if (folder / CANCEL_FILE).exists():
             raise TaskCancelled(CANCELLED)

@@ -97,7 +97,7 @@ def follow_running_upgrade(admin: Admin, progress: Progress) -> None:
     folder = admin.locations.cluster_dir
     if (task := running_task(folder)) is not None and task.kind == "upgrade":
         progress.say("This host is being upgraded already.")
-        follow_task(folder, progress)
+        follow_task(folder, progress, admin.clock)
 
 
 def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ignore) -> UpgradePlan:

@@ -13,7 +13,7 @@ from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.cluster_secret import generate_secret
-from connserver.admin.following import follow
+from connserver.admin.following import follow_operations
 from connserver.admin.host.ports import why_taken
 from connserver.admin.host.settings_file import ConfigLoader
 from connserver.admin.host.tasks import HostTask, run_detached
@@ -92,7 +92,7 @@ def _drain_others(admin: Admin, load_config: ConfigLoader, progress: Progress) -
         return all([*group.replicas] == [first.name] and not group.moving_to for group in status.groups)
 
     with admin.on_node(first.name) as own:
-        follow(own, lambda operation: operation.kind == "move", progress.say, is_done=is_drained)
+        follow_operations(own, lambda operation: operation.kind == "move", progress.say, is_done=is_drained)
 
 
 def _only_address() -> str:

@@ -46,7 +46,7 @@ def invite_machines(
     """Create `count` single-use invitations. `host` is this machine's address, if it has none yet."""
     task = running_task(admin.locations.cluster_dir)
     if task is not None and task.kind in (first_machine.KIND, archive_move.KIND):
-        follow_task(admin.locations.cluster_dir, progress)  # its own command was interrupted
+        follow_task(admin.locations.cluster_dir, progress, admin.clock)  # its own command was interrupted
     nodes = _checked_nodes(admin, replaces, callbacks)
     if is_one_machine(nodes.active.nodes):
         first_machine.open_to_network(admin, nodes.active, host, callbacks, progress)

@@ -41,6 +41,7 @@ from connserver.admin.joining.token import Token
 from connserver.admin.operations import Progress
 from connserver.admin.output_files import save, write_errors
 from connserver.admin.plugins.check import plugin_problem
+from connserver.admin.polling import attempts
 from connserver.cluster.feature_levels import KNOWN
 from connserver.config import ClusterConfig, Endpoint, Locations, Overrides, find_secret_file, load_cluster
 from connserver.config.editing import with_values
@@ -246,11 +247,11 @@ def _check_machine(config: ClusterConfig) -> None:
 
 def _wait_for_admission(server: _Server, name: str, address: str, say: Callable[[str], None]) -> Admission:
     reported = 0
-    while True:
+    for _ in attempts(time, every_s=POLL_INTERVAL_S):
         admission = server.ask(Admit(server.credentials, name, address), Admission)
         for line in admission.lines[reported:]:
             say(line)
         reported = len(admission.lines)
         if admission.toml:
-            return admission
-        time.sleep(POLL_INTERVAL_S)
+            break
+    return admission

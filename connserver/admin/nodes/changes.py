@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from connserver.admin.client import Admin
-from connserver.admin.following import follow, refuse_previous_release
+from connserver.admin.following import follow_operations, refuse_previous_release
 from connserver.admin.host.prerequisites import few_nodes
 from connserver.admin.host.settings_file import ConfigLoader, FileState
 from connserver.admin.nodes.forecast import forecast_from
@@ -239,7 +239,7 @@ class _NodeChange:
                 )
 
     def _follow(self) -> None:
-        follow(self._admin, self._is_part_of_change, self._say, is_done=self._has_added_node)
+        follow_operations(self._admin, self._is_part_of_change, self._say, is_done=self._has_added_node)
 
     def _is_part_of_change(self, operation: OperationStatus) -> bool:
         return operation.kind in ("apply", "move") or operation.subject in (self._added, self._removed)

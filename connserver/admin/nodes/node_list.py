@@ -161,7 +161,7 @@ class NodeList:
                 raise
             return snapshot if all(group.replicas for group in snapshot.status.groups) else None
 
-        snapshot = until(poll, PLACEMENT_TIMEOUT_S)
+        snapshot = until(self._admin.clock, poll, PLACEMENT_TIMEOUT_S)
         if snapshot is None:
             read_snapshot(self._admin)  # raises the reason if no gossip process answers
             raise ClusterError("the cluster has not placed its groups yet; `cs-cluster status` says why")

@@ -14,7 +14,6 @@
 from __future__ import annotations
 
 import shlex
-import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -26,7 +25,7 @@ from msgspec.structs import asdict
 from connserver.admin.client import Admin
 from connserver.admin.operations import ignore
 from connserver.admin.plugins.workers import describe_loss, ready_workers, worker_of
-from connserver.admin.polling import until
+from connserver.admin.polling import attempts, retry, until
 from connserver.admin.status import route_of
 from connserver.cluster.admin_api.plugins import (
     ChangePlugin,
@@ -164,7 +163,7 @@ def roll_out(
 
     `show` gets the current step, and "" before a handler is called.
     """
-    started_at, group_count = time.monotonic(), len(admin.groups)
+    started_at, group_count = admin.clock.monotonic(), len(admin.groups)
     _check_size(admin, change)
     skipped = _groups_with_change(admin, change, groups)
     checked_nodes: set[str] = set()
@@ -189,7 +188,7 @@ def roll_out(
         groups=list(plans),
         skipped_groups=skipped,
         rollback_problem=next((result.way_back for result in switched if result.way_back), ""),
-        took_ms=round((time.monotonic() - started_at) * 1000),
+        took_ms=round((admin.clock.monotonic() - started_at) * 1000),
         invisible=_invisible_fields(results),
         resets=resets,
         warnings=sorted({text for plan in plans.values() for text in plan.warnings}),
@@ -308,7 +307,7 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
         waiting = [each for each in ready_workers(admin, group) if (each.node, each.pid) not in loaded]
         if not waiting:
             return False
-        worker, sent_at = waiting[0], time.monotonic()
+        worker, sent_at = waiting[0], admin.clock.monotonic()
         if any(node == worker.node for node, _ in loaded):  # a thread of the version may have ended it
             raise ClusterError(
                 f"worker {worker.name} was restarted just after it had loaded the new version. See "
@@ -319,7 +318,9 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
         try:
             admin.call(PreloadPluginChange(node=worker.node, **arguments))
         except OutcomeUnknown:
-            raise ClusterError(describe_loss(admin, group, worker, time.monotonic() - sent_at)) from None
+            raise ClusterError(
+                describe_loss(admin, group, worker, admin.clock.monotonic() - sent_at)
+            ) from None
         loaded.add((worker.node, worker.pid))
         return True
 
@@ -411,8 +412,9 @@ def _switch(admin: Admin, change: Change, group: int, plan: PluginPlan) -> Plugi
 
 def _wait_for_change(admin: Admin, group: int) -> GroupPlugins:
     """Return a group's plugins once its primary is not changing them. Indexing can outlast a request."""
-    while (plugin_set := admin.call(ListGroupPlugins(group=group))).is_changing:
-        time.sleep(RETRY_INTERVAL_S)
+    for _ in attempts(admin.clock, every_s=RETRY_INTERVAL_S):
+        if not (plugin_set := admin.call(ListGroupPlugins(group=group))).is_changing:
+            break
     return plugin_set
 
 
@@ -446,20 +448,16 @@ def _partial_failure(change: Change, groups: Sequence[int], count: int, error: C
 
 def _with_retries(admin: Admin, group: int, request: Callable[[], T]) -> T:
     """Send an idempotent request, and retry it during a failover and after MAX_CRASHES worker crashes."""
-    crashes, deadline = 0, time.monotonic() + FAILOVER_TIMEOUT_S
-    while True:
+
+    def send() -> T:
         _wait_until_served(admin, group)
-        try:
-            return request()
-        except Retryable:  # for example, the routing table still names a worker that has exited
-            if time.monotonic() >= deadline:
-                raise
-            time.sleep(RETRY_INTERVAL_S)
-        except OutcomeUnknown:
-            if crashes >= MAX_CRASHES:
-                raise
-            crashes, deadline = crashes + 1, time.monotonic() + FAILOVER_TIMEOUT_S
+        return request()  # Retryable if, for example, the routing table still names a worker that has exited
+
+    for _ in range(MAX_CRASHES):
+        with suppress(OutcomeUnknown):
+            return retry(admin.clock, send, (Retryable,), FAILOVER_TIMEOUT_S, RETRY_INTERVAL_S)
+    return retry(admin.clock, send, (Retryable,), FAILOVER_TIMEOUT_S, RETRY_INTERVAL_S)
 
 
 def _wait_until_served(admin: Admin, group: int) -> None:
-    until(lambda: route_of(admin, group).state == "ready", FAILOVER_TIMEOUT_S)
+    until(admin.clock, lambda: route_of(admin, group).state == "ready", FAILOVER_TIMEOUT_S)

@@ -52,7 +52,7 @@ def describe_loss(admin: Admin, group: int, worker: ProcessStatus, silent_s: flo
         return is_restarted and route_of(admin, group).state == "ready"
 
     with suppress(ClusterError):  # this host's gossip process may be what was lost
-        until(is_back, RESTART_TIMEOUT_S, STATUS_INTERVAL_S)
+        until(admin.clock, is_back, RESTART_TIMEOUT_S, STATUS_INTERVAL_S)
     event = "stopped answering while it loaded the new version"
     if latest.pid != worker.pid:
         ended = f"hung for {silent_s:.0f} s and ended" if silent_s >= HUNG_S else "ended"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import tempfile
-import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -12,6 +11,7 @@ from typing import Final
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Group, Progress, Seconds, operation
 from connserver.admin.output_files import refuse_foreign_file, save, write_errors
+from connserver.admin.polling import attempts
 from connserver.admin.profiling import flame_graph
 from connserver.admin.profiling.costs import Costs, GroupCost, HandlerCost, LineCost
 from connserver.admin.profiling.sampler import AccessDenied, Sampler, access_remedy
@@ -102,12 +102,11 @@ class _Recording:
 
     def run(self, progress: Progress) -> float:
         """Wait until the time is over, stop the samplers, and return the seconds that have passed."""
-        start = time.monotonic()
+        start = self._admin.clock.monotonic()
         try:
             progress.say(f"Sampling for {self._seconds:g} s; ^C ends it early.")
-            while (left_s := start + self._seconds - time.monotonic()) > 0:
+            for left_s in attempts(self._admin.clock, self._seconds, POLL_INTERVAL_S):
                 progress.show(f"{left_s:.0f} s left")
-                time.sleep(min(left_s, POLL_INTERVAL_S))
                 try:
                     self.follow_primaries()
                 except ClusterError as error:  # the samples so far are still worth a report
@@ -119,7 +118,7 @@ class _Recording:
             pass
         for sampler in self._running.values():
             sampler.stop()
-        return time.monotonic() - start
+        return self._admin.clock.monotonic() - start
 
     def follow_primaries(self) -> None:
         """Sample exactly those workers that are primaries now."""

@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import sysconfig
+import time
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
@@ -70,7 +71,7 @@ class Sampler:
 
     def wait_until_attached(self) -> None:
         """Raise AccessDenied or ClusterError if py-spy cannot sample the process."""
-        until(lambda: self._is_attached() or self._process.poll() is not None, TIMEOUT_S)
+        until(time, lambda: self._is_attached() or self._process.poll() is not None, TIMEOUT_S)
         if self._is_attached():
             return
         message = " ".join(self._log.read_text(errors="replace").split()) or "it does not respond"

@@ -115,7 +115,7 @@ def _take_archive(admin: Admin, plan: RecoveryPlan) -> None:
         empty=plan.replaced_groups,
         back=plan.rewind.rewinds,
     )
-    reply = await_query(lambda: admin.call(request), TAKEOVER_TIMEOUT_S)
+    reply = await_query(admin.clock, lambda: admin.call(request), TAKEOVER_TIMEOUT_S)
     if not isinstance(reply, ArchiveTaken):
         error = reply.error if isinstance(reply, ArchiveFailed) else "PostgreSQL is too slow"
         raise ClusterError(f"nothing was changed: {error}")
@@ -161,7 +161,7 @@ def _begin_era(admin: Admin, source: RecoverySource) -> EraBegun:
         # A node that has lost its disk may know only an earlier replica configuration.
         roster=None if group.since is None else (*group.since, group.replicas),
     )
-    reply = await_query(lambda: admin.call(request), ARCHIVE_TIMEOUT_S)
+    reply = await_query(admin.clock, lambda: admin.call(request), ARCHIVE_TIMEOUT_S)
     if not isinstance(reply, EraBegun):
         raise ClusterError(
             f"{source.node} could not read the archive of group {source.group} within "
@@ -175,7 +175,7 @@ def _wait_for_primary(admin: Admin, group: int) -> str:
         route = route_of(admin, group)
         return route.node if route.state == "ready" else None
 
-    if node := until(primary, SERVING_TIMEOUT_S):
+    if node := until(admin.clock, primary, SERVING_TIMEOUT_S):
         return node
     route = route_of(admin, group)
     raise ClusterError(

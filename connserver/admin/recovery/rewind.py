@@ -70,7 +70,7 @@ def _describe(calls: IncompleteCalls) -> str:
 
 def _inspect_archive(admin: Admin, source: RecoverySource) -> WorldArchive:
     request = InspectArchive(group=source.group, node=source.node)
-    reply = await_query(lambda: admin.call(request), INSPECT_TIMEOUT_S)
+    reply = await_query(admin.clock, lambda: admin.call(request), INSPECT_TIMEOUT_S)
     if not isinstance(reply, WorldArchive):
         error = reply.error if isinstance(reply, ArchiveFailed) else "PostgreSQL is too slow"
         raise ClusterError(f"nothing was changed: the calls between groups cannot be read: {error}")

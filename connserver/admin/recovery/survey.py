@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from connserver.admin.client import Admin
-from connserver.admin.polling import until
+from connserver.admin.polling import Clock, until
 from connserver.admin.recovery.sources import (
     Archive,
     LogState,
@@ -34,14 +34,14 @@ OWNER_EXIT_TIMEOUT_S: Final = 3.0
 ReplyT = TypeVar("ReplyT")
 
 
-def await_query(send: Callable[[], ReplyT], timeout_s: float) -> ReplyT:
+def await_query(clock: Clock, send: Callable[[], ReplyT], timeout_s: float) -> ReplyT:
     """Repeat a request while its node queries PostgreSQL. The reply is `Pending` only after a timeout."""
 
     def final_reply() -> ReplyT | None:
         reply = send()
         return None if isinstance(reply, Pending) else reply
 
-    return until(final_reply, timeout_s) or send()
+    return until(clock, final_reply, timeout_s) or send()
 
 
 class Survey:
@@ -71,7 +71,9 @@ class Survey:
                 break
         if not isinstance(archive, GroupArchive) or not archive.is_foreign:
             return None
-        if archive.living and not until(lambda: self._has_owner_exited(group, node), OWNER_EXIT_TIMEOUT_S):
+        if archive.living and not until(
+            self._admin.clock, lambda: self._has_owner_exited(group, node), OWNER_EXIT_TIMEOUT_S
+        ):
             raise ClusterError(archive.living)
         return archive.owner
 
@@ -145,7 +147,7 @@ class Survey:
 
     def _read_archive(self, group: int, node: str) -> GroupArchive | ArchiveFailed | Pending:
         request = InspectReplica(group=group, node=node)
-        return await_query(lambda: self._admin.call(request).archive, ARCHIVE_TIMEOUT_S)
+        return await_query(self._admin.clock, lambda: self._admin.call(request).archive, ARCHIVE_TIMEOUT_S)
 
     def _has_owner_exited(self, group: int, node: str) -> bool:
         archive = self._read_archive(group, node)

@@ -23,6 +23,7 @@ class Machines:
     """An operator's connection on n1. n2 and n3 share a machine, n4 is dead, and n5 is not upgraded."""
 
     def __init__(self, folder: Path) -> None:
+        self.clock = time  # the searches run on real threads
         local = self._write(folder / "a", "n1", [1, 4])
         self.locations = SimpleNamespace(log_dir=local, log_file=local.joinpath, gossip_endpoint=str)
         remote = self._write(folder / "b", "n2", [2, 3, 5])

@@ -6,20 +6,17 @@ from typing import Any
 
 import pytest
 
-from connserver.admin import polling
-from connserver.admin.host import rolling
 from connserver.admin.host.rolling import RollingRestart
 from connserver.cluster.admin_api.status import Alert
 from connserver.errors import ClusterError
+from tests.support.admin import VirtualClock
 from tests.unit.connserver.admin.fake_host import NODES, Host
 
 
 @pytest.fixture
-def host(monkeypatch: pytest.MonkeyPatch) -> Host:
+def host() -> Host:
     fake = Host()
-    monkeypatch.setattr(polling, "POLL_INTERVAL_S", 0.001)
-    for name in ("PEERS_TIMEOUT_S", "STOP_TIMEOUT_S", "READY_TIMEOUT_S", "POLL_INTERVAL_S"):
-        monkeypatch.setattr(rolling, name, 0.001)
+    fake.clock = VirtualClock()
     return fake
 
 

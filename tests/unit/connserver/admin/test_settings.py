@@ -23,7 +23,7 @@ from connserver.config.differences import differences
 from connserver.config.shared import digest_of, shared_text
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import write_settings
-from tests.support.admin import FakeAdmin
+from tests.support.admin import FakeAdmin, VirtualClock
 from tests.support.status import cluster_status, group_status, process_status, replica_status
 
 NODES = ("n1", "n2", "n3")
@@ -89,8 +89,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> FakeCluster:
     for module in (settings, apply):
         monkeypatch.setattr(module, "read_settings", lambda folder: fake.settings)
     monkeypatch.setattr(settings, "write_settings", fake.write)
-    for name in ("POLL_INTERVAL_S", "STALL_TIMEOUT_S", "READY_TIMEOUT_S"):
-        monkeypatch.setattr(settings, name, 0.001)
+    fake.clock = VirtualClock()
     return fake
 
 

@@ -21,7 +21,7 @@ def test_groups_that_were_not_archived_are_named(tmp_path: Path, monkeypatch: py
     (logs / "w-n1-0.log").write_text(INCOMPLETE)  # from an earlier shutdown
     (logs / "w-n1-1.log").touch()
 
-    def stop(supervisor: object) -> None:
+    def stop(supervisor: object, clock: object) -> None:
         with (logs / "w-n1-1.log").open("a") as stream:
             stream.write(INCOMPLETE)
 

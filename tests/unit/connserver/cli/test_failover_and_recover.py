@@ -10,13 +10,11 @@ from unittest.mock import ANY
 import pytest
 from click.testing import CliRunner, Result
 
-from connserver.admin import failover, polling
-from connserver.admin.recovery import recover, survey
 from connserver.cli import confirmation, group
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.status import WorkerUsage
 from connserver.errors import ClusterError
-from tests.support.admin import FakeAdmin
+from tests.support.admin import FakeAdmin, VirtualClock
 from tests.support.status import NODES, cluster_status, group_status, node_status, route
 
 
@@ -85,11 +83,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     fake = FakeCluster()
     for module in ("failover", "recover"):
         monkeypatch.setattr(f"connserver.cli.{module}.admin", lambda context: fake)
-    monkeypatch.setattr(failover, "HANDOFF_TIMEOUT_S", 0.1)
-    monkeypatch.setattr(survey, "ARCHIVE_TIMEOUT_S", 0.1)
-    monkeypatch.setattr(survey, "OWNER_EXIT_TIMEOUT_S", 0.1)
-    monkeypatch.setattr(recover, "SERVING_TIMEOUT_S", 0.1)
-    monkeypatch.setattr(polling, "POLL_INTERVAL_S", 0.001)
+    fake.clock = VirtualClock()
     return fake
 
 

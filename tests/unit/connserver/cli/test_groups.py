@@ -110,7 +110,7 @@ class Cluster(FakeAdmin):
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster = Cluster()
     monkeypatch.setattr(commands, "admin", lambda context: cluster)
-    monkeypatch.setattr("connserver.admin.pauses.time", SimpleNamespace(monotonic=lambda: cluster.now))
+    cluster.clock = SimpleNamespace(monotonic=lambda: cluster.now, sleep=lambda seconds: None)
     for name in ("BUSY_TIMEOUT_S", "RETRY_INTERVAL_S", "POLL_INTERVAL_S"):
         monkeypatch.setattr(operations, name, 0.0)
     return cluster
