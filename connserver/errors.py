@@ -12,6 +12,7 @@
     ├── ClusterError           the running cluster cannot do what a command requested
     │   ├── Retryable          nothing was changed, and a retry is likely to succeed
     │   ├── OutcomeUnknown     the request may or may not have been executed
+    │   ├── Unsupported        the receiver does not know the command or one of its arguments
     │   └── NotFound           the object, user or room does not exist
     ├── Unreachable            a client could not log in through any gateway
     └── SessionOver            a client's session has ended; says whether the call may have run
@@ -225,6 +226,12 @@ class NotFound(ClusterError):
     """The object, user or room that a request names does not exist."""
 
     code = "not_found"
+
+
+class Unsupported(ClusterError, ValueError):
+    """The receiver does not know a command or an argument, usually because it runs an earlier release."""
+
+    code = "unsupported"
 
 
 class Unreachable(ConnServerError):

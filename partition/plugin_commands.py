@@ -24,7 +24,7 @@ from connserver.cluster.admin_api.plugins import (
 )
 from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.messages import AdminReply, AdminRequest
-from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
+from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable, Unsupported
 from connserver.runtime.memory_needs import mebibytes, spare_for_plugins
 from partition.objects.kinds import Kinds
 from partition.objects.memory import MemoryLimit
@@ -101,7 +101,7 @@ class PluginCommands:
             assert isinstance(request, CheckPluginChange | ChangePlugin)
             change = PluginChange.of(request)
         except ValueError as error:
-            self._refuse(message, ClusterError(str(error)))
+            self._refuse(message, error if isinstance(error, Unsupported) else ClusterError(str(error)))
             return
         if self._busy:
             reason = f"another change of plugins is in progress on this worker: {TRY_AGAIN}"

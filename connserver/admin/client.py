@@ -31,6 +31,7 @@ from connserver.errors import (
     NotFound,
     OutcomeUnknown,
     Retryable,
+    Unsupported,
 )
 from connserver.protocol.ids import Groups, named_id
 from connserver.storage.lock import LOCK_FILE, holder, is_locked
@@ -48,7 +49,7 @@ MIN_WIRE_INTEGER: Final = -(2**63)
 MAX_WIRE_INTEGER: Final = 2**64 - 1
 """The integers that MessagePack can encode. The receiver checks the narrower range of each argument."""
 
-_ERROR_TYPES: Final = {error.code: error for error in (Retryable, OutcomeUnknown, NotFound)}
+_ERROR_TYPES: Final = {error.code: error for error in (Retryable, OutcomeUnknown, NotFound, Unsupported)}
 
 ResultT = TypeVar("ResultT")
 RowT = TypeVar("RowT")
@@ -91,7 +92,7 @@ class Admin:
     def call(self, request: Request[ResultT], *, timeout_s: float | None = None) -> ResultT:
         """Send a request and return its result. `timeout_s` overrides the timeout of its command.
 
-        Raises `Retryable`, `OutcomeUnknown` or `NotFound`, or ClusterError for any other failure.
+        Raises `Retryable`, `OutcomeUnknown`, `NotFound`, `Unsupported`, or else a plain ClusterError.
         """
         command = request.command
         arguments = request.arguments()
@@ -201,6 +202,8 @@ def _type_by_text(text: str) -> type[ClusterError]:
         return NotFound
     if TRY_AGAIN in text:
         return Retryable
+    if "unknown command" in text or "unknown argument" in text:
+        return Unsupported
     return OutcomeUnknown if OUTCOME_UNKNOWN in text else ClusterError
 
 

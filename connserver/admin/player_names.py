@@ -22,7 +22,7 @@ from connserver.admin.client import Admin
 from connserver.admin.part_kinds import PartKinds, read_player_objects
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.objects import ListObjects, ObjectPage, StoredObject
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, Unsupported
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.names import GUEST_PREFIX, default_display_name, folded, search_form
 
@@ -75,10 +75,8 @@ class NameScan:
         request = ListObjects(kind=self.kind, search=self.search, after=after, limit=ADMIN_ROWS)
         try:
             return admin.call(replace(request, ignore_accents=self.ignore_accents))
-        except ClusterError as error:
-            if "unknown argument" not in str(error):
-                raise
-        return admin.call(request)  # an earlier release has answered
+        except Unsupported:
+            return admin.call(request)  # an earlier release has answered
 
     def rows(self, admin: Admin) -> Iterator[StoredObject]:
         """Yield all candidates."""

@@ -16,7 +16,7 @@ from connserver.cluster.admin_api.base import Empty, Request
 from connserver.cluster.admin_api.server import Arguments, Handlers, parse_request
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import AdminRequest
-from connserver.errors import ClientError, ClusterError, NotFound
+from connserver.errors import ClientError, ClusterError, NotFound, Unsupported
 from connserver.limits import ADMIN_ROWS, ROOM_WHO_PAGE
 from connserver.protocol.ids import Groups, format_oid, named_id, object_id, parse_oid, partition_of
 from connserver.protocol.model import Value
@@ -45,6 +45,8 @@ def operate_in_turn(
             if type(request) in PRIMARY_HANDLERS.request_types:
                 return PRIMARY_HANDLERS.run(request, primary, quarantine)
             return GROUP_HANDLERS.run(request, primary.group, clock())
+        except Unsupported:
+            raise
         except (ClientError, ValueError) as error:
             is_missing = isinstance(error, ClientError) and error.error == "not_found"
             raise (NotFound if is_missing else ClusterError)(str(error)) from None

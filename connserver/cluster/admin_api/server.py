@@ -24,6 +24,7 @@ from connserver.cluster.admin_api import (
     worlds,
 )
 from connserver.cluster.admin_api.base import Command, Handler, Request, RunsOn
+from connserver.errors import Unsupported
 
 P = ParamSpec("P")
 
@@ -87,7 +88,7 @@ def parse_request(
     names = {field.encode_name for field in fields} | ({flag} if flag else set())
     if not ignore_unknown and (unknown := sorted(arguments.keys() - names)):
         takes = ", ".join(sorted(names)) or "no arguments"
-        raise ValueError(f"unknown argument {unknown[0][:60]!r}; this command takes {takes}")
+        raise Unsupported(f"unknown argument {unknown[0][:60]!r}; this command takes {takes}")
 
     if group is not None:
         arguments = {**arguments, "group": group}
@@ -112,7 +113,7 @@ def _request_type(command: str, flag: str = "") -> type[Request[object]]:
     request_type = _BY_NAME_AND_FLAG.get((command, flag))
     if request_type is None:
         known = ", ".join(sorted({name for name, _ in _BY_NAME_AND_FLAG}))
-        raise ValueError(f"unknown command {command[:60]!r}; known: {known}")
+        raise Unsupported(f"unknown command {command[:60]!r}; known: {known}")
     return request_type
 
 

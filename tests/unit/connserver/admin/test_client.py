@@ -12,9 +12,18 @@ from connserver.cluster.admin_api.base import Request, to_document
 from connserver.cluster.admin_api.objects import GetObject, ListKinds, ListObjects, ObjectReversal, PutObject
 from connserver.cluster.admin_api.players import CloseRoom, ListMembers
 from connserver.cluster.admin_api.recovery import BeginEra, EraBegun, Pending
+from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import AdminReply, AdminRequest
-from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError, NotFound, OutcomeUnknown, Retryable
+from connserver.errors import (
+    OUTCOME_UNKNOWN,
+    TRY_AGAIN,
+    ClusterError,
+    NotFound,
+    OutcomeUnknown,
+    Retryable,
+    Unsupported,
+)
 from connserver.protocol.records import asdict
 from partition.group.messaging.operations import Reversal
 from tests.support.admin import FakeAdmin
@@ -116,3 +125,12 @@ def test_a_worker_reads_every_field_of_a_reversal() -> None:
 def test_an_error_is_typed_by_its_code_or_else_by_its_text(text: str, code: str, expected: type) -> None:
     error = error_of(decode(encode(AdminReply(1, None, text, code))))
     assert (type(error), str(error)) == (expected, text)
+
+
+@pytest.mark.parametrize(("command", "arguments"), [("later", {}), ("status", {"later": True})])
+def test_an_unsupported_request_is_recognized_without_its_text(
+    command: str, arguments: dict[str, bool]
+) -> None:
+    with pytest.raises(ClusterError) as refusal:
+        parse_request(command, arguments)
+    assert isinstance(error_of(AdminReply(1, None, "reworded", refusal.value.code)), Unsupported)

@@ -10,9 +10,11 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin
+from connserver.admin.client import error_of
 from connserver.admin.incidents import get_incident, list_incidents
 from connserver.cluster.admin_api.incidents import ReadIncidents
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes
+from connserver.cluster.messages import AdminReply
 from connserver.errors import ClusterError
 from connserver.telemetry.lines import logfmt
 from gossip.admin.incidents import IncidentReader
@@ -44,7 +46,7 @@ class Machines:
             return SimpleNamespace(nodes=[SimpleNamespace(name=name, state=states[name]) for name in nodes])
         assert isinstance(request, ReadIncidents)
         if request.node == "n5":
-            raise ClusterError("unknown command 'node.incidents'; known: status")
+            raise error_of(AdminReply(1, None, "unknown command 'node.incidents'; known: status"))
         return self._readers[request.node].read(request, time.monotonic())
 
 

@@ -12,11 +12,13 @@ import pytest
 from click.testing import CliRunner, Result
 
 from connserver import Plugin, parts
+from connserver.admin.client import error_of
 from connserver.admin.moderation import ban_user, mute_user
 from connserver.admin.player_details import show_user
 from connserver.admin.privacy import erase_user
 from connserver.admin.users import change_roles, find_user, get_user, list_users
 from connserver.cli import moderation, player_details, privacy, sessions, user_argument, users
+from connserver.cluster.messages import AdminReply
 from connserver.errors import ClusterError, NotFound
 from connserver.parts import passwords
 from connserver.protocol.names import default_display_name
@@ -179,7 +181,9 @@ def test_an_earlier_release_still_finds_a_display_name(
 
     def call_earlier_release(admin: WorldAdmin, request: Any, **options: Any) -> Any:
         if "ignore_accents" in request.arguments():
-            raise ClusterError("unknown argument 'ignore_accents'; this command takes kind, search")
+            raise error_of(
+                AdminReply(1, None, "unknown argument 'ignore_accents'; this command takes kind, search")
+            )
         return call(admin, request, **options)
 
     monkeypatch.setattr(WorldAdmin, "call", call_earlier_release)
@@ -204,7 +208,7 @@ def test_names_are_resolved_by_workers_of_the_previous_release(world: TestWorld)
 
     def answer_as_before(admin: WorldAdmin, command: str, arguments: dict[str, Any]) -> object:
         if command in ("worker.player_objects", "worker.zones"):
-            raise ClusterError(f"unknown command {command!r}")
+            raise error_of(AdminReply(1, None, f"unknown command {command!r}"))
         result = answer(admin, command, arguments)
         if command == "worker.kinds":
             del result["cs.details"]
