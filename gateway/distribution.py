@@ -12,6 +12,7 @@ from typing import Any
 
 from connserver import telemetry
 from connserver.cluster.messages import Bound, Closing, OutputKind, Outputs, RequestKind
+from connserver.cluster.messages.streams import read_login
 from connserver.cluster.messages.updates import read_update
 from connserver.errors import ClientError, WireError
 from connserver.limits import NEW_USER_LIMIT
@@ -121,15 +122,13 @@ class Distribution:
         if session is None or session[1].pending.get(sequence, (0,))[0] != RequestKind.LOGIN:
             return
         client, binding = session
-        login = unpack(binding.pending[sequence][1])
-        names: Any = login["other_names"]
-        login |= {"user": names[0], "other_names": names[1:]}
+        login = read_login(binding.pending[sequence][1]).under_next_name()
         items = [
-            (kind, pack(login) if number == sequence else body)
+            (kind, pack(login.fields()) if number == sequence else body)
             for number, (kind, body, _) in binding.pending.items()
         ]
         link.drop_requests(binding)
-        client.perform([AssignGroup(home_of_user(names[0], self._context.groups)), Forward(items)])
+        client.perform([AssignGroup(home_of_user(login.user, self._context.groups)), Forward(items)])
 
     def _session_of(self, link: WorkerLink, number: int) -> tuple[ClientProtocol, Binding] | None:
         """The client and its binding, if its session belongs to the worker of this link."""
@@ -188,7 +187,7 @@ class Distribution:
 
     def _drop_implicit(self, link: WorkerLink, binding: Binding) -> None:
         for sequence, (kind, body, _) in list(binding.pending.items()):
-            if kind == RequestKind.LOGIN and "message" not in unpack(body):
+            if kind == RequestKind.LOGIN and read_login(body).message is None:
                 link.answered(binding, sequence)
 
     def _bound(self, link: WorkerLink, number: int, bound: Bound) -> None:

@@ -33,7 +33,7 @@ from connserver.runtime.web_files.mirror import FileMirror
 from connserver.runtime.web_files.problems import site_problem
 from connserver.runtime.web_files.site import FileRequest, FileResponse, Site
 from gateway.connection import forwarded, http, origins
-from gateway.connection.before_login import identity_fields
+from gateway.connection.before_login import login_of
 from gateway.connection.connection_machine import LOGIN_RETRY_S
 from gateway.connection.exchange import Exchange
 from gateway.connection.http_client import HttpClient
@@ -238,7 +238,7 @@ class HttpService:
                 identity = gateway.context.authenticator.identify(
                     _credentials(authorization), gateway.context.wall()
                 )
-                call = replace(call, login=identity_fields(identity, call.address))
+                call = replace(call, login=login_of(identity, call.address))
             except Undecided:
                 if gateway.loop.time() < until:
                     again = (client, self._log_in, exchange, call, until)
@@ -249,11 +249,10 @@ class HttpService:
             except ClientError as error:  # the credentials may be meant for a plugin
                 call = replace(call, refusal=error.reason)
         groups = gateway.context.groups
-        user = call.login.get("user")
         home = (
             home_of_connection(client.connection.number, groups)
-            if user is None
-            else home_of_user(user, groups)
+            if call.login is None
+            else home_of_user(call.login.user, groups)
         )
         self._send(client, exchange, call, home)
 
@@ -275,10 +274,9 @@ class HttpService:
             client.count_login(reply)
         if isinstance(elsewhere, int) and exchange.hops < MAX_HOPS:
             groups = self._gateway.context.groups
-            if reply.get("other_name"):
-                names = call.login["other_names"]
-                call = replace(call, login={**call.login, "user": names[0], "other_names": names[1:]})
-                elsewhere = home_of_user(names[0], groups)
+            if reply.get("other_name") and call.login is not None:
+                login = call.login.under_next_name()
+                call, elsewhere = replace(call, login=login), home_of_user(login.user, groups)
             elif "partition" in reply:  # the worker may know a new group that has no link here yet
                 elsewhere = groups.of(object_id(int(str(reply["partition"])), 0))
             self._send(client, exchange, call, elsewhere)

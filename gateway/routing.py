@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from connserver.cluster.messages import RequestKind
+from connserver.cluster.messages.streams import read_login
 from connserver.protocol.ids import Groups, named_id, parse_oid
 from connserver.protocol.model import unpack
 from gateway.binding import Binding
@@ -33,7 +34,7 @@ def home_of(binding: Binding, groups: Groups) -> int | None:
         return home_of_token(binding.token, groups)
     for kind, body, _ in binding.pending.values():
         if kind == RequestKind.LOGIN:
-            return home_of_user(str(unpack(body)["user"]), groups)
+            return home_of_user(read_login(body).user, groups)
         if kind == RequestKind.RESUME:
             return home_of_token(str(unpack(body)["resume"]), groups)
     return None

@@ -14,12 +14,14 @@ from msgspec import Struct
 from connserver.auth.identity import UserIdentity
 from connserver.auth.resume_tokens import hashed
 from connserver.cluster.messages import RequestKind
+from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
 from connserver.limits import LOGIN_LIMIT, MAX_CACHED_REPLIES, Limits
 from connserver.protocol.encodings import Encoding
 from connserver.protocol.ids import Groups
 from connserver.protocol.model import Message, pack
 from connserver.protocol.names import name_forms
+from connserver.protocol.records import replace
 from connserver.runtime.clock import ClusterClock
 from connserver.runtime.rate_limits import AddressLimit
 from connserver.system import HAS_RECEIVE_LOW_WATER
@@ -139,15 +141,12 @@ def _login(
     encoding: Encoding,
     context: GatewayContext,
 ) -> FirstRequests:
-    body = {
-        **identity_fields(identity, address),
-        "next": context.secrets.digest(number),
-        "encoding": int(encoding),
-    }
-    if message is not None:
-        body["message"] = message if identity.proof is None else _head(message)
-    group = home_of_user(str(body["user"]), context.groups)
-    return FirstRequests(group, [(RequestKind.LOGIN, pack(body))], begins_session=True)
+    if message is not None and identity.proof is not None:
+        message = _head(message)
+    digest = context.secrets.digest(number)
+    login = replace(login_of(identity, address), next=digest, encoding=int(encoding), message=message)
+    group = home_of_user(login.user, context.groups)
+    return FirstRequests(group, [(RequestKind.LOGIN, pack(login.fields()))], begins_session=True)
 
 
 def prepare_relogin(message: Message, address: str, context: GatewayContext) -> Message:
@@ -156,22 +155,22 @@ def prepare_relogin(message: Message, address: str, context: GatewayContext) -> 
 
     Raises ClientError if it is rejected, and Undecided if it must be retried later.
     """
-    return {**_head(message), **identity_fields(_identify(message, address, context), address)}
+    login = login_of(_identify(message, address, context), address)
+    return {**_head(message), **login.fields()}
 
 
-def identity_fields(identity: UserIdentity, address: str) -> Message:
-    """The fields that describe an identity and its client's address to a worker."""
+def login_of(identity: UserIdentity, address: str) -> LoginRequest:
+    """Describe an identity and its client's address to a worker."""
     name, *others = name_forms(identity.user)
-    fields: Message = {"user": name, "roles": [*identity.roles], "address": address}
-    if others:
-        fields["other_names"] = [*others]
-    if identity.until is not None:
-        fields["until"] = identity.until
-    if identity.claims:
-        fields["claims"] = identity.claims
-    if identity.proof is not None:
-        fields["proof"] = identity.proof
-    return fields
+    return LoginRequest(
+        user=name,
+        roles=[*identity.roles],
+        address=address,
+        other_names=others,
+        until=identity.until,
+        claims=identity.claims,
+        proof=identity.proof,
+    )
 
 
 def _head(message: Message) -> Message:

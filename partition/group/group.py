@@ -13,6 +13,7 @@ from random import Random
 from connserver.cluster.admin_api.objects import BeginUndo
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image, OutputKind, RequestKind
+from connserver.cluster.messages.streams import read_login
 from connserver.errors import ClientError
 from connserver.limits import Limits
 from connserver.plugin.results import Result
@@ -37,7 +38,6 @@ from partition.group.scheduling.scheduler import Scheduler
 from partition.group.sessions.builtins import describe_builtins
 from partition.group.sessions.client_calls import ClientCalls
 from partition.group.sessions.held_calls import HeldCalls
-from partition.group.sessions.logins import address_in
 from partition.group.sessions.missed_outputs import ALL_OUTPUTS
 from partition.group.sessions.people import People
 from partition.group.sessions.services import SessionServices
@@ -277,8 +277,8 @@ class Group:
         elif kind == RequestKind.PLAIN_UPDATES:
             self.sync.room_states.use_plain_updates(str(unpack(body)["room"]), (gateway, connection))
         elif kind == RequestKind.LOGIN:
-            login = unpack(body)
-            with self.people.request_from(address_in(login)):
+            login = read_login(body)
+            with self.people.request_from(login.address):
                 self.session_services.logins.login(gateway, connection, sequence, login)
         elif kind == RequestKind.RESUME:
             self.session_services.connections.resume(gateway, connection, sequence, unpack(body))

@@ -7,7 +7,7 @@ it through another gateway.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -63,9 +63,8 @@ class HttpClients:
             pending.answer = reply
             return
         call = pending.call
-        if reply.get("other_name"):
-            names: Any = call.login["other_names"]
-            call = replace(call, login={**call.login, "user": names[0], "other_names": names[1:]})
+        if reply.get("other_name") and call.login is not None:
+            call = replace(call, login=call.login.under_next_name())
         pending.call, pending.group = call, int(str(reply["elsewhere"]))
         pending.sequence += 1
         self._send(connection, pending)

@@ -17,6 +17,7 @@ from typing import Any
 from connserver.auth.player_keys import player_of
 from connserver.client.reading import error_of
 from connserver.cluster.messages import HttpCall, Image
+from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
 from connserver.limits import Limits
 from connserver.plugin import Object, Plugin
@@ -233,10 +234,10 @@ class TestWorld:
         data = body if isinstance(body, bytes) else str(body).encode()
         if not isinstance(body, str | bytes):
             data = json.dumps(body).encode()
-        login: dict[str, Any] = {}
+        login = None
         if user:
-            login = {"user": str(user)} if isinstance(user, str) else {"user": user.user, "roles": user.roles}
-            login["address"] = address
+            name, roles = (str(user), []) if isinstance(user, str) else (user.user, [*user.roles])
+            login = LoginRequest(user=name, roles=roles, address=address)
         call = target.removeprefix(CALLS) if target.startswith(CALLS) else ""
         try:
             arguments = read_http_arguments(data, self._cluster.limits, is_call=bool(call))

@@ -12,6 +12,7 @@ from connserver.admin.group_ports import next_ports
 from connserver.admin.host.deletions import deletions_at_start
 from connserver.admin.host.memory import memory_warnings
 from connserver.admin.host.prerequisites import (
+    Finding,
     certificate_problem,
     exposed_secrets,
     few_nodes,
@@ -77,15 +78,15 @@ def examine(config: ClusterConfig, show: Callable[[str], None] = ignore) -> list
 
 def validate(config: ClusterConfig) -> list[str]:
     """Check what a configuration needs outside its file. Return notes, or raise ConfigError."""
-    from connserver.runtime.web_files.problems import files_problem
+    from connserver.runtime.web_files.problems import files_note
 
     if faults := file_faults(config):
         raise ConfigError(faults)  # the other checks read these files
     checks = (
         *(certificate_problem, exposed_secrets, unreadable_secrets, storage_problem, provider_problem),
-        *(state_problem, database_problem, few_nodes, files_problem),
+        *(state_problem, database_problem, few_nodes),
     )
-    findings = [check(config) for check in checks]
+    findings = [*(check(config) for check in checks), Finding(note=files_note(config))]
     notes = [note for _, note in findings if note]
     problems = [fault for fault, _ in findings] + [
         plugin_problem(config, notes.append) if config.plugins else ""

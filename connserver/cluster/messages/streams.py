@@ -10,7 +10,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Any, Final
 
-from connserver.protocol.records import Record, Row, field
+from connserver.protocol.model import Message, unpack
+from connserver.protocol.records import Record, Row, asdict, convert, field, replace
 
 
 class RequestKind(IntEnum):
@@ -19,17 +20,7 @@ class RequestKind(IntEnum):
     CALL = 0
     """A message from a client."""
     LOGIN = 1
-    """Binds this connection to a user; answered with BOUND.
-
-    The body is `{user, roles, next, encoding, address, message?, claims?, proof?, other_names?}`.
-
-    * `next`: the digest of the secret with which the client can resume the session on another connection.
-    * `address`: the client's address, for `ctx.address`. Gateways of earlier releases omit it.
-    * `message`: the login message to reply to. Without it, the login is implicit.
-    * `claims`: the claims of the user's token.
-    * `proof`: the credentials to check, if a plugin is the login provider.
-    * `other_names`: alternative forms of the user's name, for OTHER_NAME.
-    """
+    """Binds this connection to a user; answered with BOUND. The body is a `LoginRequest`."""
     RESUME = 2
     """Binds this connection to an existing session.
 
@@ -126,11 +117,50 @@ class Closing(Record):
     reason: str = ""
 
 
+class LoginRequest(Record, kw_only=True, omit_defaults=True):
+    """The body of `RequestKind.LOGIN`. HTTP requests and repeated logins have only the fields before `next`.
+
+    * `address`: the client's address, for `ctx.address`. Gateways of earlier releases omit it.
+    * `other_names`: alternative forms of the user's name, for OTHER_NAME.
+    * `until`, `claims`: the expiry and the claims of the user's token.
+    * `proof`: the credentials to check, if a plugin is the login provider.
+    * `next`: the digest of the secret with which the client can resume the session on another connection.
+    * `message`: the login message to reply to. Without it, the login is implicit.
+    """
+
+    user: str
+    roles: list[str] | None = None
+    address: str = ""
+    other_names: list[str] = field(default_factory=list)
+    until: float | None = None
+    claims: dict[str, Any] = field(default_factory=dict)
+    proof: dict[str, Any] | None = None
+    next: str = ""
+    encoding: int | None = None
+    message: dict[str, Any] | None = None
+
+    def under_next_name(self) -> LoginRequest:
+        """Return this login for the first of its `other_names`."""
+        return replace(self, user=self.other_names[0], other_names=self.other_names[1:])
+
+    def fields(self) -> Message:
+        """Return the map for `pack`, which preserves a client's repeated names, unlike `pack_record`."""
+        return {name: value for name, value in asdict(self).items() if value != _OMITTED[name]}
+
+
+_OMITTED: Final = asdict(LoginRequest(user="")) | {"user": None, "address": None}
+
+
+def read_login(body: bytes) -> LoginRequest:
+    """Decode the body of a LOGIN request."""
+    return convert(unpack(body), LoginRequest)
+
+
 class HttpCall(Record, kw_only=True, omit_defaults=True):
     """The body of `RequestKind.HTTP`.
 
     * `headers`: with lowercase names.
-    * `login`: the identity in the request's token, as in a LOGIN; empty without a token.
+    * `login`: the identity in the request's token, or None without a token.
     * `refusal`: why the token was rejected, or "".
     * `call`: the method to call with the `arguments` from the body; "" if a plugin's HTTP handler answers.
     * `number`: identifies the request at its gateway, and is preserved when it is redirected to another
@@ -142,7 +172,7 @@ class HttpCall(Record, kw_only=True, omit_defaults=True):
     target: str
     headers: dict[str, str] = field(default_factory=dict)
     body: bytes = b""
-    login: dict[str, Any] = field(default_factory=dict)
+    login: LoginRequest | None = None
     refusal: str = ""
     call: str = ""
     arguments: dict[str, Any] = field(default_factory=dict)

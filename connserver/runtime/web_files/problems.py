@@ -41,20 +41,20 @@ def site_problem(site: Site) -> str:
     return ""
 
 
-def files_problem(config: ClusterConfig) -> tuple[str, str]:
-    """No fault, and a note about the directory that `files` names; it can be ""."""
+def files_note(config: ClusterConfig) -> str:
+    """Return a warning about the directory that `files` names, or "". It never prevents a start."""
     if config.gateway.files is None:
-        return "", ""
+        return ""
     site = Site(config.gateway.files, config)
     if problem := site_problem(site):
-        return "", problem
+        return problem
     root = site.directory.resolve()
     entries = islice(_classify_entries(site.private, root), MAX_FILES)
     withheld = [f"{path.relative_to(root)} ({kind})" for path, kind in entries if kind]
     if not withheld:
-        return "", ""
+        return ""
     more = f" and {len(withheld) - MAX_LISTED} more" if len(withheld) > MAX_LISTED else ""
-    return "", (
+    return (
         f"`files` under [gateway] names {site.directory}, which contains {', '.join(withheld[:MAX_LISTED])}"
         f"{more}. These are not served, but everything else in it is public: keep the web client in a "
         "directory of its own"

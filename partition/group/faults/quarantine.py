@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from connserver import telemetry
 from connserver.cluster.activity_page import ActivityWriter, Source, WorkerCrash
 from connserver.cluster.messages import OutputKind, RequestKind
+from connserver.cluster.messages.streams import read_login
 from connserver.errors import ClientError
 from connserver.protocol.model import unpack
 from partition.callbacks.effects import Caller
@@ -96,7 +97,7 @@ class Quarantine(HangGuard):
             message: Any = unpack(body)
             msg = str(message["msg"])
         elif kind == RequestKind.LOGIN:
-            message, msg = unpack(body).get("message"), "login"
+            message, msg = read_login(body).message, "login"
         elif kind == RequestKind.HTTP:
             message, msg = {}, "http"
         else:

@@ -180,7 +180,7 @@ class HttpRequests:
             if not http_call.login:
                 reason = http_call.refusal or "this needs a token, in the header `Authorization: Bearer …`"
                 raise ClientError("unauthorized", reason)
-            name = str(http_call.login["user"])
+            name = http_call.login.user
             me = named_id(USER, name)
         elif (cls := route.run.signature.me) is None:
             has_key = key.kept_s > UNKEYED_RETENTION_S
@@ -203,8 +203,8 @@ class HttpRequests:
         answering = group.router.groups.of(object_id(target.partition, 0))
         if answering != group.group:
             return {"elsewhere": answering, "partition": target.partition}
-        others = http_call.login.get("other_names")
-        is_users = others and target.me == named_id(USER, str(http_call.login["user"]))
+        login = http_call.login
+        is_users = login and login.other_names and target.me == named_id(USER, login.user)
         if is_users and group.dispatcher.user_name(target.me or 0) is None:
             return {"elsewhere": answering, "other_name": True}
         return None
@@ -213,11 +213,12 @@ class HttpRequests:
 
     def _authenticate(self, http_call: HttpCall, route: HttpRoute | None, target: Target) -> Caller:
         """The sender of a request. ClientError if it may not make the request, or see its stored answer."""
+        if route is not None and not route.is_users:
+            return WEBHOOK_CALLER
+        assert http_call.login is not None, "a user's request has no target without a token"
+        caller = self._users.authenticate(http_call.login)
         if route is not None:
-            return (
-                self._users.authenticate(target.name, http_call.login) if route.is_users else WEBHOOK_CALLER
-            )
-        caller = self._users.authenticate(target.name, http_call.login)
+            return caller
         method = self._group.plugins.methods.get(http_call.call)
         if method is None:
             raise ClientError("unknown_method", f"there is no method {http_call.call}")

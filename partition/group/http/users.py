@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from connserver.cluster.messages import Image
+from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
 from connserver.limits import GUEST_ROLE
 from connserver.protocol.ids import named_id
-from connserver.protocol.model import Message
 from connserver.protocol.records import replace
 from partition.callbacks.effects import SYSTEM_CALLER, Caller
 from partition.group.sessions.pending_requests import PendingRequest
@@ -38,9 +38,9 @@ class HttpUsers:
         self._group = group
         self._new: dict[int, _NewUser] = {}
 
-    def authenticate(self, name: str, login: Message) -> Caller:
+    def authenticate(self, login: LoginRequest) -> Caller:
         """The caller for a token; ClientError if the login would be refused. Creates no user."""
-        group, user = self._group, named_id(USER, name)
+        group, name, user = self._group, login.user, named_id(USER, login.user)
         grant, error = group.session_services.logins.authenticate(user, name, login)
         if error is not None and error.error == "bad_argument":  # such as a password in place of a token
             raise ClientError("unauthorized", error.reason)

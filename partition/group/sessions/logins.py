@@ -6,10 +6,12 @@ from math import inf, sqrt
 from typing import NamedTuple
 
 from connserver.cluster.messages import OutputKind
+from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
 from connserver.limits import NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message, Value
+from connserver.protocol.records import convert
 from connserver.runtime.rate_limits import AddressLimit
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.group.outcomes import Outcomes
@@ -74,26 +76,26 @@ class Logins:
         self._by_plugin = by_plugin
         self._new_users = new_users
 
-    def login(self, gateway: int, connection: int, sequence: int, body: Message) -> None:
+    def login(self, gateway: int, connection: int, sequence: int, login: LoginRequest) -> None:
         """Open a session for a user. A repeated login gets the session that the first one opened."""
-        name, message, turn = str(body["user"]), body.get("message"), self._sessions.turn
+        name, message, turn = login.user, login.message, self._sessions.turn
         user = named_id("user", name)
         fields: Message = {}
         session = self._sessions.at(gateway, connection)
-        if session is None and body.get("other_names") and self._outcomes.dispatcher.user_name(user) is None:
+        if session is None and login.other_names and self._outcomes.dispatcher.user_name(user) is None:
             turn.message(gateway, connection, OutputKind.OTHER_NAME, {}, sequence)
             return
-        grant, error = self.authenticate(user, name, body) if session is None else (LoginGrant(), None)
+        grant, error = self.authenticate(user, name, login) if session is None else (LoginGrant(), None)
         if session is None and error is None:
             error = self._admit(user, name)
         if error is None:
             if session is None:
-                binding, digest = (gateway, connection), str(body["next"])
+                binding, digest = (gateway, connection), login.next
                 self._user_states.hold_changes(binding)
                 session = self._sessions.open(
                     user, name, grant.roles, binding, digest, roles_until=grant.until, claims=grant.claims
                 )
-                session.address = address_in(body)
+                session.address = login.address
                 self._token_roles.watch(session)
                 self._presence.mark_online(session, is_new=True)
                 self._presence.run_hook("on_join", session)
@@ -102,7 +104,7 @@ class Logins:
             fields = self._sessions.describe(session)
         if message is None and error is not None and error.code == NEW_USER_LIMIT:
             message = {}  # Even after an implicit login, the client must learn how long to wait.
-        if isinstance(message, dict):
+        if message is not None:
             answer = {**error.fields()} if error is not None else {"status": 0, **fields}
             data = pack_reply("login", message.get("id"), answer)
             turn.output(gateway, [connection], OutputKind.REPLY, data, sequence)
@@ -119,7 +121,7 @@ class Logins:
         error = self._outcomes.dispatcher.too_often(session.oid, "login", LOGINS_HZ, self._outcomes.now)
         if error is not None:
             raise error
-        grant, error = self.authenticate(session.user, session.name, body)
+        grant, error = self.authenticate(session.user, session.name, convert(body, LoginRequest))
         if error is not None:
             raise error
         self._sessions.logged_in_again(session, grant.claims)
@@ -128,28 +130,31 @@ class Logins:
         del fields["resume"]  # the client already has its token
         self._outcomes.replies.reply(request, fields, durable=True)
 
-    def authenticate(self, user: int, name: str, body: Message) -> tuple[LoginGrant, ClientError | None]:
+    def authenticate(
+        self, user: int, name: str, login: LoginRequest
+    ) -> tuple[LoginGrant, ClientError | None]:
         """Return what a login grants, and the error if a plugin or the limit on new users refuses it."""
-        address, now = address_in(body), self._outcomes.now
+        address, now = login.address, self._outcomes.now
         is_new = self._outcomes.dispatcher.user_name(user) is None
         if is_new and (limited := self._new_users.refusal(address, now)) is not None:
             return LoginGrant(), limited
-        grant, error = self._ask_plugins(user, name, body)
+        grant, error = self._ask_plugins(user, name, login)
         if is_new and error is None:
             self._new_users.count(address, now)
         return grant, error
 
-    def _ask_plugins(self, user: int, name: str, body: Message) -> tuple[LoginGrant, ClientError | None]:
-        login: Value = body
+    def _ask_plugins(
+        self, user: int, name: str, login: LoginRequest
+    ) -> tuple[LoginGrant, ClientError | None]:
+        grant = LoginGrant(
+            frozenset(login.roles or ()), inf if login.until is None else login.until, login.claims
+        )
         error: ClientError | None = None
-        if self._by_plugin and "proof" in body:
-            proof = body["proof"]
-            outcome = self._outcomes.dispatcher.login(
-                user, {**(proof if isinstance(proof, dict) else {}), "user": name}, self._outcomes.now
-            )
+        if self._by_plugin and login.proof is not None:
+            outcome = self._outcomes.dispatcher.login(user, {**login.proof, "user": name}, self._outcomes.now)
             self._outcomes.apply(outcome, SYSTEM_CALLER)
-            login, error = outcome.result, outcome.error
-        return _grant_in(login), error or self._refusal(name)
+            grant, error = _grant_in(outcome.result), outcome.error
+        return grant, error or self._refusal(name)
 
     def _refusal(self, name: str) -> ClientError | None:
         """Return why an authenticated user may not log in, such as a ban or an erasure in progress."""
@@ -181,7 +186,7 @@ class Logins:
 
 
 def address_in(body: Message) -> str:
-    """The client's address in a LOGIN or RESUME request; "" from a gateway of an earlier release."""
+    """The client's address in a RESUME request; "" from a gateway of an earlier release."""
     return str(body.get("address", ""))
 
 

@@ -143,12 +143,12 @@ def test_a_reply_is_sent_once_even_if_two_workers_send_it() -> None:
 def test_a_login_is_retried_with_the_other_spellings_of_its_name() -> None:
     world = World()
     client, binding = world.client(1)
-    world.asks(1, RequestKind.LOGIN, user="\u00e9va", other_names=["e\u0301va", "\u00e9va"])
+    world.asks(1, RequestKind.LOGIN, user="\u00e9va", address="::1", other_names=["e\u0301va", "\u00e9va"])
     world.asks(1, msg="a")
     world.says(1, ([1], OutputKind.OTHER_NAME, 1, {}))
     assert not client.forwarded, "another worker cannot move the connection"
     world.says(0, ([1], OutputKind.OTHER_NAME, 2, {}), ([1], OutputKind.OTHER_NAME, 1, {}))
-    login = pack({"user": "e\u0301va", "other_names": ["\u00e9va"]})
+    login = pack({"user": "e\u0301va", "address": "::1", "other_names": ["\u00e9va"]})
     home = home_of_user("e\u0301va", even_groups(2))
     items = [(int(RequestKind.LOGIN), login), (int(RequestKind.CALL), pack({"msg": "a"}))]
     assert client.forwarded == [AssignGroup(home), Forward(items)] and binding.pending == {}

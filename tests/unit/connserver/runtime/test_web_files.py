@@ -25,7 +25,7 @@ from connserver.devtools.plugin_output import PageNotes
 from connserver.errors import ConfigError
 from connserver.runtime.web_files import SCRIPT, content, variants
 from connserver.runtime.web_files.content import CHUNK_BYTES, SMALL_BYTES
-from connserver.runtime.web_files.problems import files_problem
+from connserver.runtime.web_files.problems import files_note
 from connserver.runtime.web_files.site import FileRequest, FileResponse, Site
 from connserver.runtime.web_files.variants import SlowWork
 from tests.support.docs import DOCS
@@ -346,7 +346,7 @@ def test_private_files_are_withheld_and_listed_by_check(tmp_path: Path) -> None:
     (tmp_path / "zhard").hardlink_to(tmp_path / "hmac")
     assert {get(site, target).status for target in ("/zdir/names.py", "/zhard", "/monday.data")} == {404}
     assert {get(site, f"/{name}").status for name in public} == {200}
-    _, note = files_problem(config)
+    note = files_note(config)
     assert "cluster.toml (configuration)" in note and "hmac (a secret)" in note and "index.html" not in note
 
 
@@ -354,13 +354,13 @@ def test_check_reports_a_directory_that_cannot_work(tmp_path: Path) -> None:
     config = configure(tmp_path, '[gateway]\nfiles = "web"\nfallback_page = "app.html"\n')
     assert any("web is missing" in note for note in examine(config))
     write(tmp_path, {"web/plugin.toml": b""})
-    assert "which is a plugin, so nothing in it is served" in files_problem(config)[1]
+    assert "which is a plugin, so nothing in it is served" in files_note(config)
     (tmp_path / "web/plugin.toml").unlink()
-    assert "app.html is missing" in files_problem(config)[1]
+    assert "app.html is missing" in files_note(config)
     write(tmp_path, {"web/app.html": b""})
-    assert files_problem(config) == ("", "")
+    assert files_note(config) == ""
     (tmp_path / "web/art").symlink_to(tmp_path)
-    assert "art (a link that leads outside the directory)" in files_problem(config)[1]
+    assert "art (a link that leads outside the directory)" in files_note(config)
 
 
 @pytest.mark.parametrize(
