@@ -6,7 +6,8 @@ clocks; times are passed in as Unix seconds.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from math import inf
 from random import Random
 
@@ -198,6 +199,17 @@ class Group:
         offset = self.dispatcher.world_offset = self.clock.world_offset if self.clock is not None else 0.0
         self.turn.now, self.turn.world_time = now, now + offset
 
+    @contextmanager
+    def event(self, now: float | None = None) -> Iterator[None]:
+        """Set the time, if given, and afterwards deliver what the block has sent to this group.
+
+        `request` and `tick` do the same inline, because they are hot paths.
+        """
+        if now is not None:
+            self.set_time(now)
+        yield
+        self.router.deliver_local()
+
     def _start_world_time(self) -> None:
         if self.clock is not None and self.plugins.worlds:
             self.clock.advance_world(self.worlds.time_floor.earliest())
@@ -259,8 +271,8 @@ class Group:
         self.input_runs.run_all()
 
     def _end_orphans(self) -> None:
-        self.session_services.bots.end_orphans()
-        self.router.deliver_local()
+        with self.event():
+            self.session_services.bots.end_orphans()
 
     # --- from gateways ---
 
@@ -314,35 +326,32 @@ class Group:
 
     def gateway_missed_outputs(self, gateway: int, now: float) -> None:
         """Handle the return of a gateway whose outputs were dropped: make its clients resume."""
-        self.set_time(now)
-        self.session_services.missed_outputs.mark_present(gateway)
-        self.session_services.connections.gateway_missed_outputs(gateway)
-        self.room_services.resumes.gateway_missed_outputs(gateway)
-        self.router.deliver_local()
+        with self.event(now):
+            self.session_services.missed_outputs.mark_present(gateway)
+            self.session_services.connections.gateway_missed_outputs(gateway)
+            self.room_services.resumes.gateway_missed_outputs(gateway)
         self.session_services.missed_outputs.clear_missed(gateway)
 
     def change_roles(self, name: str, add: Iterable[str], remove: Iterable[str]) -> None:
         """Change the roles that operators have granted to a user. Raises ValueError if the change is
         invalid.
         """
-        self.session_services.roles.change(name, add, remove)
-        for session in self.sessions.of_user(named_id("user", name)):
-            if session.binding is not None:
-                # Rooms send each member the fields that its new roles may see.
-                self.session_services.memberships.resume(session, None)
-        self.router.deliver_local()
+        with self.event():
+            self.session_services.roles.change(name, add, remove)
+            for session in self.sessions.of_user(named_id("user", name)):
+                if session.binding is not None:
+                    # Rooms send each member the fields that its new roles may see.
+                    self.session_services.memberships.resume(session, None)
 
     def kick(self, user: int) -> int:
         """End all sessions of a user; returns how many there were."""
-        count = self.session_services.terminator.kick(user)
-        self.router.deliver_local()
-        return count
+        with self.event():
+            return self.session_services.terminator.kick(user)
 
     def close_room(self, name: str, now: float) -> None:
         """Remove all members from a room of this group, and delete it."""
-        self.set_time(now)
-        self.room_services.members.close(name)
-        self.router.deliver_local()
+        with self.event(now):
+            self.room_services.members.close(name)
 
     def outbox_acked(self, target: int, upto: int, round_: int = 0) -> None:
         """Record that `target`, which is in round `round_`, has committed our messages through `upto`."""
@@ -361,19 +370,18 @@ class Group:
 
     def retry_call(self, oid: int) -> None:
         """Run a parked continuation again."""
-        self.calls.retry(oid)
-        self.router.deliver_local()
+        with self.event():
+            self.calls.retry(oid)
 
     def background_done(self, work: Background, caller: Caller, result: Result, now: float) -> None:
         """Pass the result of background work to its `then` callback, or to the waiting client."""
-        self.set_time(now)
-        self._background.finish(work, caller, result)
-        self.router.deliver_local()
+        with self.event(now):
+            self._background.finish(work, caller, result)
 
     def undo(self, request: BeginUndo) -> None:
         """Start an operator's undo."""
-        self.undos.begin(request)
-        self.router.deliver_local()
+        with self.event():
+            self.undos.begin(request)
 
     def output(self, gateway: int, connection: int, kind: OutputKind, body: bytes, answer: int) -> None:
         """Send a reply that was produced outside the group, in order with the group's own outputs."""
@@ -381,9 +389,8 @@ class Group:
 
     def apply(self, outcome: Outcome, now: float, caller: Caller = SYSTEM_CALLER) -> None:
         """Apply an outcome that no request has caused, such as an operator's write."""
-        self.set_time(now)
-        self.outcomes.apply(outcome, caller)
-        self.router.deliver_local()
+        with self.event(now):
+            self.outcomes.apply(outcome, caller)
 
     def check_invariants(self) -> None:
         """Assert that all subsystems are consistent. Used by tests."""

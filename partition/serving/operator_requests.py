@@ -245,9 +245,8 @@ def _erase_user(request: players.EraseUser, group: Group, now: float) -> Empty:
         raise ValueError("`user` must be the name of a user of this group")
     if group.dispatcher.level < FeatureLevel.PRIVACY:
         raise ValueError("users cannot be erased during an upgrade: run `cs-cluster upgrade --finish` first")
-    group.set_time(now)
-    group.session_services.erasures.begin(request.user, request.operator)
-    group.router.deliver_local()
+    with group.event(now):
+        group.session_services.erasures.begin(request.user, request.operator)
     return Empty()
 
 
