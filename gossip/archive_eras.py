@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -37,7 +37,7 @@ from connserver.storage.world import ArchivedWorld, archived_world
 from connserver.util.backoff import Backoff
 from gossip.consensus.recovery import FIRST_ERA
 
-NORMAL = "normal"
+NORMAL: Final = "normal"
 RETRY_S = Backoff(0.5, 5.0)
 """The backoff after PostgreSQL was unreachable."""
 CHECK_S = 30.0

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from itertools import chain
 
 from connserver.cluster.messages import GroupPosition, ProcessRecord
+from connserver.cluster.states import NodeStateName
 from connserver.protocol.ids import Groups, even_groups
 from gossip.alerts.registry import Alert
 from gossip.bootstrap import NodePlacement
@@ -85,7 +86,7 @@ class ClusterView:
         groups = self.groups
         if placement is not None:  # the placement may not include the latest split yet
             groups = Groups(groups.firsts[: len(placement.groups)])
-        states = {name: membership.state(name).value for name in own.names}
+        states: dict[str, NodeStateName] = {name: membership.state(name).value for name in own.names}
         if membership.is_isolated({row.node for row in processes}):
             states |= dict.fromkeys(own.peers, UNREACHABLE)
         if self.duplicate_address:

@@ -8,10 +8,11 @@ from itertools import product
 
 from connserver.cluster.admin_api.status import Alert
 from connserver.cluster.messages import GroupPosition, RouteEntry
+from connserver.cluster.states import LIVING
 from connserver.runtime.metrics import Sample
 from gossip.alerts.registry import CRITICAL, WARNING
 from gossip.consensus.replica_host import ReplicaHost
-from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.membership.cluster_state import ClusterState
 from gossip.routing.table import READY
 
 ABOUT = ("node", "link", "settings", "process", "group", "plugin", "storage", "placement", "clients")
@@ -49,7 +50,7 @@ def cluster_samples(
             lag = max(0, cluster.commits[entry.group][1] - row.head)
             samples.append(("connserver_replica_lag_entries", group, lag))
     rows = [(alert.severity, *alert.about.partition(":")[::2], alert.name) for alert in alerts]
-    present = Counter((severity, about) for severity, about, _, _ in rows)
+    present = Counter[tuple[str, str]]((severity, about) for severity, about, _, _ in rows)
     for kind in dict.fromkeys([*product((CRITICAL, WARNING), ABOUT), *present]):
         samples.append(("connserver_alerts", kind, present[kind]))
     return samples + [("connserver_alert_info", labels, 1) for labels in dict.fromkeys(rows)]

@@ -11,12 +11,12 @@ from collections.abc import Collection, Mapping
 
 from connserver.cluster.messages import Heartbeat, Routes
 from connserver.cluster.messages.clocks import ClockReading
+from connserver.cluster.states import LIVING, NodeStateName
 from connserver.config.active_settings import InForce
 from connserver.limits import FAILURE_CHARS, SMALL_CLUSTER_NODES
 from connserver.protocol.records import replace
 from gossip.bootstrap import NodePlacement
 from gossip.effects import Publish
-from gossip.membership.cluster_state import LIVING
 from gossip.membership.membership import Membership
 from gossip.membership.node_records import NodeRecords
 from gossip.membership.pacing import HeartbeatPacing
@@ -89,7 +89,7 @@ class Publisher:
         )
         return Publish(GOSSIP_TOPIC, heartbeat)
 
-    def all_routes(self, routes: Routes, states: Mapping[str, str], now: float) -> list[Publish]:
+    def all_routes(self, routes: Routes, states: Mapping[str, NodeStateName], now: float) -> list[Publish]:
         """The whole table, if it is due.
 
         In a small cluster, all nodes of a machine publish it at the same time (see
@@ -107,7 +107,7 @@ class Publisher:
         self._updates.all_sent(routes.entries, now)
         return [Publish(ROUTES_TOPIC, routes)]
 
-    def route_updates(self, routes: Routes, states: Mapping[str, str], now: float) -> list[Publish]:
+    def route_updates(self, routes: Routes, states: Mapping[str, NodeStateName], now: float) -> list[Publish]:
         """The changed routes that this node must publish now."""
         changed = self._updates.take(published_by(self._identity.node, routes.entries, states), now)
         return [Publish(ROUTES_TOPIC, replace(routes, entries=changed))] if changed else []

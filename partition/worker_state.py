@@ -13,6 +13,7 @@ from math import inf
 
 from connserver import telemetry
 from connserver.cluster.messages import Image, RouteEntry
+from connserver.cluster.states import ArchiveStateName
 from connserver.config import ClusterConfig
 from connserver.config.active_settings import active_config
 from connserver.errors import AwaitingSplit, PluginLoadError
@@ -93,7 +94,7 @@ class WorkerState:
         )
 
     @property
-    def archive_state(self) -> str:
+    def archive_state(self) -> ArchiveStateName:
         """The state of the archive, if there is a problem."""
         if self._is_awaiting_split and self.backup is None:
             return "standby"

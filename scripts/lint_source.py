@@ -115,6 +115,19 @@ def own_file_handling() -> Iterator[str]:
                 yield f"{module}:{call.lineno}: use connserver.util.files instead of `{name}`"
 
 
+def unchecked_states() -> Iterator[str]:
+    """Find states that are looked up among plain strings, where mypy would not notice a misspelling."""
+    for module, path in source_files().items():
+        for node in ast.walk(syntax_tree(path)):
+            match node:
+                case ast.Compare(
+                    ast.Attribute(attr=name) | ast.Name(name),
+                    [ast.In() | ast.NotIn()],
+                    [ast.Tuple([ast.Constant(str()), *_]) | ast.Set([ast.Constant(str()), *_])],
+                ) if name in ("state", "status", "phase", "turn", "storage", "severity"):
+                    yield f"{module}:{node.lineno}: use a typed constant; see connserver.cluster.states"
+
+
 def removed_names() -> Iterator[str]:
     for list_name, collect in COLLECTORS.items():
         for name in missing(recorded(list_name), collect()):
@@ -157,6 +170,7 @@ if __name__ == "__main__":
         imported_tests,
         unportable_code,
         own_file_handling,
+        unchecked_states,
         removed_names,
         unknown_operations,
         dead_manual_references,

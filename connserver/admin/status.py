@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Final
 from connserver.admin.client import Admin
 from connserver.admin.polling import until
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route, Status
+from connserver.cluster.states import LIVING
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
     from connserver.cluster.messages import ProcessRecord
     from connserver.config import ClusterConfig, Locations
 
-LIVE_STATES: Final = ("alive", "suspect")
 LISTED_TIMEOUT_S: Final = 3.0
 """Gateways report once a second, so a process that is not listed by then will not be."""
 GATEWAY_REPORT_TIMEOUT_S: Final = 5.0
@@ -43,7 +43,7 @@ def route_of(admin: Admin, group: int) -> Route:
 
 def live_nodes(status: Status) -> list[str]:
     """Return the names of the nodes that are alive or only suspected."""
-    return [node.name for node in status.nodes if node.state in LIVE_STATES]
+    return [node.name for node in status.nodes if node.state in LIVING]
 
 
 def format_view(view: int) -> str:

@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from threading import Lock, Thread
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from connserver import telemetry
 from connserver.admin.roles import Operator
@@ -55,7 +55,9 @@ class Job:
 
     def document(self) -> dict[str, Any]:
         """Describe the job for the page."""
-        state = "running" if self.ended_at is None else "failed" if self._error else "done"
+        state: Literal["running", "failed", "done"] = (
+            "running" if self.ended_at is None else "failed" if self._error else "done"
+        )
         return {
             "id": self.number,
             "operation": self.operation,

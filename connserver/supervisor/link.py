@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from connserver import telemetry
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import GetRoutes, ProcessRecord, ProcessTable, RestartNode, Routes
+from connserver.cluster.states import ProcessStateName, StorageStateName
 from connserver.errors import WireError
 from connserver.runtime.timers import until_next_multiple
 from connserver.supervisor.metrics.process import table_endpoint
@@ -35,7 +36,7 @@ adds as much again, because it adds changes, rows and a receiver."""
 
 ROUTES_REQUEST: Final = encode(GetRoutes(process="supervisor"))
 
-STORAGE_STATES: Final = {"ready": "ok", "stopped": "unknown"}
+STORAGE_STATES: Final[dict[ProcessStateName, StorageStateName]] = {"ready": "ok", "stopped": "unknown"}
 
 log = telemetry.get_logger(__name__)
 
@@ -45,7 +46,7 @@ def storage_state(records: list[ProcessRecord]) -> dict[str, Any]:
     storage = next((record for record in records if record.role == STORAGE), None)
     if storage is None:
         return {"state": "unknown", "error": ""}
-    otherwise = "down" if storage.reason else "unknown"
+    otherwise: StorageStateName = "down" if storage.reason else "unknown"
     return {"state": STORAGE_STATES.get(storage.state, otherwise), "error": storage.reason}
 
 

@@ -32,6 +32,7 @@ from typing import assert_never
 from msgspec import Struct, field
 
 from connserver.cluster.messages import ProcessRecord
+from connserver.cluster.states import ProcessStateName
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.supervisor.events import (
     LACKS_MEMORY,
@@ -94,8 +95,6 @@ class ProcessState(Enum):
 
 
 ALIVE = frozenset({ProcessState.STARTING, ProcessState.READY, ProcessState.STOPPING})
-STATUS_NAMES = {ProcessState.PENDING: "starting", ProcessState.STOPPING: "stopped"}
-"""The names in `cs-cluster status` for states that only this module distinguishes."""
 
 
 class _Process(Struct):
@@ -133,10 +132,11 @@ class _Process(Struct):
         return self.state in ALIVE
 
     @property
-    def shown_state(self) -> str:
-        if self.state is ProcessState.STOPPING and self.awaits_drain:
-            return ProcessState.STARTING.value  # a gossip process detaches a worker that is shown as stopped
-        return STATUS_NAMES.get(self.state, self.state.value)
+    def shown_state(self) -> ProcessStateName:
+        if self.state is ProcessState.STOPPING:
+            # A gossip process detaches a worker that is shown as stopped.
+            return "starting" if self.awaits_drain else "stopped"
+        return "starting" if self.state is ProcessState.PENDING else self.state.value
 
     def start_slot_until(self, now: float) -> float:
         """Return until when this worker occupies a start slot, or -inf if it occupies none."""

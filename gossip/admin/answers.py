@@ -14,10 +14,11 @@ from connserver.cluster.admin_api.plugins import ListPlugins
 from connserver.cluster.admin_api.status import Alert as AlertStatus
 from connserver.cluster.admin_api.status import FindRoute, GetStatus, GetStatusSummary, ListRoutes, Status
 from connserver.cluster.messages import AlertRecord, OperationRecord, Routes
+from connserver.cluster.states import LIVING
 from gossip.admin import status
 from gossip.alerts.detection import cluster_alerts
 from gossip.alerts.registry import ActiveAlerts, Alert
-from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.membership.cluster_state import ClusterState
 from gossip.routing.table import prepared as prepared_routes
 from gossip.routing.table import table
 

@@ -26,13 +26,14 @@ from connserver.cluster.admin_api.recovery import (
 )
 from connserver.cluster.admin_api.status import GetNodeUsage, NodeUsage
 from connserver.cluster.admin_api.topology import HandOff, HandoffStarted
+from connserver.cluster.states import ABLE
 from connserver.errors import ClusterError
 from gossip.admin import replica_status
 from gossip.consensus.protocol import ConfigId, ReplicaNodes
 from gossip.consensus.replica import ReplicaStatus
 from gossip.membership.cluster_state import ClusterState
 from gossip.placement.moves import REPLICAS
-from gossip.placement.placement import ABLE, CLUSTER_ID
+from gossip.placement.placement import CLUSTER_ID
 from gossip.routing.table import table
 
 

@@ -6,13 +6,15 @@ GOSSIP_RECORD_MS apart.
 
 from __future__ import annotations
 
+from typing import Final
+
 from connserver.cluster.admin_api.status import ReplicaStatus
 from connserver.cluster.messages import GroupPosition, RouteEntry
-from gossip.membership.cluster_state import LIVING, UNKNOWN, ClusterState
-from gossip.placement.placement import ABLE
+from connserver.cluster.states import ABLE, LIVING
+from gossip.membership.cluster_state import UNKNOWN, ClusterState
 from gossip.routing.table import READY
 
-RECOVERING = "recovering"
+RECOVERING: Final = "recovering"
 RECOVER_COMMAND = "cs-cluster recover"
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
+from typing import Final, cast
 
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.plugins import ClusterPlugins, WorkerPlugin
@@ -31,17 +32,18 @@ from connserver.cluster.messages import (
     Routes,
     WorkerRecord,
 )
+from connserver.cluster.states import LIVING, ArchiveStateName, StorageStateName
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.records import convert
 from gossip.admin import replica_status
 from gossip.consensus.protocol import FIRST_CONFIG
-from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.membership.cluster_state import ClusterState
 from gossip.routing.table import find, move_condition
 
-STORAGE_RANKS = {"unknown": 0, "ok": 1, "lagging": 2, "down": 3}
+STORAGE_RANKS: Final[dict[StorageStateName, int]] = {"unknown": 0, "ok": 1, "lagging": 2, "down": 3}
 """The storage states of `status`, by severity. The worst one is shown."""
-STORAGE_STATES = {
+STORAGE_STATES: Final[dict[ArchiveStateName, StorageStateName]] = {
     "": "unknown",
     "unknown": "unknown",
     "ok": "ok",
@@ -226,7 +228,8 @@ def _group(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
 
 
 def _storage(cluster: ClusterState, routes: Sequence[RouteEntry]) -> StorageStatus:
-    state, error, lag = "unknown", "", 0
+    state: StorageStateName = "unknown"
+    error, lag = "", 0
     for reported, text in [*_supervised_storage(cluster), *_worker_storage(cluster)]:
         if STORAGE_RANKS[reported] > STORAGE_RANKS[state]:
             state, error = reported, text
@@ -237,15 +240,15 @@ def _storage(cluster: ClusterState, routes: Sequence[RouteEntry]) -> StorageStat
     return StorageStatus(state=state, lag_ops=lag, error=error)
 
 
-def _supervised_storage(cluster: ClusterState) -> Iterable[tuple[str, str]]:
+def _supervised_storage(cluster: ClusterState) -> Iterable[tuple[StorageStateName, str]]:
     for name in cluster.states:
         record = cluster.current(name)
         if record and record.storage and cluster.states[name] in LIVING:
-            state = str(record.storage.get("state", ""))
+            state = cast("StorageStateName", str(record.storage.get("state", "")))
             yield STORAGE_STATES.get(state, "down"), str(record.storage.get("error", ""))
 
 
-def _worker_storage(cluster: ClusterState) -> Iterable[tuple[str, str]]:
+def _worker_storage(cluster: ClusterState) -> Iterable[tuple[StorageStateName, str]]:
     for name in cluster.states:
         for row in _living_workers(cluster, name):
             if not cluster.is_prepared_group(row.group):

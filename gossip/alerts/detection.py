@@ -7,15 +7,16 @@ from collections.abc import Iterable, Sequence
 from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
 from connserver.cluster.sql_states import CURRENT, FAILING
+from connserver.cluster.states import LIVING, AlertName, ArchiveStateName
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
-from gossip.alerts.registry import AFTER_S, Alert, AlertName
-from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.alerts.registry import AFTER_S, Alert
+from gossip.membership.cluster_state import ClusterState
 from gossip.routing.partial_outages import misplaced
 from gossip.routing.table import STARTING, UNAVAILABLE, move_condition
 
 BEHIND_ENTRIES = 1_000
 """A replica that lacks more committed entries than this raises an alert."""
-STORAGE_ALERTS: dict[str, AlertName] = {
+STORAGE_ALERTS: dict[ArchiveStateName, AlertName] = {
     "down": "storage-down",
     "foreign": "storage-foreign",
     "deposed": "storage-lagging",
@@ -261,7 +262,7 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
 
 
 def _storage(cluster: ClusterState) -> Iterable[Alert]:
-    worst: dict[str, tuple[str, list[int]]] = {}
+    worst: dict[ArchiveStateName, tuple[str, list[int]]] = {}
     for _, row in _workers(cluster):
         if row.storage in STORAGE_ALERTS and not cluster.is_prepared_group(row.group):
             text, groups = worst.setdefault(row.storage, (row.storage_error, []))

@@ -7,64 +7,18 @@ clears by itself when its cause does.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final, Literal, get_args
+from typing import Final, get_args
 
 from msgspec import Struct
 
 from connserver.cluster.messages import AlertRecord, OperationRecord
+from connserver.cluster.states import AlertName, CriticalAlertName, SeverityName, WarningAlertName
 
-WARNING, CRITICAL = "warning", "critical"
+WARNING: Final = "warning"
+CRITICAL: Final = "critical"
 
-CriticalAlertName = Literal[
-    "node-dead",
-    "node-isolated",
-    "node-failed",
-    "node-refused",
-    "node-twice",
-    "placement-differs",
-    "process-down",
-    "gateway-silent",
-    "gateway-refuses",
-    "group-unserved",
-    "group-unreached",
-    "group-log",
-    "worker-full",
-    "object-damaged",
-    "plugin-unloadable",
-    "storage-foreign",
-    "storage-down",
-]
-WarningAlertName = Literal[
-    "node-stopped",
-    "node-unsupervised",
-    "node-log",
-    "log-lines-lost",
-    "disk-low",
-    "memory-low",
-    "clock-off",
-    "copies-behind",
-    "link-cut",
-    "placement-waits",
-    "settings-differ",
-    "settings-wait",
-    "operation-blocked",
-    "process-waits",
-    "group-starting",
-    "group-moving",
-    "worker-filling",
-    "calls-parked",
-    "timers-overdue",
-    "ticks-late",
-    "plugin-failing",
-    "plugin-quarantined",
-    "storage-lagging",
-    "storage-behind",
-    "sql-stale",
-    "clients-refused",
-]
-AlertName = CriticalAlertName | WarningAlertName
 
-SEVERITIES: Final[dict[AlertName, str]] = {
+SEVERITIES: Final[dict[AlertName, SeverityName]] = {
     **dict.fromkeys(get_args(CriticalAlertName), CRITICAL),
     **dict.fromkeys(get_args(WarningAlertName), WARNING),
 }
@@ -98,7 +52,7 @@ class Alert(Struct, frozen=True):
     text: str
 
     @property
-    def severity(self) -> str:
+    def severity(self) -> SeverityName:
         return SEVERITIES[self.name]
 
 

@@ -27,6 +27,7 @@ from connserver.cluster.messages.workers import (
     Refused,
     Role,
 )
+from connserver.cluster.states import WorkerRoleName
 from connserver.protocol.ids import GroupId
 from connserver.util.backoff import Backoff
 from gossip.consensus.protocol import (
@@ -77,7 +78,7 @@ class WorkerSide(ReplicaState):
     @property
     def role(self) -> Role:
         """The Role message that describes the worker's current role."""
-        name = BACKUP
+        name: WorkerRoleName = BACKUP
         if self.grant:
             name = DRAINING if self.handoff else PRIMARY
         attached = self.worker_op is not None

@@ -8,18 +8,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Final
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import NodeRecord, ProcessRecord, SettingsUse, WorkerRecord
+from connserver.cluster.states import LIVING, NodeStateName
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
 from gossip.placement.moves import Move, next_move
 from gossip.placement.placement import Placement
 
-LIVING = frozenset({"alive", "suspect"})
-UNREACHABLE = "unreachable"
+UNREACHABLE: Final = "unreachable"
 """The state of the other nodes as an isolated node sees them. They may be healthy."""
-UNKNOWN = "unknown"
+UNKNOWN: Final = "unknown"
 """State of a process that no live node reports about."""
 
 Cut = tuple[str, str]
@@ -40,7 +41,7 @@ class ClusterState:
     settings: str = ""
     node: str
     groups: Groups
-    states: Mapping[str, str]
+    states: Mapping[str, NodeStateName]
     incarnations: Mapping[str, int]
     records: Mapping[str, NodeRecord]
     placement: Placement | None

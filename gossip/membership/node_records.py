@@ -9,11 +9,13 @@ are in monotonic seconds.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from typing import Final
 
 from connserver.cluster.messages import (
     NodeRecord,
     RecordVersion,
 )
+from connserver.cluster.states import WorkerStateName
 from connserver.limits import (
     GOSSIP_RECORD_MS,
     GOSSIP_RETRY_MS,
@@ -23,7 +25,7 @@ from connserver.protocol.ids import MAX_GROUPS, Groups
 from connserver.protocol.records import replace
 from gossip.consensus.protocol import LearnerStatus, Status
 
-WORKER_STATES = frozenset({"serving", "ready", "loading", "gone"})
+WORKER_STATES: Final[frozenset[WorkerStateName]] = frozenset({"serving", "ready", "loading", "gone"})
 REPLICA_STATES = frozenset(status.value for status in (*Status, *LearnerStatus))
 
 

@@ -11,8 +11,9 @@ from itertools import chain
 
 from connserver.cluster.admin_api.topology import ProposeSettings
 from connserver.cluster.messages import OperationRecord
+from connserver.cluster.states import LIVING
 from connserver.config.shared import nodes_in, removing_in, without_node_in
-from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.membership.cluster_state import ClusterState
 from gossip.operations.rollouts import restarting_nodes
 from gossip.operations.step import Observation, Step
 from gossip.placement.moves import all_moves

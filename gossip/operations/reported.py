@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from connserver.cluster.states import LIVING
 from connserver.protocol.records import replace
-from gossip.membership.cluster_state import LIVING
 from gossip.operations.step import Observation, Step
 
 

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from connserver.cluster.messages import OperationRecord, SettingsUse
+from connserver.cluster.states import LIVING
 from connserver.config.differences import listed
 from connserver.config.shared import nodes_in
-from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.membership.cluster_state import ClusterState
 from gossip.operations.step import Observation, Step
 from gossip.settings.rollout import AWAY, RestartPhase
 

@@ -11,21 +11,22 @@ The intent is the reservation in group 0's log (`Splitter.reserve`), which its w
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from connserver.cluster.admin_api.topology import SPLIT_STEP, PrepareGroup, ReserveSplit, SplitGroup
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import GroupPosition, OperationRecord, RouteEntry
+from connserver.cluster.states import ABLE, FORMING, LIVING, ArchiveStateName
 from connserver.errors import AwaitingSplit
 from connserver.protocol.ids import SPLIT_ERA, Groups, object_id, split_base_op
-from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.membership.cluster_state import ClusterState
 from gossip.operations.step import Observation, StartLog, Step
-from gossip.placement.placement import ABLE
-from gossip.routing.table import NEW, READY
+from gossip.routing.table import READY
 from gossip.settings.rollout import absence
 from gossip.workers.worker_processes import worker_name
 
 STEPS = 4
-ARCHIVE_PROBLEMS = ("down", "foreign", "lagging")
+ARCHIVE_PROBLEMS: Final[tuple[ArchiveStateName, ...]] = ("down", "foreign", "lagging")
 """Storage states in which a split would leave the new group's players waiting for PostgreSQL."""
 
 
@@ -74,7 +75,7 @@ def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_pla
     if not has_log and (absent := [name for name in replicas if name not in live]):
         if listed := [name for name in absent if name in cluster.states]:
             return Step(_record(groups, 2, text, absence(cluster, listed[0])))
-        is_unformed = all(row.status in NEW and row.era < SPLIT_ERA for row in logs.values())
+        is_unformed = all(row.status in FORMING and row.era < SPLIT_ERA for row in logs.values())
         # A first start needs all replicas, and a removed node never answers. While the old group serves these
         # partitions, the new one has no data that a majority could lose.
         if is_unformed and 2 * len(logs) > len(replicas) and source.state == READY:

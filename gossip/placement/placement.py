@@ -15,18 +15,18 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from hashlib import blake2b
+from typing import Final
 
 from msgspec import Struct
 
 from connserver.cluster.messages import GroupPosition
+from connserver.cluster.states import ABLE
 from connserver.protocol.ids import Groups, object_id
 from gossip.consensus.protocol import FIRST_CONFIG, ConfigId, ReplicaNodes, config_number
 from gossip.placement.moves import REPLICAS, all_moves
 
 CLUSTER_ID = re.compile("[0-9a-f]{16}")
-ABLE = ("normal", "view_change")
-"""The statuses of a replica that can be part of a quorum."""
-LOST = "recovering"
+LOST: Final = "recovering"
 
 
 @dataclass(frozen=True)

@@ -13,7 +13,8 @@ from collections.abc import Collection, Sequence
 
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import GatewayAdvice, RouteEntry
-from gossip.membership.cluster_state import LIVING, ClusterState
+from connserver.cluster.states import LIVING
+from gossip.membership.cluster_state import ClusterState
 from gossip.routing.partial_outages import misplaced
 from gossip.routing.table import STARTING
 

@@ -16,8 +16,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 
 from connserver.cluster.messages import NodeRecord, RouteEntry
+from connserver.cluster.states import LIVING
 from connserver.util.backoff import Backoff
-from gossip.membership.cluster_state import LIVING, ClusterState, Cut
+from gossip.membership.cluster_state import ClusterState, Cut
 from gossip.routing.table import READY
 
 CUT_AFTER_S = 1.0

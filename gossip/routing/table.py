@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import re
 from itertools import chain
+from typing import Final
 
 from msgspec import Struct
 
 from connserver.cluster.messages import GroupPosition, RouteEntry
+from connserver.cluster.states import ABLE, FORMING, LIVING, GroupStateName
 from connserver.protocol.ids import (
     PARTITIONS,
     ObjectId,
@@ -23,16 +25,17 @@ from connserver.protocol.ids import (
     partition_of,
 )
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
-from gossip.membership.cluster_state import LIVING, ClusterState
-from gossip.placement.placement import ABLE
+from gossip.membership.cluster_state import ClusterState
 from gossip.workers.worker_processes import DOWN, worker_name
 
-READY, STARTING, UNAVAILABLE = "ready", "starting", "unavailable"
+READY: Final = "ready"
+STARTING: Final = "starting"
+UNAVAILABLE: Final = "unavailable"
 FIRST_POSITION = (1, 0)
 """Era and view of a group whose replicas have not been reported yet."""
-NEW, RECOVERING = ("blank", "forming"), "recovering"
+RECOVERING: Final = "recovering"
 """Replica statuses: without a log (a first start or an undetected lost disk), and known to have lost it."""
-SERVING = "serving"
+SERVING: Final = "serving"
 """State of a worker with a grant."""
 TARGET_CHARS = 300
 """Longest argument of `route`. Names of rooms and users are much shorter."""
@@ -82,7 +85,7 @@ def _entry(
 
 def _condition(
     cluster: ClusterState, group: int, node: str, rows: dict[str, GroupPosition], away: dict[str, str]
-) -> tuple[str, str]:
+) -> tuple[GroupStateName, str]:
     """The state of a group with the primary `node`, and the reason. `away`: its unavailable nodes."""
     assert cluster.placement is not None
     replicas = cluster.placement.replicas(group)
@@ -98,7 +101,7 @@ def _condition(
     lost = [name for name, row in rows.items() if row.status == RECOVERING and name not in away]
     if lost and away and len(able) < needed:
         return UNAVAILABLE, _without_log(group, lost, away)
-    if rows and not able and all(row.status in NEW for row in rows.values()):
+    if rows and not able and all(row.status in FORMING for row in rows.values()):
         missing = "; ".join(away.values()) or "the replicas are forming the group"
         return STARTING, f"the first start of group {group} needs all its nodes: {missing}"
     if node in away:
@@ -126,24 +129,24 @@ def _without_log(group: int, lost: list[str], away: dict[str, str]) -> str:
 
 def _unavailability(cluster: ClusterState, node: str) -> str:
     """Why a node takes no part now, or ""."""
-    match cluster.states.get(node):
-        case None:
-            return f"node {node} is not in cluster.toml"
-        case "refused":
-            return f"node {node} is refused by the other nodes: see alerts"
-        case "unreachable":
-            return f"this node ({cluster.node}) is isolated and cannot reach {node}"
-        case "dead":
-            return f"node {node} is dead: start it again (cs-cluster up)"
-        case "stopped":
-            return f"node {node} was stopped: start it again"
+    state = cluster.states.get(node)
+    if state is None:
+        return f"node {node} is not in cluster.toml"
+    if state == "refused":
+        return f"node {node} is refused by the other nodes: see alerts"
+    if state == "unreachable":
+        return f"this node ({cluster.node}) is isolated and cannot reach {node}"
+    if state == "dead":
+        return f"node {node} is dead: start it again (cs-cluster up)"
+    if state == "stopped":
+        return f"node {node} was stopped: start it again"
     record = cluster.current(node)
     if record is not None and record.refusal:
         return f"node {node} serves nothing: {record.refusal}"
     return ""
 
 
-def _worker_condition(cluster: ClusterState, group: int, node: str) -> tuple[str, str]:
+def _worker_condition(cluster: ClusterState, group: int, node: str) -> tuple[GroupStateName, str]:
     name = worker_name(node, group)
     row = cluster.worker(node, group)
     if row and row.state == SERVING:

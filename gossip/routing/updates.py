@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from connserver.cluster.messages import RouteEntry
+from connserver.cluster.states import LIVING, NodeStateName
 from connserver.util.backoff import Backoff
-from gossip.membership.cluster_state import LIVING
 from gossip.routing.table import READY
 from gossip.routing.throttle import Throttle
 
@@ -23,7 +23,9 @@ INTERVAL_S = Backoff(0.005, 0.08)
 """Shortest and longest time between two publications."""
 
 
-def published_by(node: str, entries: Iterable[RouteEntry], states: Mapping[str, str]) -> list[RouteEntry]:
+def published_by(
+    node: str, entries: Iterable[RouteEntry], states: Mapping[str, NodeStateName]
+) -> list[RouteEntry]:
     """The entries that this node publishes at once. `states`: by node in the order of the file."""
     first = next((name for name, state in states.items() if state in LIVING), node)
     publishers = {name: name if state in LIVING else first for name, state in states.items()}

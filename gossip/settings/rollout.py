@@ -30,8 +30,9 @@ from connserver.cluster.admin_api.status import (
     is_restarting_host,
 )
 from connserver.cluster.messages import Heartbeat, NodeRecord, OperationRecord, RouteEntry
+from connserver.cluster.states import LIVING, RestartPhaseName
 from connserver.runtime.process import ENTRY_MODULES
-from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.membership.cluster_state import ClusterState
 from gossip.routing.table import READY
 from gossip.settings.replay import Replays
 
@@ -345,5 +346,5 @@ def absence(cluster: ClusterState, name: str) -> str:
     return f"node {name} is {state}; start it, or replace it"
 
 
-def _phase_of(record: NodeRecord | None) -> str:
+def _phase_of(record: NodeRecord | None) -> RestartPhaseName:
     return record.settings.turn if record is not None and record.settings is not None else ""

@@ -16,6 +16,7 @@ from msgspec import Struct, field
 
 from connserver.cluster.messages import Settings, SettingsUse
 from connserver.cluster.messages.nodes import TEXT_CHARS
+from connserver.cluster.states import GONE, RestartPhaseName
 from connserver.config.active_settings import InForce, NodeSettings
 from connserver.config.differences import listed
 from connserver.config.schema import ClusterConfig
@@ -27,7 +28,6 @@ from gossip.membership.cluster_state import ClusterState
 
 MAX_LISTED = 5
 """The most differences that an alert lists."""
-GONE = frozenset({"dead", "stopped"})
 
 
 class StartupSettings(Struct, frozen=True):
@@ -151,7 +151,7 @@ class SettingsTracker:
         """Whether this node must restart to use the active settings."""
         self._running = self.in_force.digest if number and is_used else digest_of(self._started.running)
 
-    def use(self, turn: str, waits: str) -> SettingsUse:
+    def use(self, turn: RestartPhaseName, waits: str) -> SettingsUse:
         """The settings part of this node's record."""
         return SettingsUse(self._running, self._file, self.known.is_edited, turn, waits[:RECORD_TEXT_CHARS])
 

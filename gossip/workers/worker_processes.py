@@ -8,17 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
 from connserver.cluster.messages import NO_STATE, Attach, ProcessRecord, WorkerRecord, WorkerReport
 from connserver.cluster.messages.clocks import ClockReading
+from connserver.cluster.states import ProcessStateName, WorkerStateName
 from connserver.limits import WORKER_RECORD_BYTES
 from connserver.protocol.ids import MAX_GROUPS, Groups
 from connserver.protocol.records import pack_record, replace
 
-DOWN = frozenset({"stopped", "failed", "backoff"})
+DOWN: Final[frozenset[ProcessStateName]] = frozenset({"stopped", "failed", "backoff"})
 """The states of a ProcessRecord whose process is not running."""
 ENDPOINT_CHARS = 255
 ENDPOINT_FORMS = ("pipe://", "ipc://", "tcp://")
@@ -177,7 +178,7 @@ class WorkerProcesses:
             for group, worker in sorted((self._exited | self.attached).items())
         ]
 
-    def _shown_state(self, worker: WorkerProcess) -> str:
+    def _shown_state(self, worker: WorkerProcess) -> WorkerStateName:
         if worker.group not in self.attached:
             return "gone"
         return "serving" if worker.grant else worker.record.state

@@ -26,10 +26,10 @@ from math import inf
 from msgspec.structs import replace
 
 from connserver.cluster.messages import Cause, Image
+from connserver.cluster.states import ArchiveStateName
 from connserver.limits import ARCHIVE_DIRTY_BYTES, ARCHIVE_LAGGING_MS, ARCHIVE_RETRY_MS
 from partition.archive.outcomes import (
     Action,
-    ArchiveState,
     ArchiveStatus,
     Behind,
     Close,
@@ -112,7 +112,7 @@ class ArchiveMachine:
         self._missing_report: Overflowed | WentBack | None = None
         self._requested = False
         self._error = ""
-        self._error_state: ArchiveState = "down"
+        self._error_state: ArchiveStateName = "down"
         self._retry_at = 0.0
         self._failures = 0
         self._write_at = 0.0
@@ -295,7 +295,7 @@ class ArchiveMachine:
         self._end_write(keep=True)
         self._go_back(archived_op)
 
-    def failed(self, error: str, now: float, trouble: ArchiveState = "down") -> None:
+    def failed(self, error: str, now: float, trouble: ArchiveStateName = "down") -> None:
         """Connecting or writing has failed. The connection is closed; the write may have committed."""
         if self.phase is Phase.WRITING:
             self._end_write(keep=True)
@@ -330,7 +330,7 @@ class ArchiveMachine:
 
     # --- internal ---
 
-    def _state(self, now: float) -> ArchiveState:
+    def _state(self, now: float) -> ArchiveStateName:
         if self.phase is Phase.FINISHED:
             return "stopped"
         if self._deposed:

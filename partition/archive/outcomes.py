@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Literal
 
 from msgspec import Struct
 
 from connserver.cluster.messages import Image
+from connserver.cluster.states import ArchiveStateName
 from partition.archive.pending_images import Causes
-
-ArchiveState = Literal["standby", "ok", "behind", "lagging", "down", "foreign", "deposed", "stopped"]
-"""`behind`: this group is archived, but the consistent snapshot of all groups is stale. `down`: the database
-is unreachable or unusable. `foreign`: it belongs to another cluster.
-"""
 
 
 # --- outcomes for the worker ------------------------------------------------------------------------
@@ -115,7 +110,7 @@ class GroupRow(Struct, frozen=True):
 class ArchiveStatus(Struct, frozen=True):
     """The state of a group's archiver, for `status`; `error` contains no passwords."""
 
-    state: ArchiveState
+    state: ArchiveStateName
     archived_op: int
     lag_ops: int
     dirty_objects: int

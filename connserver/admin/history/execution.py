@@ -85,7 +85,7 @@ def _wait_for_result(admin: Admin, undo: UUID, first_oid: int) -> None:
     def find_finished() -> UndoState | None:
         # The undo is stored beside its first object, which a split can move to another group meanwhile.
         states = admin.rows(ListUndos(group=admin.groups.of(first_oid)))
-        finished = (state for state in states if state.state in ("done", "refused"))
+        finished = (state for state in states if (state.state == "done" or state.state == "refused"))
         return next((state for state in finished if state.action == undo.bytes), None)
 
     result = until(admin.clock, find_finished, RESULT_TIMEOUT_S, POLL_INTERVAL_S)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from connserver.admin.client import Admin
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus, Status
+from connserver.cluster.states import GONE
 from connserver.errors import ClusterError
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.supervisor.plan import group_of_worker
@@ -24,7 +25,6 @@ SETTLE_S: Final = 2.0
 """Blockers are reported once they are unchanged for this long. Nodes that start together need a moment."""
 REPLY_TIMEOUT_S: Final = 1.0
 """Short, because a shutdown waits for a pending reply."""
-DOWN_STATES: Final = frozenset({"dead", "stopped"})
 FOREIGN_ARCHIVE_ALERT: Final = "storage-foreign"
 
 
@@ -46,7 +46,7 @@ def find_blockers(status: Status, local_nodes: Collection[str]) -> StartupBlocke
     refused = tuple(
         alert.text for alert in status.alerts if alert.about in subjects and alert.severity == "critical"
     )
-    down = [node.name for node in status.nodes if node.state in DOWN_STATES and node.name not in local_nodes]
+    down = [node.name for node in status.nodes if node.state in GONE and node.name not in local_nodes]
     reasons = {node.refusal: None for node in status.nodes if node.name in local_nodes and node.refusal}
     is_served = not reasons and all(group.primary and group.state != "unavailable" for group in status.groups)
     foreign = tuple(alert.text for alert in status.alerts if alert.name == FOREIGN_ARCHIVE_ALERT)

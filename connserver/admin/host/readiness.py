@@ -10,6 +10,7 @@ from itertools import chain
 from typing import Final
 
 from connserver.cluster.admin_api.status import UPGRADE_TURN, GroupStatus, ProcessStatus, Status
+from connserver.cluster.states import GONE, AlertName
 from connserver.runtime.process import ENTRY_MODULES
 
 READY_TIMEOUT_S: Final = 300.0
@@ -18,7 +19,12 @@ POLL_INTERVAL_S: Final = 0.2
 REPLY_TIMEOUT_S: Final = 2.0
 """Short, because the gossip process that is asked may be restarting."""
 NO_ANSWER: Final = "no gossip process of this host answers"
-WAITING_ALERTS: Final = ("settings-differ", "settings-wait", "operation-blocked", "sql-stale")
+WAITING_ALERTS: Final[tuple[AlertName, ...]] = (
+    "settings-differ",
+    "settings-wait",
+    "operation-blocked",
+    "sql-stale",
+)
 """Alerts about work that may itself be waiting for the restarted node."""
 
 
@@ -95,7 +101,7 @@ def why_needed(status: Status, node: str) -> str:
     groups = [group for group in status.groups if node in group.replicas]
     others = {name for group in groups for name in group.replicas} - {node}
     for peer in status.nodes:
-        if peer.name in others and peer.state in ("dead", "stopped"):
+        if peer.name in others and peer.state in GONE:
             return f"node {peer.name} is {peer.state}; start it, or replace it"
     return _stale_replica(groups, others)
 

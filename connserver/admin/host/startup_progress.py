@@ -97,11 +97,14 @@ def progress(records: Sequence[ProcessRecord]) -> Progress:
         waits=tuple(
             f"{record.name}: {record.reason}"
             for record in records
-            if record.reason and record.state in ("starting", "backoff")
+            if record.reason and (record.state == "starting" or record.state == "backoff")
         ),
         silent=tuple(row for row in records if row.state == "starting" and row.pid and not row.reason),
         failed=failed,
-        ready=all(record.state in ("ready", "failed") or record.node in cut_off for record in records),
+        ready=all(
+            (record.state == "ready" or record.state == "failed") or record.node in cut_off
+            for record in records
+        ),
         alone=bool(gossips) and all(record.state == "failed" for record in gossips),
         unserved=_unserved(records),
     )

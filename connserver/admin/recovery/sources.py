@@ -15,12 +15,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from connserver.cluster.states import ABLE, FORMING, ReplicaStateName
 from connserver.errors import ClusterError
 
-ACTIVE = ("normal", "view_change")
-"""States of a replica that has the group's log."""
-FORMING = ("blank", "forming")
-"""States of a replica of a new group, or of a new era that `recover` has begun."""
 FOLLOWING = "following"
 """The status of a learner, or of a replica that lacks the end of the log since a reconfiguration. It does not
 count towards a majority.
@@ -36,7 +33,7 @@ class LogState:
     """
 
     node: str
-    status: str
+    status: ReplicaStateName
     era: int
     view: int
     log_view: int
@@ -49,7 +46,7 @@ class LogState:
     def has_log(self) -> bool:
         """Whether it has a log of this era. This includes the node that began an era and waits for others,
         but not a node that is still copying the log."""
-        return self.status in (*ACTIVE, *FORMING, FOLLOWING) and self.log_view >= 0
+        return self.status in (*ABLE, *FORMING, FOLLOWING) and self.log_view >= 0
 
     @property
     def has_lost_log(self) -> bool:

@@ -15,7 +15,7 @@ Requests and results travel as maps, and two releases exchange them during a rol
 * An argument that has its default value is not sent, because an earlier release may reject its name.
 * A result field that an earlier release does not send has a `fallback`, and only an optional key has an
   ordinary default. mypy therefore reports a handler that forgets a field. Unknown keys are ignored.
-* States are strings, not enums, because a later release may add values.
+* States are the literals of `connserver.cluster.states`, not enums, because a later release may add values.
 """
 
 from __future__ import annotations

@@ -26,6 +26,7 @@ from connserver.cluster.admin_api.base import (
     UserName,
     to_document,
 )
+from connserver.cluster.states import UndoStateName
 from connserver.limits import KEY_CHARS, NAME_CHARS
 from connserver.protocol.records import fallback
 
@@ -284,7 +285,7 @@ class UndoState(AdminRecord):
 
     action: bytes
     actions: list[bytes]
-    state: str
+    state: UndoStateName
     problem: str
 
 

@@ -20,6 +20,7 @@ from connserver.cluster.admin_api.base import (
     UserName,
 )
 from connserver.cluster.admin_api.objects import StoredObject
+from connserver.cluster.states import ErasurePhaseName
 from connserver.limits import ADMIN_ROWS, ROOM_NAME_CHARS, USER_NAME_CHARS
 
 RequiredUserName: TypeAlias = Annotated[
@@ -102,7 +103,7 @@ class EraseUser(Request[Empty]):
     operator: UserName = ""
 
 
-ERASURE_PHASES: Final = {
+ERASURE_PHASES: Final[dict[ErasurePhaseName, str]] = {
     "rooms": "ending the sessions and removing messages from rooms",
     "objects": "deleting the user's objects",
     "history": "removing the user from the history",
@@ -114,7 +115,7 @@ class Erasure(AdminRecord):
     """An unfinished erasure."""
 
     user: str
-    phase: str
+    phase: ErasurePhaseName
     problem: str
 
 

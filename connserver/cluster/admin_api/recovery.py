@@ -16,6 +16,7 @@ from connserver.cluster.admin_api.base import (
     Request,
     RunsOn,
 )
+from connserver.cluster.states import ReplicaStateName
 from connserver.protocol.records import Number, fallback
 
 REPLICA_CONFIG: Final = "an era, a number and one or three nodes"
@@ -64,7 +65,7 @@ class ReplicaLog(AdminRecord):
     era: int
     view: int
     log_view: int
-    status: str
+    status: ReplicaStateName
     head: int
     commit: int
     base: int

@@ -21,6 +21,16 @@ from connserver.cluster.admin_api.base import (
 )
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord
+from connserver.cluster.states import (
+    GroupStateName,
+    NodeStateName,
+    ProcessStateName,
+    ReplicaStateName,
+    ReportedAlertName,
+    RestartPhaseName,
+    SeverityName,
+    StorageStateName,
+)
 from connserver.protocol.records import fallback
 
 UPGRADE_TURN: Final = "upgrade"
@@ -39,7 +49,7 @@ class NodeSummary(AdminRecord):
     """A node as the membership protocol sees it."""
 
     name: str
-    state: str
+    state: NodeStateName
     incarnation: int
 
 
@@ -50,7 +60,7 @@ class NodeStatus(NodeSummary):
     """Why the node does not take part in the cluster, or ""."""
     differs: bool = fallback(False)
     """Whether it runs with other settings than the node that answered."""
-    turn: str = fallback("")
+    turn: RestartPhaseName = fallback("")
     """Its state in a rolling restart."""
     waits: str = fallback("")
     """What that restart is waiting for."""
@@ -66,7 +76,7 @@ class ProcessSummary(AdminRecord):
     role: str
     name: str
     pid: int
-    state: str
+    state: ProcessStateName
     restarts: int
     endpoint: str
 
@@ -103,7 +113,7 @@ class ReplicaStatus(AdminRecord):
     """One replica of a group. If its node is not alive, `status` is "unknown" and the numbers are None."""
 
     node: str
-    status: str
+    status: ReplicaStateName
     commit: int | None
     head: int | None
     lag: int | None
@@ -135,7 +145,7 @@ class GroupStatus(GroupSummary, kw_only=True):
     era: int
     grant: int
     endpoint: str
-    state: str
+    state: GroupStateName
     reason: str
     """Why the group is not served, or ""."""
     move: str = fallback("")
@@ -147,7 +157,7 @@ class GroupStatus(GroupSummary, kw_only=True):
 class StorageSummary(AdminRecord):
     """The worst state of PostgreSQL that any process reports, and the ops that are not archived yet."""
 
-    state: str
+    state: StorageStateName
     lag_ops: int
 
 
@@ -161,10 +171,10 @@ class Alert(AdminRecord):
     """A problem that needs an operator. Recognize it by `name` and `about`; `text` may be reworded."""
 
     since: str
-    severity: str
+    severity: SeverityName
     text: str
     about: str
-    name: str = fallback("")
+    name: ReportedAlertName = fallback("")
 
 
 class OperationStatus(AdminRecord):
@@ -248,7 +258,7 @@ class Route(AdminRecord):
     node: str
     endpoint: str
     replicas: list[str]
-    state: str
+    state: GroupStateName
     reason: str
     moving_to: list[str] = fallback([])
 
@@ -283,7 +293,7 @@ class TargetRoute(AdminRecord):
     view: int
     primary: NodeEndpoint
     replicas: list[str]
-    state: str
+    state: GroupStateName
     reason: str
     gateways: list[NodeEndpoint]
 

@@ -14,6 +14,7 @@ from connserver.cluster.admin_api.base import (
     RequiredText,
     RunsOn,
 )
+from connserver.cluster.states import RestartPhaseName
 from connserver.protocol.records import Number
 
 # --- handoffs and placement ---
@@ -86,7 +87,7 @@ class NodeSettings(AdminRecord):
     running: str
     file: str
     is_edited: bool
-    turn: str
+    turn: RestartPhaseName
     waits: str
 
 

@@ -7,6 +7,7 @@ from typing import Annotated, Any, TypeAlias
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.cluster.messages.clocks import ClockReading
 from connserver.cluster.messages.routes import (
+    Bounded,
     GatewayReport,
     OperationRecord,
     ProcessRecord,
@@ -14,6 +15,15 @@ from connserver.cluster.messages.routes import (
     StatusRow,
     StorageState,
     Text,
+)
+from connserver.cluster.states import (
+    ArchiveStateName,
+    NodeStateName,
+    ReplicaStateName,
+    ReportedAlertName,
+    RestartPhaseName,
+    SeverityName,
+    WorkerStateName,
 )
 from connserver.protocol.records import Meta, Number, Row, field
 
@@ -35,7 +45,7 @@ class Sighting(Row):
     node: str
     incarnation: int
     number: int
-    state: str
+    state: NodeStateName
     declared_dead: bool
     process: str = ""
 
@@ -103,7 +113,7 @@ class GroupPosition(Row):
     group: Number
     era: Number
     view: Number
-    status: str
+    status: ReplicaStateName
     head: Number
     commit: Number
     base: Number
@@ -135,10 +145,10 @@ class WorkerRecord(Row):
     pid: int
     endpoint: Text
     grant: Number
-    state: str
+    state: WorkerStateName
     commit: Number
     archived: Number
-    storage: Text
+    storage: Bounded[ArchiveStateName]
     storage_error: Text
     plugins: Rows[StatusRow]
     quarantined: Rows[StatusRow] = field(default_factory=list)
@@ -157,15 +167,14 @@ class WorkerRecord(Row):
 class AlertRecord(Row):
     """A problem that needs an operator's attention.
 
-    `since_ms` is Unix time, `severity` is "warning" or "critical", and `name` is one of those in
-    `gossip.alerts.registry`.
+    `since_ms` is Unix time.
     """
 
     since_ms: int
-    severity: Text
+    severity: Bounded[SeverityName]
     text: Text
     about: Text
-    name: Text = ""
+    name: Bounded[ReportedAlertName] = ""
 
 
 class SettingsUse(Row):
@@ -181,7 +190,7 @@ class SettingsUse(Row):
     running: str
     file: str
     is_edited: bool
-    turn: str = ""
+    turn: RestartPhaseName = ""
     waits: Text = ""
 
 

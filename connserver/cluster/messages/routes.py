@@ -5,12 +5,14 @@ from __future__ import annotations
 from typing import Annotated, Any, TypeAlias, TypeVar
 
 from connserver.cluster.messages.clocks import ClockReading
+from connserver.cluster.states import GroupStateName, ProcessStateName
 from connserver.limits import RECORD_ROWS, RECORD_TEXT_CHARS
 from connserver.protocol.records import Meta, Number, Row, field
 
 T = TypeVar("T")
 Rows: TypeAlias = Annotated[list[T], Meta(max_length=RECORD_ROWS)]
-Text: TypeAlias = Annotated[str, Meta(max_length=RECORD_TEXT_CHARS)]
+Bounded: TypeAlias = Annotated[T, Meta(max_length=RECORD_TEXT_CHARS)]
+Text: TypeAlias = Bounded[str]
 StatusRow: TypeAlias = dict[str, str | int | float | bool | None]
 """One row of `status` or of an alert, such as a plugin."""
 StorageState: TypeAlias = Annotated[dict[str, Any], Meta(max_length=64)]
@@ -34,7 +36,7 @@ class RouteEntry(Row):
     node: str
     endpoint: str
     replicas: list[str]
-    state: str
+    state: GroupStateName
     reason: str
     moving_to: list[str] = field(default_factory=list)
 
@@ -113,7 +115,7 @@ class ProcessRecord(Row):
     role: Text
     name: Text
     pid: int
-    state: Text
+    state: Bounded[ProcessStateName]
     restarts: int
     endpoint: Text
     reason: Text

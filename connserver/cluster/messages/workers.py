@@ -9,10 +9,11 @@ A new message to a worker is defined here, created in `gossip.consensus.worker_s
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 from connserver.cluster.messages.clocks import ClockReading
 from connserver.cluster.messages.routes import OperationRecord, Rows, StatusRow
+from connserver.cluster.states import ArchiveStateName, WorkerRoleName
 from connserver.protocol.records import Meta, Number, Row, fallback
 
 NO_STATE = -1
@@ -37,7 +38,9 @@ class Attach(Row, tag=30):
     after: Number
 
 
-PRIMARY, DRAINING, BACKUP = "primary", "draining", "backup"
+PRIMARY: Final = "primary"
+DRAINING: Final = "draining"
+BACKUP: Final = "backup"
 """A primary executes, a draining one only submits what it has executed, and a backup applies entries."""
 
 
@@ -58,7 +61,7 @@ class Role(Row, tag=31):
 
     group: int
     grant: int
-    role: str
+    role: WorkerRoleName
     era: int
     view: int
     attached: bool
@@ -80,7 +83,7 @@ class WorkerReport(Row, tag=32):
     group: int
     commit: Number
     archived: Number
-    storage: str
+    storage: ArchiveStateName
     storage_error: str
     is_loading: bool = fallback(False)
     plugins: Rows[StatusRow] = fallback([])

@@ -14,6 +14,7 @@ from connserver.cluster.admin_api.objects import (
     UndoPage,
     UndoState,
 )
+from connserver.cluster.states import UndoStateName
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.records import convert, replace
 from partition.callbacks.effects import Outcome, operator
@@ -42,7 +43,7 @@ class UndoRecord(StoredRecord):
     action: bytes
     until: float
     actions: list[bytes]
-    state: str
+    state: UndoStateName
     problem: str = ""
 
 
@@ -143,5 +144,5 @@ class Undos:
     def _on_undone(self, result: Undone) -> None:
         record = self._objects.get(result.record, UndoRecord)
         if record is not None:
-            state = "refused" if result.is_refused else "done"
+            state: UndoStateName = "refused" if result.is_refused else "done"
             self._objects.put(result.record, replace(record, state=state, problem=result.problem))

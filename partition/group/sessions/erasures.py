@@ -20,6 +20,7 @@ from math import inf
 from typing import ClassVar, Final
 
 from connserver.cluster.admin_api import players
+from connserver.cluster.states import ErasurePhaseName
 from connserver.errors import ClientError
 from connserver.protocol.ids import PARTITIONS, format_oid, named_id, object_id, partition_of
 from connserver.protocol.records import field, replace
@@ -60,7 +61,7 @@ class Erasure(StoredRecord):
     name: str
     action: bytes
     operator: str = ""
-    phase: str = "rooms"
+    phase: ErasurePhaseName = "rooms"
     handlers: list[str] = field(default_factory=list)
 
 

@@ -1,0 +1,103 @@
+"""The names of the states and alerts that processes report to each other and to operators.
+
+mypy checks each type as a literal, but at run time it is `str`, so a name from a later release still decodes.
+Code that receives one must therefore not assume that the list is complete.
+
+mypy does not check the items in `state in ("dead", "stopped")`. Declare such a set as a typed constant.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias, TypeVar
+
+if TYPE_CHECKING:
+    T = TypeVar("T")
+    Extensible: TypeAlias = Annotated[T, "decoded as str"]
+else:
+
+    class Extensible:
+        """Turns a literal type into `str` for decoders."""
+
+        def __class_getitem__(cls, names: object) -> type[str]:
+            return str
+
+
+NodeStateName: TypeAlias = Extensible[
+    Literal["alive", "suspect", "dead", "stopped", "refused", "unreachable"]
+]
+LIVING: Final = frozenset[NodeStateName]({"alive", "suspect"})
+GONE: Final = frozenset[NodeStateName]({"dead", "stopped"})
+
+ReplicaStateName: TypeAlias = Extensible[
+    Literal["blank", "forming", "normal", "view_change", "recovering", "following", "unknown"]
+]
+FORMING: Final = frozenset[ReplicaStateName]({"blank", "forming"})
+ABLE: Final = frozenset[ReplicaStateName]({"normal", "view_change"})
+"""The states in which a replica has a log and takes part in its group."""
+
+ProcessStateName: TypeAlias = Extensible[Literal["starting", "ready", "stopped", "failed", "backoff"]]
+GroupStateName: TypeAlias = Extensible[Literal["ready", "starting", "unavailable"]]
+WorkerStateName: TypeAlias = Extensible[Literal["serving", "ready", "loading", "gone"]]
+WorkerRoleName: TypeAlias = Extensible[Literal["primary", "draining", "backup"]]
+RestartPhaseName: TypeAlias = Extensible[Literal["", "asks", "turn", "returns", "upgrade", "failed"]]
+UndoStateName: TypeAlias = Extensible[Literal["running", "done", "refused"]]
+ErasurePhaseName: TypeAlias = Extensible[Literal["rooms", "objects", "history"]]
+StorageStateName: TypeAlias = Extensible[Literal["unknown", "ok", "lagging", "down"]]
+ArchiveStateName: TypeAlias = Extensible[
+    Literal["", "unknown", "standby", "ok", "behind", "lagging", "down", "foreign", "deposed", "stopped"]
+]
+"""`behind`: this group is archived, but the consistent snapshot of all groups is stale. `down`: the database
+is unreachable or unusable. `foreign`: it belongs to another cluster.
+"""
+
+SeverityName: TypeAlias = Extensible[Literal["warning", "critical"]]
+CriticalAlertName = Literal[
+    "node-dead",
+    "node-isolated",
+    "node-failed",
+    "node-refused",
+    "node-twice",
+    "placement-differs",
+    "process-down",
+    "gateway-silent",
+    "gateway-refuses",
+    "group-unserved",
+    "group-unreached",
+    "group-log",
+    "worker-full",
+    "object-damaged",
+    "plugin-unloadable",
+    "storage-foreign",
+    "storage-down",
+]
+WarningAlertName = Literal[
+    "node-stopped",
+    "node-unsupervised",
+    "node-log",
+    "log-lines-lost",
+    "disk-low",
+    "memory-low",
+    "clock-off",
+    "copies-behind",
+    "link-cut",
+    "placement-waits",
+    "settings-differ",
+    "settings-wait",
+    "operation-blocked",
+    "process-waits",
+    "group-starting",
+    "group-moving",
+    "worker-filling",
+    "calls-parked",
+    "timers-overdue",
+    "ticks-late",
+    "plugin-failing",
+    "plugin-quarantined",
+    "storage-lagging",
+    "storage-behind",
+    "sql-stale",
+    "clients-refused",
+]
+AlertName = CriticalAlertName | WarningAlertName
+ReportedAlertName: TypeAlias = Extensible[AlertName | Literal[""]]
+"""Earlier releases send no name."""
