@@ -619,21 +619,21 @@ class Timeline {
   }
 
   /** Takes note of a message, whose `t` may be missing. Returns how its changes are placed on the timeline. */
-  receive(t, now, isWhole, isVolatile, replacesFields) {
+  receive(t, now, isFull, isVolatile, replacesFields) {
     const before = this.read(now), source = +!!isVolatile, previous = this.#previous[source], gap = t - previous;
-    const follows = gap > 0 && gap < TIMELY_STEPS * this.step, isReset = isWhole || replacesFields;
+    const follows = gap > 0 && gap < TIMELY_STEPS * this.step, isReset = isFull || replacesFields;
     let jumped = false;
     if (t) {
       const sample = now - t, isNewClock = !(abs(sample - this.#offset) <= PAUSE_S);
       if (isNewClock) this.#offset = sample;
-      else if (gap > 0) this.#measure(sample, isWhole ? Infinity : gap);
+      else if (gap > 0) this.#measure(sample, isFull ? Infinity : gap);
       this.#target = this.#offset + BEHIND_STEPS * this.step + JITTER_FACTOR * this.#jitter;
       jumped = isNewClock || this.#behind - this.#target > RESYNC_S;
       if (jumped) this.#behind = this.#target;
       this.time = isNewClock ? t : max(this.time, t);
       this.#previous[source] = t;
     }
-    const { step } = this, renderTime = now - this.#behind, isExact = !!t && !isWhole && !isVolatile;
+    const { step } = this, renderTime = now - this.#behind, isExact = !!t && !isFull && !isVolatile;
     const start = !isExact ? renderTime : follows ? previous : t - step;
     const end = isExact ? t : t ? max(t, renderTime + step / 2) : renderTime + BEHIND_STEPS * step;
     return { t, step, now, before, renderTime, jumped, isExact, isReset, isTimely: follows && !isReset, start, end };
@@ -1259,7 +1259,7 @@ class AvatarInputs {
   #link; #number = 0; #ack = 0; #pending = []; #needsResend = false;
   #held = { dx: 0, dy: 0 }; #steeredAt = 0; #needsSteer = false;
   #move;  // the last steer or walk; its number is 0 if it was dropped or lost
-  zone;  // where inputs go; undefined until the connection's first whole frame
+  zone;  // where inputs go; undefined until the connection's first full snapshot
 
   constructor(link) { this.#link = link; }
 
@@ -1325,7 +1325,7 @@ class AvatarInputs {
     if (this.#move?.number >= firstLost && this.#move.number <= lastLost) this.#move.number = 0;
   }
 
-  /** A whole frame has arrived from `zone`, which may lack the inputs that went elsewhere. */
+  /** A full snapshot has arrived from `zone`, which may lack the inputs that went elsewhere. */
   redirect(zone) {
     this.zone = zone;
     this.#needsResend = true;
@@ -1594,7 +1594,7 @@ export class World {
     return true;
   }
 
-  /** Takes the description of a whole frame. Returns whether the avatar is on another map or instance now. */
+  /** Takes the description of a full snapshot. Returns whether the avatar is on another map or instance now. */
   #describe(description) {
     const { map } = this.#description = description, hasMoved = map.name !== this.map?.name || map.instance !== this.map.instance;
     if (hasMoved) this.#showDelayed(Infinity);
@@ -2268,11 +2268,11 @@ export class Client extends Shares {
   /** Whether a leave is unanswered. Until then, events belong to the membership that is being left. */
   #isLeaving(name) { return this.#unanswered.some(call => leaves(call) && call.target.name === name); }
 
-  /** Handles a frame from a zone of a world. To the session, the world is a room whose whole state is a whole frame. */
+  /** Handles a frame from a zone of a world. To the session, the world is a room whose state is a full snapshot. */
   #worldFrame(name, frame) {
     if (frame.all && this.#isLeaving(name)) return;
-    const isWhole = this.#worlds.get(name)?.world.receive(frame) && frame.all;
-    if (isWhole) this.#roomEvent({ msg: frame.msg, room: name, all: true, key: frame.avatar, seq: 0, live: true });
+    const isFull = this.#worlds.get(name)?.world.receive(frame) && frame.all;
+    if (isFull) this.#roomEvent({ msg: frame.msg, room: name, all: true, key: frame.avatar, seq: 0, live: true });
     else if (frame.all && !this.#worlds.has(name)) for (const call of this.#inFlight) if (joins(call) && call.room === name) {
       this.#forget(call);
       this.#fail(call, new CallError({ error: "bad_argument", reason: `${name} is a world: use world("${name}"), not join` }));

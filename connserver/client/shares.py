@@ -104,7 +104,7 @@ class Shares(Generic[S]):
 
     def _change(self, change: Message, *, is_volatile: bool = False) -> None:
         """Apply a `room.shared` or `session.shared` message, and notify listeners of what changed."""
-        is_whole, timestamp = change.get("all") is True, seconds(change)
+        is_full, timestamp = change.get("all") is True, seconds(change)
         paths = change.get("gone")
         replaces_fields = isinstance(paths, list) and any(
             isinstance(path, list) and len(path) == 1 for path in paths
@@ -112,11 +112,11 @@ class Shares(Generic[S]):
         timing = self._timeline.receive(
             timestamp,
             local_time(),
-            is_whole=is_whole,
+            is_full=is_full,
             is_volatile=is_volatile,
             replaces_fields=replaces_fields,
         )
-        if is_whole:  # remove entry by entry, so that top-level maps keep their identity
+        if is_full:  # remove entry by entry, so that top-level maps keep their identity
             gone: list[Value] = [
                 [name for name in entry if name is not None] for entry in _entries(self._shared)
             ]
@@ -126,7 +126,7 @@ class Shares(Generic[S]):
         before = {entry: _copy(self._value_at(*entry)) for entry in entries if entry[0] in observed}
         shared_changes.apply(self._shared, change)
         # A whole state removes the fields that it lacks, unless it is empty because the plugin is detached.
-        if is_whole and isinstance(fields := change.get("set"), dict) and fields:
+        if is_full and isinstance(fields := change.get("set"), dict) and fields:
             for name in self._shared.keys() - fields.keys():
                 del self._shared[name]
         changed = [(*entry, old) for entry, old in before.items() if self._value_at(*entry) != old]

@@ -87,21 +87,21 @@ class Timeline:
         t: float,
         now: float,
         *,
-        is_whole: bool = False,
+        is_full: bool = False,
         is_volatile: bool = False,
         replaces_fields: bool = False,
     ) -> Timing:
         """Place a message on the timeline. `t` is its timestamp, or 0 if it has none."""
         before, previous = self.read(now), self._previous[is_volatile]
         gap = t - previous
-        follows, is_reset = 0 < gap < TIMELY_STEPS * self._step, is_whole or replaces_fields
+        follows, is_reset = 0 < gap < TIMELY_STEPS * self._step, is_full or replaces_fields
         jumped = False
         if t:
             is_new_clock = abs(now - t - self._offset) > PAUSE_S
             if is_new_clock:
                 self._offset = now - t
             elif gap > 0:
-                self._measure(now - t, inf if is_whole else gap)
+                self._measure(now - t, inf if is_full else gap)
             self._target = self._offset + BEHIND_STEPS * self._step + JITTER_FACTOR * self._jitter
             jumped = is_new_clock or self._behind - self._target > RESYNC_S
             if jumped:
@@ -109,7 +109,7 @@ class Timeline:
             self.time = t if is_new_clock else max(self.time, t)
             self._previous[is_volatile] = t
         render, step = now - self._behind, self._step
-        is_exact = bool(t) and not is_whole and not is_volatile
+        is_exact = bool(t) and not is_full and not is_volatile
         if is_exact:
             start, end = previous if follows else t - step, t
         else:

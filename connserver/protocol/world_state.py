@@ -85,7 +85,7 @@ class WorldEvent:
 class WorldChanges:
     """What one frame has changed."""
 
-    is_whole: bool
+    is_full: bool
     entered: list[SeenEntity] = field(default_factory=list)
     changed: list[SeenEntity] = field(default_factory=list)
     left: list[SeenEntity] = field(default_factory=list)
@@ -98,7 +98,7 @@ class WorldState:
     """The entities in view by ID, including the player's `avatar`, whose `fields` also have the private ones.
 
     `zone` is where inputs go, `ack` is the last input that it has run, and `description` is the `world` of
-    the last whole frame.
+    the last full snapshot.
     """
 
     def __init__(self) -> None:
@@ -110,19 +110,19 @@ class WorldState:
         self._epoch = -1
 
     def restart(self) -> None:
-        """Accept a whole frame of any epoch. Call it for a new connection and for a new join."""
+        """Accept a full snapshot of any epoch. Call it for a new connection and for a new join."""
         self.zone, self._epoch = "", -1
 
     def apply(self, message: Message) -> WorldChanges | None:
         """Apply a frame. Returns None if it is from a zone that the avatar has left."""
         frame: dict[str, Any] = message
-        changes = WorldChanges(is_whole=bool(frame.get("all")))
-        if (frame["epoch"] < self._epoch) if changes.is_whole else (frame["room"] != self.zone):
+        changes = WorldChanges(is_full=bool(frame.get("all")))
+        if (frame["epoch"] < self._epoch) if changes.is_full else (frame["room"] != self.zone):
             return None
         values = frame.get("set", {})
         rows: dict[str, list[Any]] = dict(values.get("near", {}))
         gone = [key for _, key in frame.get("gone", ())]
-        if changes.is_whole:
+        if changes.is_full:
             self.zone, self._epoch, self.ack = frame["room"], frame["epoch"], 0
             self.avatar, self.description = frame["avatar"], frame["world"]
             gone = [key for key in self.entities if key not in rows]

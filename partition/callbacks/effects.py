@@ -220,7 +220,7 @@ class ClearInstance(Struct, frozen=True):
 
 
 class WakeEntity(Struct, frozen=True):
-    """`entity.wake()`: runs the entity's brain at the next tick."""
+    """`entity.wake()`: runs the entity's AI update at the next tick."""
 
     zone: str
     entity: str

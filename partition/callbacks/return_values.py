@@ -18,7 +18,7 @@ def read_return_value(
     value: Any, context: RunContext, is_http: bool
 ) -> tuple[Message | None, ClientError | None, bool]:
     """Return (result, error, deferred) for a callback's return value; ValueError if it cannot be sent."""
-    if type(value) is float and not is_http:  # as from most brains
+    if type(value) is float and not is_http:  # as from most AI updates
         return {"result": outgoing(value)}, None, False
     if isinstance(value, Reply):
         context.defer(value)

@@ -114,7 +114,7 @@ class WorldView:
             self._unacknowledged = [
                 pending for pending in self._unacknowledged if pending[0] > self._state.ack
             ]
-            if changes.is_whole:
+            if changes.is_full:
                 self._send(self._unacknowledged)
 
     def _checkpoint(self) -> tuple[Any, ...]:

@@ -54,7 +54,7 @@ class Carrier:
         if changes is None:
             return
         self._pending = [pending for pending in self._pending if pending[0] > self.state.ack]
-        if changes.is_whole:
+        if changes.is_full:
             self.crossings += zone not in ("", self.state.zone)
             self._number = max(self._number, self.state.ack)
             for pending in self._pending:

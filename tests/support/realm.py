@@ -39,7 +39,7 @@ def realm(tiles=None, *, options=None, **world_options):
     if not options.has_cave:
         del maps["cave"]
     world = World(plugin, "realm", maps, **{"zone_size": ZONE, "sight": SIGHT, **world_options})
-    thoughts = []
+    calls = []
 
     @plugin.kind("player")
     class Player(Object):
@@ -66,7 +66,7 @@ def realm(tiles=None, *, options=None, **world_options):
         secret: str = "hidden"
 
         def think(self, ctx: Context) -> float:
-            thoughts.append(self.ref)
+            calls.append(self.ref)
             if options.roams:
                 hero = self.nearest(Hero, 4)
                 self.follow(hero, speed=3) if hero else self.wander(8, speed=3)
@@ -183,7 +183,7 @@ def realm(tiles=None, *, options=None, **world_options):
 
     scripts = {}
     return SimpleNamespace(
-        plugin=plugin, world=world, Hero=Hero, Monster=Monster, Loot=Loot, scripts=scripts, thoughts=thoughts
+        plugin=plugin, world=world, Hero=Hero, Monster=Monster, Loot=Loot, scripts=scripts, calls=calls
     )
 
 

@@ -13,7 +13,7 @@ export class AvatarInputs {
   #link; #number = 0; #ack = 0; #pending = []; #needsResend = false;
   #held = { dx: 0, dy: 0 }; #steeredAt = 0; #needsSteer = false;
   #move;  // the last steer or walk; its number is 0 if it was dropped or lost
-  zone;  // where inputs go; undefined until the connection's first whole frame
+  zone;  // where inputs go; undefined until the connection's first full snapshot
 
   constructor(link) { this.#link = link; }
 
@@ -79,7 +79,7 @@ export class AvatarInputs {
     if (this.#move?.number >= firstLost && this.#move.number <= lastLost) this.#move.number = 0;
   }
 
-  /** A whole frame has arrived from `zone`, which may lack the inputs that went elsewhere. */
+  /** A full snapshot has arrived from `zone`, which may lack the inputs that went elsewhere. */
   redirect(zone) {
     this.zone = zone;
     this.#needsResend = true;

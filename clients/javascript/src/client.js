@@ -617,11 +617,11 @@ export class Client extends Shares {
   /** Whether a leave is unanswered. Until then, events belong to the membership that is being left. */
   #isLeaving(name) { return this.#unanswered.some(call => leaves(call) && call.target.name === name); }
 
-  /** Handles a frame from a zone of a world. To the session, the world is a room whose whole state is a whole frame. */
+  /** Handles a frame from a zone of a world. To the session, the world is a room whose state is a full snapshot. */
   #worldFrame(name, frame) {
     if (frame.all && this.#isLeaving(name)) return;
-    const isWhole = this.#worlds.get(name)?.world.receive(frame) && frame.all;
-    if (isWhole) this.#roomEvent({ msg: frame.msg, room: name, all: true, key: frame.avatar, seq: 0, live: true });
+    const isFull = this.#worlds.get(name)?.world.receive(frame) && frame.all;
+    if (isFull) this.#roomEvent({ msg: frame.msg, room: name, all: true, key: frame.avatar, seq: 0, live: true });
     else if (frame.all && !this.#worlds.has(name)) for (const call of this.#inFlight) if (joins(call) && call.room === name) {
       this.#forget(call);
       this.#fail(call, new CallError({ error: "bad_argument", reason: `${name} is a world: use world("${name}"), not join` }));

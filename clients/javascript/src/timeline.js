@@ -31,21 +31,21 @@ export class Timeline {
   }
 
   /** Takes note of a message, whose `t` may be missing. Returns how its changes are placed on the timeline. */
-  receive(t, now, isWhole, isVolatile, replacesFields) {
+  receive(t, now, isFull, isVolatile, replacesFields) {
     const before = this.read(now), source = +!!isVolatile, previous = this.#previous[source], gap = t - previous;
-    const follows = gap > 0 && gap < TIMELY_STEPS * this.step, isReset = isWhole || replacesFields;
+    const follows = gap > 0 && gap < TIMELY_STEPS * this.step, isReset = isFull || replacesFields;
     let jumped = false;
     if (t) {
       const sample = now - t, isNewClock = !(abs(sample - this.#offset) <= PAUSE_S);
       if (isNewClock) this.#offset = sample;
-      else if (gap > 0) this.#measure(sample, isWhole ? Infinity : gap);
+      else if (gap > 0) this.#measure(sample, isFull ? Infinity : gap);
       this.#target = this.#offset + BEHIND_STEPS * this.step + JITTER_FACTOR * this.#jitter;
       jumped = isNewClock || this.#behind - this.#target > RESYNC_S;
       if (jumped) this.#behind = this.#target;
       this.time = isNewClock ? t : max(this.time, t);
       this.#previous[source] = t;
     }
-    const { step } = this, renderTime = now - this.#behind, isExact = !!t && !isWhole && !isVolatile;
+    const { step } = this, renderTime = now - this.#behind, isExact = !!t && !isFull && !isVolatile;
     const start = !isExact ? renderTime : follows ? previous : t - step;
     const end = isExact ? t : t ? max(t, renderTime + step / 2) : renderTime + BEHIND_STEPS * step;
     return { t, step, now, before, renderTime, jumped, isExact, isReset, isTimely: follows && !isReset, start, end };

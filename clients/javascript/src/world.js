@@ -159,7 +159,7 @@ export class World {
     return true;
   }
 
-  /** Takes the description of a whole frame. Returns whether the avatar is on another map or instance now. */
+  /** Takes the description of a full snapshot. Returns whether the avatar is on another map or instance now. */
   #describe(description) {
     const { map } = this.#description = description, hasMoved = map.name !== this.map?.name || map.instance !== this.map.instance;
     if (hasMoved) this.#showDelayed(Infinity);

@@ -13,7 +13,7 @@ namespace ConnServer
         public const string Walk = "avatar.walk";
         const string Steer = "avatar.steer";
 
-        /// <summary>Where inputs go; null until the connection's first whole frame.</summary>
+        /// <summary>Where inputs go; null until the connection's first full snapshot.</summary>
         public string Zone;
 
         readonly Client client;
@@ -120,7 +120,7 @@ namespace ConnServer
                 move.Number = 0;
         }
 
-        /// <summary>Handles a whole frame. Its zone may lack the inputs that went elsewhere.</summary>
+        /// <summary>Handles a full snapshot. Its zone may lack the inputs that went elsewhere.</summary>
         public void Redirect(string zone)
         {
             Zone = zone;

@@ -88,15 +88,15 @@ namespace ConnServer
         /// <summary>A <c>room.shared</c> has been applied.</summary>
         public void StateReceived(Map message, Timing timing)
         {
-            bool isWhole = message.GetFlag("all"), hasAck = message.Get("ack") is double;
-            if (isWhole)
+            bool isFull = message.GetFlag("all"), hasAck = message.Get("ack") is double;
+            if (isFull)
             {
                 if (connection != client.Connection)
                     callsInFlight = 0;
                 connection = client.Connection;
                 methods = message.GetList("inputs");
             }
-            if (isWhole || hasAck)
+            if (isFull || hasAck)
                 ackedAt = timing.Now;
             acked.Clear();
             if (hasAck)
@@ -106,7 +106,7 @@ namespace ConnServer
                 while (acked.Count < Pending.Count && Pending[acked.Count].Number <= Ack)
                     acked.Add(Pending[acked.Count]);
             }
-            Pending.RemoveRange(0, isWhole && !hasAck ? Pending.Count : acked.Count);
+            Pending.RemoveRange(0, isFull && !hasAck ? Pending.Count : acked.Count);
             DropLost(timing.Now);
             try
             {

@@ -275,13 +275,13 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// Applies changes to volatile values. With <paramref name="isWhole"/>, values that are not listed are removed.
+        /// Applies changes to volatile values. With <paramref name="isFull"/>, values that are not listed are removed.
         /// </summary>
-        void SetValues(List<object> changes, double sent, bool isWhole)
+        void SetValues(List<object> changes, double sent, bool isFull)
         {
             var updated = new Map();
             var gone = new List<object>();
-            if (isWhole)
+            if (isFull)
             {
                 foreach (string key in volatileKeys)
                 {

@@ -304,19 +304,19 @@ namespace ConnServer
             && (message.ContainsKey("world") || Worlds.ContainsKey(KindOf(message.GetText("room"))));
 
         /// <summary>
-        /// Handles a frame from a zone. To the session, a world is a room whose whole state is a whole frame.
+        /// Handles a frame from a zone. To the session, a world is a room whose whole state is a full snapshot.
         /// </summary>
         void WorldFrame(string name, Map frame)
         {
-            bool isWhole = frame.GetFlag("all");
-            if (isWhole && IsLeaving(name))
+            bool isFull = frame.GetFlag("all");
+            if (isFull && IsLeaving(name))
                 return;
             if (!Worlds.TryGetValue(name, out var world) || world.HasEnded)
             {
-                if (isWhole)
+                if (isFull)
                     RefuseJoins(name);
             }
-            else if (world.Receive(frame) && isWhole)
+            else if (world.Receive(frame) && isFull)
             {
                 RoomEvent(new Map
                 {

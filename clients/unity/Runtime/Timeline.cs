@@ -59,14 +59,14 @@ namespace ConnServer
         }
 
         /// <summary>Takes note of a message. <paramref name="time"/> is its <c>t</c>, or 0 if it has none.</summary>
-        public Timing Receive(double time, double now, bool isWhole, bool isVolatile, bool replacesFields)
+        public Timing Receive(double time, double now, bool isFull, bool isVolatile, bool replacesFields)
         {
             int source = isVolatile ? 1 : 0;
             double last = previous[source], gap = time - last;
-            bool follows = gap > 0 && gap < TimelySteps * Step, isReset = isWhole || replacesFields;
+            bool follows = gap > 0 && gap < TimelySteps * Step, isReset = isFull || replacesFields;
             var timing = new Timing
             {
-                Now = now, Before = Read(now), IsExact = time != 0 && !isWhole && !isVolatile,
+                Now = now, Before = Read(now), IsExact = time != 0 && !isFull && !isVolatile,
                 Time = time, IsReset = isReset, IsTimely = follows && !isReset,
             };
             if (time != 0)
@@ -76,7 +76,7 @@ namespace ConnServer
                 if (isNewClock)
                     offset = sample;
                 else if (gap > 0)
-                    Measure(sample, isWhole ? double.PositiveInfinity : gap);
+                    Measure(sample, isFull ? double.PositiveInfinity : gap);
                 target = offset + BehindSteps * Step + JitterFactor * jitter;
                 timing.Jumped = isNewClock || behind - target > ResyncS;
                 if (timing.Jumped)

@@ -7,7 +7,7 @@ namespace ConnServer
     public sealed partial class WorldView
     {
         readonly List<WorldEntity> changed = new List<WorldEntity>();
-        /// <summary>The <c>world</c> of the last whole frame.</summary>
+        /// <summary>The <c>world</c> of the last full snapshot.</summary>
         Map description;
         long epoch = -1;
         /// <summary>Whether the avatar has teleported since the last prediction.</summary>
@@ -35,18 +35,18 @@ namespace ConnServer
         /// <summary>Applies a frame. Returns false if it is from a zone that the avatar has left.</summary>
         internal bool Receive(Map frame)
         {
-            bool isWhole = frame.GetFlag("all"), isNewPlace = false;
-            if (isWhole ? frame.GetInteger("epoch") < epoch : frame.GetText("room") != inputs.Zone)
+            bool isFull = frame.GetFlag("all"), isNewPlace = false;
+            if (isFull ? frame.GetInteger("epoch") < epoch : frame.GetText("room") != inputs.Zone)
                 return false;
             inputs.Acknowledge(frame);
-            if (isWhole)
+            if (isFull)
             {
                 isNewPlace = Describe(frame.GetMap("world"));
                 epoch = frame.GetInteger("epoch");
                 inputs.Redirect(frame.GetText("room"));
             }
             AdvanceTime();
-            string avatar = isWhole ? frame.GetText("avatar") : Me.Id;
+            string avatar = isFull ? frame.GetText("avatar") : Me.Id;
             double now = Shares.Clock();
             double dueAt = isNewPlace ? now : now + Math.Min(frame.GetNumber("t") - RenderTime, delay);
             RemoveGone(frame, avatar, dueAt);
@@ -61,12 +61,12 @@ namespace ConnServer
                 ShowDelayed(now);
             }
             Update();
-            if (isWhole)
+            if (isFull)
                 LoadChunks();
             return true;
         }
 
-        /// <summary>Takes a whole frame's description. Returns whether the map or instance is another.</summary>
+        /// <summary>Takes a full snapshot's description. Returns whether the map or instance is another.</summary>
         bool Describe(Map world)
         {
             var map = new WorldMap(world.GetMap("map"), chunks);

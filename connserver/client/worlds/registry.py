@@ -1,6 +1,6 @@
 """Joins worlds, and takes their messages out of a client's traffic.
 
-To the session, a world is a room whose whole state is a whole frame. Joining, resuming and logging in again
+To the session, a world is a room whose whole state is a full snapshot. Joining, resuming and logging in again
 therefore work as for any room.
 """
 
@@ -76,7 +76,7 @@ class Worlds:
                 return message
             world._chunk_answered(message)
         elif msg == "room.shared" and "world" in message:
-            return self._whole_frame(name, message)
+            return self._full_snapshot(name, message)
         elif (world := self._worlds.get(name)) is None or not world.entities:
             return message
         elif msg == "room.shared":
@@ -87,7 +87,7 @@ class Worlds:
             return message
         return _HANDLED
 
-    def _whole_frame(self, name: str, frame: Message) -> Message:
+    def _full_snapshot(self, name: str, frame: Message) -> Message:
         world, room = self._worlds.get(name), self._session.rooms.get(name)
         if self._session.is_leaving(name):
             return _HANDLED

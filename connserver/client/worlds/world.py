@@ -203,17 +203,17 @@ class World(Generic[S]):
         if changes is None:
             return False
         inputs.acknowledge(state.ack, changes.lost)
-        if changes.is_whole:
+        if changes.is_full:
             inputs.redirect(state.zone)
-        is_new_place = changes.is_whole and self._set_map(state.description["map"])
+        is_new_place = changes.is_full and self._set_map(state.description["map"])
         self._apply(changes, 0.0 if is_new_place else number(frame, "t"))
         if is_new_place or (avatar and before and is_teleport(before[0], avatar.route)):
             inputs.teleported()
         elif avatar and before and avatar["speed"] != before[1]:
             inputs.steer_again()
-        if changes.is_whole:
+        if changes.is_full:
             self.me = self._entities[state.avatar]
-        if changes.is_whole or before:
+        if changes.is_full or before:
             self._update()
         return True
 

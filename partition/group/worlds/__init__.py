@@ -16,5 +16,5 @@ bodies.
 * `zone`, `zones`: the interest grid of one zone, and the zones of a group.
 * `crossings`, `time_floor`: where routes enter areas, and the world time that a group has reached.
 * `ghosts`, `messages`, `inputs`: the volatile paths.
-* `population`, `ticks`, `frames`: spawn points, brains, and the updates for clients.
+* `population`, `ticks`, `frames`: spawn points, AI updates, and the updates for clients.
 """

@@ -71,7 +71,7 @@ class Entry(Struct, eq=False, gc=False):
     """The neighboring zones that have it as a ghost."""
     think_at: float = inf
     is_asleep: bool = False
-    """Whether its brain is due, but waits until a player can see it."""
+    """Whether its AI update is due, but waits until a player can see it."""
     copy: Entity | None = None
     previous: tuple[Route, ...] = ()
     """The recent routes before this one, the newest first, for handlers that run behind the present."""
@@ -144,7 +144,7 @@ class Player(Struct, eq=False):
     lost: tuple[int, int] | None = None
     """The first and last input that failed to arrive since its last move, until the client is told."""
 
-    needs_whole: bool = True
+    needs_snapshot: bool = True
     cell: int = NOWHERE
     """The center of what the client sees."""
     sent_row: bytes = b""

@@ -39,8 +39,8 @@ SHARED_BURST_S: Final = 0.3
 PLAYER_BURST_S: Final = 1.0
 """For how long unused budget accumulates. A player who arrives in a zone has the full burst."""
 
-WHOLE_OVERDRAFT_S: Final = 3.0
-"""How far a whole frame can overdraw the budget. What it omits disappears from the screen until it is
+SNAPSHOT_OVERDRAFT_S: Final = 3.0
+"""How far a full snapshot can overdraw the budget. What it omits disappears from the screen until it is
 sent.
 """
 
@@ -136,7 +136,7 @@ class Publication:
                 audience.players = [player]
             else:
                 audience.players.append(player)
-            if player.needs_whole:
+            if player.needs_snapshot:
                 player.backlog = []
                 if player.cell == NOWHERE:
                     player.credit = self._max_credit
@@ -177,7 +177,7 @@ class Publication:
                 player.ack != player.sent_ack
                 or player.entry.row is not player.sent_row
                 or player.own != player.sent_own
-                or player.needs_whole
+                or player.needs_snapshot
                 or player.backlog
                 or events
                 or player in self._gone_by_move
@@ -263,30 +263,30 @@ class Publication:
 
     def _send_own(self, player: Player, shared: _Content, events: list[ZoneEvent]) -> None:
         """Send one player the audience's content together with its own."""
-        is_whole, row, values = player.needs_whole, player.entry.row, []
-        fields = self._whole_fields(player) if is_whole else []
-        if is_whole or row is not player.sent_row:
+        is_full, row, values = player.needs_snapshot, player.entry.row, []
+        fields = self._snapshot_fields(player) if is_full else []
+        if is_full or row is not player.sent_row:
             values.append(b"\xa4self" + row)
-        if is_whole or player.own != player.sent_own:
+        if is_full or player.own != player.sent_own:
             values.append(b"\xa3own" + player.own)
-        if player.ack and (is_whole or player.ack != player.sent_ack):
+        if player.ack and (is_full or player.ack != player.sent_ack):
             fields.append(b"\xa3ack" + _pack(player.ack))
         if player.lost:
             fields.append(b"\xa4lost" + _pack(list(player.lost)))
             player.lost = None
         content, gone = shared, self._gone_by_move.get(player, [])
-        if is_whole or player.backlog or gone or events:
+        if is_full or player.backlog or gone or events:
             items = self._catch_up(player, shared)
             content = _Content(
                 shared.count + len(items),
                 shared.rows + b"".join(items),
                 (),
-                [] if is_whole else shared.gone + gone,
+                [] if is_full else shared.gone + gone,
                 shared.events + events,
             )
         frame = self._pack_frame(content, values, fields)
         player.sent_row, player.sent_own, player.sent_ack = row, player.own, player.ack
-        player.needs_whole = False
+        player.needs_snapshot = False
         player.credit -= len(frame)
         assert player.controller is not None
         gateway, connection = player.controller.binding
@@ -295,8 +295,8 @@ class Publication:
     def _catch_up(self, player: Player, shared: _Content) -> list[bytes]:
         """Take the items of the nearest entries out of a player's backlog, as far as its credit allows."""
         backlog, items, credit = player.backlog, [], player.credit - len(shared.rows)
-        if player.needs_whole:
-            credit += self._zone.world.declared.bytes_per_s * WHOLE_OVERDRAFT_S
+        if player.needs_snapshot:
+            credit += self._zone.world.declared.bytes_per_s * SNAPSHOT_OVERDRAFT_S
         while backlog and credit > 0:
             entry = backlog.pop()
             if entry.cell - player.cell in IN_VIEW and entry.id not in shared.included:
@@ -304,7 +304,7 @@ class Publication:
                 credit -= len(entry.item)
         return items
 
-    def _whole_fields(self, player: Player) -> list[bytes]:
+    def _snapshot_fields(self, player: Player) -> list[bytes]:
         fields = {"all": True, "epoch": player.entry.epoch, "avatar": player.entry.id}
         return [*(_pack(name) + _pack(value) for name, value in fields.items()), self._world_field]
 

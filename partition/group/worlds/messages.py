@@ -112,4 +112,4 @@ class Messages:
     def _wake(self, effect: WakeEntity, caller: Caller, request: PendingRequest | None) -> None:
         known = self._zones.own_entry(effect.zone, effect.entity)
         if known is not None and "think" in known[1].kind.hooks and known[1].think_at > self._turn.world_time:
-            known[0].schedule_brain(known[1], self._turn.world_time)
+            known[0].schedule_think(known[1], self._turn.world_time)

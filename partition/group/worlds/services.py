@@ -72,11 +72,11 @@ class WorldServices:
         return sum(1 for image in images if zones.search(image.data or b""))
 
     def gateway_connected(self, gateway: int) -> None:
-        """Send whole frames to a gateway's players, because its former stream may have lost some."""
+        """Send full snapshots to a gateway's players, because its former stream may have lost some."""
         for zone in self.zones.awake.values():
             for binding, player in zone.by_binding.items():
                 if binding[0] == gateway:
-                    player.needs_whole = True
+                    player.needs_snapshot = True
 
     def check_invariants(self) -> None:
         """Assert that each zone is consistent."""

@@ -1,9 +1,9 @@
-"""Ticks the awake zones: movement, spawn points, brains, ghosts and frames.
+"""Ticks the awake zones: movement, spawn points, AI updates, ghosts and frames.
 
 All zones of a world are simulated before any sends its frames, so a change crosses a border within the group
 in the same tick. The work is a generator that is resumed in time slices, so requests run in between, and
-under overload all zones slow down together. Brains can delay the frames only by a part of a tick. The others
-think after the frames, so that a burst of them, or overload, slows the monsters before the players.
+under overload all zones slow down together. AI updates delay the frames by at most a part of a tick. The rest
+run after the frames, so that a burst of them, or overload, slows the monsters before the players.
 
 Ticks are scheduled in Unix time, like all timed work. The times within zones are world time.
 """
@@ -40,14 +40,14 @@ SWEEP_INTERVAL_S: Final = 1.0
 UNLOAD_S: Final = 60.0
 """A zone that is asleep and unused for this long is dropped from memory."""
 
-FAILED_BRAIN_S: Final = 5.0
+FAILED_THINK_S: Final = 5.0
 """The pause after `think` has failed."""
 
-BRAINS_PART: Final = 0.2
-"""The part of a tick for which frames wait for brains."""
+THINK_SHARE: Final = 0.2
+"""The part of a tick for which frames wait for AI updates."""
 
-LATE_BRAIN_S: Final = 1.0
-"""A world is reported as slow if a brain has been waiting for this long."""
+LATE_THINK_S: Final = 1.0
+"""A world is reported as slow if an AI update has been waiting for this long."""
 
 MESSAGE_ROUNDS: Final = 4
 """Enough for a message and its answer to cross a border within the group."""
@@ -91,7 +91,7 @@ class WorldTicks:
         """The next tick of each world."""
         self._rates: dict[str, float] = {}
         """The recent rate of each world, as a fraction of its `hz`."""
-        self._due_brains: deque[tuple[Zone, Entry, float]] = deque()
+        self._due_thinks: deque[tuple[Zone, Entry, float]] = deque()
         """The entities that wait to think, and since when."""
         self._sweep_at = 0.0
         self._keys: dict[tuple[str, str], int] = {}
@@ -100,7 +100,7 @@ class WorldTicks:
     def clear(self) -> None:
         """Abandon the current tick, because the plugins have changed."""
         self._work = None
-        self._due_brains.clear()
+        self._due_thinks.clear()
         self._keys.clear()
 
     def next_due(self) -> float:
@@ -134,9 +134,9 @@ class WorldTicks:
         return self._sweep_at > self._turn.now + SWEEP_INTERVAL_S
 
     def slow(self) -> list[dict[str, str]]:
-        """The worlds that tick much less often than declared, or whose brains are late."""
-        oldest = islice(self._due_brains, 1)
-        late = {zone.world.name for zone, _, since in oldest if self._turn.world_time - since > LATE_BRAIN_S}
+        """The worlds that tick much less often than declared, or whose AI updates are late."""
+        oldest = islice(self._due_thinks, 1)
+        late = {zone.world.name for zone, _, since in oldest if self._turn.world_time - since > LATE_THINK_S}
         worlds = {zone.world.name: zone.world for zone in self._zones.awake.values()}
         return [
             {"method": f"{name}.tick", "plugin": world.avatar.kind.plugin}
@@ -159,7 +159,7 @@ class WorldTicks:
             yield zone
         worlds = self._dispatcher.plugins.worlds
         fastest_hz = max((world.declared.hz for world in worlds.values()), default=1.0)
-        yield from self._run_brains(self._turn.now + BRAINS_PART / fastest_hz)
+        yield from self._run_thinks(self._turn.now + THINK_SHARE / fastest_hz)
         yield from self._deliver_messages()
         for zone in zones:
             self._ghosts.send(zone)
@@ -170,7 +170,7 @@ class WorldTicks:
         if self._turn.now >= self._sweep_at:
             self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
             yield from self._sweep()
-        yield from self._run_brains(min((self._due[name] for name in worlds), default=0.0))
+        yield from self._run_thinks(min((self._due[name] for name in worlds), default=0.0))
 
     def _take_due_worlds(self) -> set[str]:
         now, names = self._turn.now, set()
@@ -197,19 +197,19 @@ class WorldTicks:
         self._hand_over_leaving(zone)
         self._spawner.spawn_due(zone)
         self._router.deliver_local()
-        # Brains that become due during this tick wait for the next, or one that returns 0 would never let it
-        # end.
-        brains, now = zone.brains, self._turn.world_time
-        while brains and brains[0][0] <= now:
-            think_at, key = heappop(brains)
+        # AI updates that become due during this tick wait for the next, or one that returns 0 would never
+        # let it end.
+        queue, now = zone.think_queue, self._turn.world_time
+        while queue and queue[0][0] <= now:
+            think_at, key = heappop(queue)
             thinker = zone.entries.get(key)
             if thinker is not None and thinker.think_at == think_at and not thinker.is_asleep:
                 thinker.think_at = -inf
-                self._due_brains.append((zone, thinker, now))
+                self._due_thinks.append((zone, thinker, now))
 
-    def _run_brains(self, until: float) -> Iterator[Zone]:
-        while self._due_brains and self._turn.now < until:
-            zone, entry, _ = self._due_brains.popleft()
+    def _run_thinks(self, until: float) -> Iterator[Zone]:
+        while self._due_thinks and self._turn.now < until:
+            zone, entry, _ = self._due_thinks.popleft()
             if entry.think_at == -inf:  # a request may have removed it since
                 self._think(zone, entry)
                 yield zone
@@ -256,12 +256,12 @@ class WorldTicks:
         if not entry.body or entry.think_at != inf:
             return  # it has left, or has woken itself
         if outcome is None or outcome.error is not None:
-            zone.schedule_brain(entry, self._turn.world_time + FAILED_BRAIN_S)
+            zone.schedule_think(entry, self._turn.world_time + FAILED_THINK_S)
         elif isinstance(outcome.result, dict):
             delay = outcome.result.get("result")
             if isinstance(delay, (int, float)) and isfinite(delay):
                 # Half a tick early, so that a delay of n ticks does not take n + 1.
-                zone.schedule_brain(entry, self._turn.world_time + delay - 0.5 / zone.world.declared.hz)
+                zone.schedule_think(entry, self._turn.world_time + delay - 0.5 / zone.world.declared.hz)
             else:
                 self._dispatcher.report(f"{method.name} must return a number of seconds or None")
 
@@ -272,7 +272,9 @@ class WorldTicks:
         if not self._enter(method.name, zone.name):
             return None
         outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
-        if outcome.images or outcome.effects or self._store.changed_entities:  # most thoughts change nothing
+        if (
+            outcome.images or outcome.effects or self._store.changed_entities
+        ):  # most AI updates change nothing
             self._outcomes.apply(outcome, caller)
             self._router.deliver_local()  # while the crash guard still has its key
         self._guard.enter(0)

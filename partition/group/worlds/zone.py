@@ -81,7 +81,7 @@ class Zone:
         self.expiring: dict[str, Entry] = {}
         self.leaving: dict[str, Entry] = {}
         """Own entities that have walked beyond the margin."""
-        self.brains: list[tuple[float, str]] = []
+        self.think_queue: list[tuple[float, str]] = []
         """A heap of (`think_at`, ID), which also has outdated items."""
 
         self.players: dict[str, Player] = {}
@@ -251,10 +251,10 @@ class Zone:
         if entry.kind.is_avatar:
             self._move_view(before, cell)
         if entry.is_asleep and cell in self.watchers:
-            self.schedule_brain(entry, 0.0)
+            self.schedule_think(entry, 0.0)
 
     def _move_view(self, before: int, cell: int) -> None:
-        """Count an avatar's view, and wake the brains that have come into it."""
+        """Count an avatar's view, and wake the entities that have come into it."""
         watchers = self.watchers
         for offset in out_of_view(cell, before):
             seen = cell + offset
@@ -262,7 +262,7 @@ class Zone:
             if count == 1 and seen in self.cells:
                 for entry in self.cells[seen].values():
                     if entry.is_asleep:
-                        self.schedule_brain(entry, 0.0)
+                        self.schedule_think(entry, 0.0)
         for offset in out_of_view(before, cell):
             seen = before + offset
             if watchers[seen] == 1:
@@ -270,10 +270,10 @@ class Zone:
             else:
                 watchers[seen] -= 1
 
-    def schedule_brain(self, entry: Entry, due: float) -> None:
+    def schedule_think(self, entry: Entry, due: float) -> None:
         """Let an entity think at the first tick from `due` on."""
         entry.think_at, entry.is_asleep = due, False
-        heappush(self.brains, (due, entry.id))
+        heappush(self.think_queue, (due, entry.id))
 
     # --- queries ---
 

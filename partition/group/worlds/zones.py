@@ -27,8 +27,8 @@ from partition.group.worlds.records import StoredPlayer, locator_id, player_id
 from partition.group.worlds.zone import Zone
 from partition.objects.stored_form import DamagedObject
 
-FIRST_THOUGHT_S: Final = 1.0
-"""The brains of a zone that is loaded are spread over this time."""
+FIRST_THINK_S: Final = 1.0
+"""The AI updates of a zone that is loaded are spread over this time."""
 
 AWAKE_S: Final = 3.0
 """How long a zone keeps ticking after the last avatar has gone."""
@@ -73,7 +73,7 @@ class ZoneRegistry:
             if entity.zone != zone.name:
                 continue
             if self.belongs(entity, zone):
-                self.index(entity, zone, FIRST_THOUGHT_S * random.random())
+                self.index(entity, zone, FIRST_THINK_S * random.random())
             else:
                 self._store.changed_entities[entity._oid] = entity
 
@@ -110,7 +110,7 @@ class ZoneRegistry:
             self._forget_future(entity)
         entry = zone.update(entity, kind, self._turn.world_time)
         if is_new and "think" in kind.hooks:
-            zone.schedule_brain(entry, self._turn.world_time + think_in_s)
+            zone.schedule_think(entry, self._turn.world_time + think_in_s)
         if "areas" in kind.hooks:
             self.plan_crossings(entity, zone, entry)
             if self._turn.world_time < entry.route.end:
@@ -163,7 +163,7 @@ class ZoneRegistry:
         if stored is None:
             return
         controller = player.controller = stored.controller
-        player.alone_since, player.needs_whole = min(stored.alone_since, self._turn.world_time), True
+        player.alone_since, player.needs_snapshot = min(stored.alone_since, self._turn.world_time), True
         if controller is not None:
             zone.by_binding[controller.binding] = player
             player.caller = Caller(

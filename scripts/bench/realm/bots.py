@@ -79,8 +79,8 @@ class Bot:
     pending: deque[tuple[int, bytes, float]] = field(default_factory=deque)
     """The unacknowledged inputs: number, method with arguments, and when each was due."""
     clicks: deque[tuple[str, int, int]] = field(default_factory=deque)
-    whole_at: float = 0.0
-    """When the last whole frame was read."""
+    snapshot_at: float = 0.0
+    """When the last full snapshot was read."""
 
 
 @dataclass(slots=True)
@@ -98,7 +98,7 @@ class Counts:
     reports: set[str] = field(default_factory=set)
 
     def think_calls_per_s(self, since: float) -> float:
-        """Return how often all monsters have thought, from the replies to `Bots.count` since a Unix time."""
+        """Return how often all monsters ran `think`, from the replies to `Bots.count` since a Unix time."""
         by_worker: dict[float, list[tuple[float, float]]] = {}
         for worker, at, think_calls in (map(float, report.split()) for report in self.reports if report):
             if at >= since:
@@ -172,7 +172,7 @@ class Bots:
             self.visit(bot, self._random.uniform(left, right), self._random.uniform(top, bottom))
 
     def count(self) -> None:
-        """Ask the workers, through the observers' avatars, how often their monsters have thought."""
+        """Ask the workers, through the observers' avatars, how often their monsters ran `think`."""
         for bot in self.all[:OBSERVERS]:
             self._input(bot, b'"realm.count",{}', time.monotonic())
 
@@ -257,7 +257,7 @@ class Bots:
             if bot.routes is not None:
                 counts.to_self.append(time.monotonic() - due)
         if frame.all:
-            self._on_whole(bot, frame)
+            self._on_snapshot(bot, frame)
         if values is not None and values.self is not None:
             bot.route = values.self[1]
         if values is not None and values.own is not None:
@@ -267,11 +267,11 @@ class Bots:
         if bot.routes is not None:
             self._observe(bot, bot.routes, frame)
 
-    def _on_whole(self, bot: Bot, frame: Frame) -> None:
+    def _on_snapshot(self, bot: Bot, frame: Frame) -> None:
         if not bot.zone and bot.routes is None:
             self._poller.unregister(bot.socket)
         bot.zone, bot.epoch, bot.avatar = frame.room, frame.epoch, frame.avatar
-        bot.whole_at = time.monotonic()
+        bot.snapshot_at = time.monotonic()
         for number, call, _ in bot.pending:
             self._send(bot, number, call)
 

@@ -58,7 +58,7 @@ const SCENARIOS = {
     { at: 104, walk_to: [1, 1] }, receive(106.1, whole({ self: hero(106, 0, 20, 20) }, { epoch: 2 }, { name: "cave" }))],
   "removals and others' events wait for the render time": [first(walker), orcDies(100.5), ...upkeeps(100.6, 2), ...draws(100.62, 2, 0.25)],
   "an entity that returns in time never leaves": [first(walker), orcDies(100.5), orcMoves(100.6, 100.5, 0, 9, 5), ...upkeeps(100.9, 1), ...draws(101, 1)],
-  "a whole frame delays removals too": [first(walker), receive(100.5, whole({ self }, { t: OFFSET + 100.5 })), ...upkeeps(100.6, 2)],
+  "a full snapshot delays removals too": [first(walker), receive(100.5, whole({ self }, { t: OFFSET + 100.5 })), ...upkeeps(100.6, 2)],
   "nothing is delayed onto another map": [first({ ...walker, imp: orc(99, 0, 6, 6) }), orcDies(100.5),
     receive(100.6, whole({ self: hero(100.6, 0, 2, 2) }, { t: OFFSET + 100.6, epoch: 2 }, { name: "cave" }))],
   "a frame from the future waits no longer than others": [first(walker), orcDies(100.5, 400), ...upkeeps(100.6, 2)],

@@ -8,7 +8,7 @@ const Slide := preload("slide.gd")
 const STEER := "avatar.steer"
 const WALK := "avatar.walk"
 
-## Where inputs go; empty until the connection's first whole frame.
+## Where inputs go; empty until the connection's first full snapshot.
 var zone := ""
 
 var _client: ConnServerClient
@@ -89,7 +89,7 @@ func acknowledge(frame: Dictionary) -> void:
 		_move.number = 0
 
 
-## Handles a whole frame. Its zone may lack the inputs that went elsewhere.
+## Handles a full snapshot. Its zone may lack the inputs that went elsewhere.
 func redirect(to_zone: String) -> void:
 	zone = to_zone
 	_needs_resend = true

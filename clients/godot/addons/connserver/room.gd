@@ -243,12 +243,12 @@ func _received(message: Dictionary, history := 0) -> void:
 	_is_member = true
 
 
-## Applies changes to volatile values. With [param is_whole], values that are not listed are
+## Applies changes to volatile values. With [param is_full], values that are not listed are
 ## removed.
-func _set_values(changes: Array, sent := 0.0, is_whole := false) -> void:
+func _set_values(changes: Array, sent := 0.0, is_full := false) -> void:
 	var updated := {}
 	var gone := []
-	if is_whole:
+	if is_full:
 		gone = _places(shared).filter(func(place: Array) -> bool: return place[0] in _volatile)
 	for change: Dictionary in changes:
 		_volatile[change.key] = true

@@ -272,16 +272,16 @@ func _is_world_frame(message: Dictionary) -> bool:
 	return "world" in message or message.room.get_slice(":", 0) in worlds
 
 
-## Handles a frame from a zone. To the session, a world is a room whose whole state is a whole frame.
+## Handles a frame from a zone. To the session, a world is a room whose whole state is a full snapshot.
 func _world_frame(name: String, frame: Dictionary) -> void:
 	var world: ConnServerWorld = worlds.get(name)
-	var is_whole: bool = frame.get("all", false)
-	if is_whole and _is_leaving(name):
+	var is_full: bool = frame.get("all", false)
+	if is_full and _is_leaving(name):
 		return
 	if world and not world._has_ended():
-		if world._receive(frame) and is_whole:
+		if world._receive(frame) and is_full:
 			room_event({msg = frame.msg, room = name, all = true, key = frame.avatar, live = true})
-	elif is_whole:
+	elif is_full:
 		_refuse_joins(name)
 
 

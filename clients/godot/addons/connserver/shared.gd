@@ -73,15 +73,15 @@ func smooth(field: String, angles := {}, fields: Variant = null, snap: Variant =
 ## Applies a [code]room.shared[/code] or [code]session.shared[/code] message, and notifies listeners
 ## of what changed.
 func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
-	var is_whole: bool = message.get("all", false)
+	var is_full: bool = message.get("all", false)
 	var gone: Array = message.get("gone", [])
 	var replaces_fields := gone.any(func(path: Array) -> bool: return path.size() == 1)
 	var timing := _timeline.receive(
-		message.get("t", 0.0), clock.call(), is_whole, is_volatile, replaces_fields
+		message.get("t", 0.0), clock.call(), is_full, is_volatile, replaces_fields
 	)
 	var updated: Dictionary = message.get("set", {})
 	var splices: Array = message.get("splice", [])
-	if is_whole:
+	if is_full:
 		gone = _places(shared)
 	var before := {}
 	if _smoothers or changed.get_connections():
@@ -99,7 +99,7 @@ func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
 	_merge(shared, updated)
 	# A whole state removes the fields that it lacks, unless it is empty because the plugin is
 	# detached.
-	if is_whole and updated:
+	if is_full and updated:
 		for field: Variant in shared.keys():
 			if field not in updated:
 				shared.erase(field)

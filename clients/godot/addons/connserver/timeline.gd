@@ -37,7 +37,7 @@ func read(now: float) -> float:
 
 
 ## Places a message on the timeline. [param t] is its timestamp, or 0 if it has none.
-func receive(t: float, now: float, is_whole: bool, is_volatile: bool, replaces_fields: bool) -> Timing:
+func receive(t: float, now: float, is_full: bool, is_volatile: bool, replaces_fields: bool) -> Timing:
 	var timing := Timing.new()
 	var previous := _previous[int(is_volatile)]
 	var gap := t - previous
@@ -45,15 +45,15 @@ func receive(t: float, now: float, is_whole: bool, is_volatile: bool, replaces_f
 	timing.t = t
 	timing.now = now
 	timing.before = read(now)
-	timing.is_reset = is_whole or replaces_fields
+	timing.is_reset = is_full or replaces_fields
 	timing.is_timely = follows and not timing.is_reset
-	timing.is_exact = t != 0 and not is_whole and not is_volatile
+	timing.is_exact = t != 0 and not is_full and not is_volatile
 	if t:
 		var is_new_clock := absf(now - t - _offset) > Constants.PAUSE_S
 		if is_new_clock:
 			_offset = now - t
 		elif gap > 0:
-			_measure(now - t, INF if is_whole else gap)
+			_measure(now - t, INF if is_full else gap)
 		_target = _offset + Constants.BEHIND_STEPS * step + Constants.JITTER_FACTOR * _jitter
 		timing.jumped = is_new_clock or _behind - _target > Constants.RESYNC_S
 		if timing.jumped:

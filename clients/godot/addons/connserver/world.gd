@@ -65,7 +65,7 @@ var _inputs: AvatarInputs
 var _chunks: Chunks
 var _loads_chunks: bool
 var _clock := WorldClock.new()
-var _description := {}  # the `world` of the last whole frame
+var _description := {}  # the `world` of the last full snapshot
 var _epoch := -1
 var _has_teleported := false  # the avatar has, since the last update
 var _upkeep_at := 0.0
@@ -180,21 +180,21 @@ func _step() -> void:
 
 ## Applies a frame. Returns false if it is from a zone that the avatar has left.
 func _receive(frame: Dictionary) -> bool:
-	var is_whole: bool = frame.get("all", false)
-	if frame.epoch < _epoch if is_whole else frame.room != _inputs.zone:
+	var is_full: bool = frame.get("all", false)
+	if frame.epoch < _epoch if is_full else frame.room != _inputs.zone:
 		return false
 	_inputs.acknowledge(frame)
 	var is_new_place := false
-	if is_whole:
+	if is_full:
 		_epoch = int(frame.epoch)
 		_inputs.redirect(frame.room)
 		is_new_place = _describe(frame.world)
 	_clock.advance(_client)
 	var now: float = ConnServerShared.clock.call()
 	var due_at := now if is_new_place else now + (minf(frame.get("t", 0.0), _clock.time) - render_time)
-	_remove_gone(frame, is_whole, due_at)
+	_remove_gone(frame, is_full, due_at)
 	_show_delayed(now)
-	_apply_rows(frame, is_whole, is_new_place)
+	_apply_rows(frame, is_full, is_new_place)
 	for event: Array in frame.get("events", []):
 		var arguments := [event[0], event[1], Vector2(event[2], event[3]) / 100, event[4]]
 		if event[1] == me.id:
@@ -202,11 +202,11 @@ func _receive(frame: Dictionary) -> bool:
 		else:
 			_delayed.append([due_at, _notify.bind(event_received, arguments)])
 			_show_delayed(now)
-	_update(is_whole)
+	_update(is_full)
 	return true
 
 
-## Takes the description of a whole frame. Returns whether the avatar is on another map or instance.
+## Takes the description of a full snapshot. Returns whether the avatar is on another map or instance.
 func _describe(description: Dictionary) -> bool:
 	_description = description
 	_clock.hz = description.hz
@@ -221,10 +221,10 @@ func _describe(description: Dictionary) -> bool:
 	return is_new_place
 
 
-func _remove_gone(frame: Dictionary, is_whole: bool, due_at: float) -> void:
-	var avatar: String = frame.avatar if is_whole else me.id
+func _remove_gone(frame: Dictionary, is_full: bool, due_at: float) -> void:
+	var avatar: String = frame.avatar if is_full else me.id
 	var gone: Array = frame.get("gone", []).map(func(path: Array) -> String: return path[1])
-	if is_whole:
+	if is_full:
 		var rows: Dictionary = frame["set"].get("near", {})
 		gone = entities.keys().filter(func(id: String) -> bool: return not id in rows)
 	for id: String in gone:
@@ -244,10 +244,10 @@ func _show_delayed(now: float) -> void:
 		_delayed.pop_front()[1].call()
 
 
-func _apply_rows(frame: Dictionary, is_whole: bool, is_new_place: bool) -> void:
+func _apply_rows(frame: Dictionary, is_full: bool, is_new_place: bool) -> void:
 	var values: Dictionary = frame.get("set", {})
 	var rows: Dictionary = values.get("near", {}).duplicate()
-	var avatar: String = frame.avatar if is_whole else me.id
+	var avatar: String = frame.avatar if is_full else me.id
 	var speed: Variant = me.fields.speed if me else null
 	rows.erase(avatar)
 	if "self" in values:

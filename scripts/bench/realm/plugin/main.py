@@ -50,7 +50,7 @@ class Hero(Avatar):
 
     @method("realm.count", fast=True)
     def count(self, ctx: Context) -> None:
-        """Report how often this worker's monsters have thought, which shows whether they keep up."""
+        """Report how often this worker's monsters ran `think`, which shows whether they keep up."""
         self.report = f"{os.getpid()} {ctx.now} {in_this_worker['think_calls']}"
 
     @method("realm.act", fast=True, rate_hz=5)

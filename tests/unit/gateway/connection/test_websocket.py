@@ -490,7 +490,7 @@ def test_whole_messages_are_read_as_the_library_reads_them(
         assert events != [Frames(encoding, [*earlier, b"a" * (size - 1) + b"x"])] or cut
 
 
-def test_a_whole_frame_within_another_message_is_not_read_alone() -> None:
+def test_a_full_snapshot_within_another_message_is_not_read_alone() -> None:
     connection = opened("connserver.v1.json")
     assert connection.feed(frame(TEXT, b"{", fin=False), 0.0) == []
     assert connection.messages(frame(TEXT, b"{}"), 0.0) is None

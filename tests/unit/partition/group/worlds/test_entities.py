@@ -1,4 +1,4 @@
-"""Spawn points, brains, areas, instances and reloads, and what a handler may do with other entities."""
+"""Spawn points, AI updates, areas, instances and reloads, and what a handler may do with other entities."""
 
 import math
 
@@ -57,40 +57,40 @@ def test_editing_the_map_neither_duplicates_nor_resets_other_entities(moved_to):
     world.check()
 
 
-def test_brains_sleep_while_unseen():
+def test_ai_updates_sleep_while_unseen():
     game = realm(field(start=[(2, 2)], monster=[(28, 2)]))
     world = TestWorld([game.plugin])
     ann = enter(world, "ann")
     world.advance(5)
-    assert len(world.all("monster")) == 1 and game.thoughts == []
+    assert len(world.all("monster")) == 1 and game.calls == []
     ann.input("realm.jump", x=25, y=2)
     world.advance(5)
-    assert len(game.thoughts) == 5
+    assert len(game.calls) == 5
 
 
-def test_frames_do_not_wait_for_a_burst_of_slow_brains():
+def test_frames_do_not_wait_for_a_burst_of_slow_ai_updates():
     game = realm(field(start=[(10, 10)], monster=[(x, 12) for x in range(8, 14)]))
 
     def think(self, ctx):
         group = world._cluster.groups[0]
-        game.thoughts.append(group.worlds.zones.awake[self.zone].published_at)
+        game.calls.append(group.worlds.zones.awake[self.zone].published_at)
         group.set_time(group.now + 0.012)
 
     game.Monster.think = think
     world = TestWorld([game.plugin], 1)
     enter(world, "ann")
     world.advance(1)
-    before_frames, after_frames = sorted(set(game.thoughts))
-    assert game.thoughts == 2 * [before_frames] + 4 * [after_frames]
+    before_frames, after_frames = sorted(set(game.calls))
+    assert game.calls == 2 * [before_frames] + 4 * [after_frames]
 
 
-def test_a_failing_brain_is_rolled_back_and_paused():
+def test_a_failing_ai_update_is_rolled_back_and_paused():
     game = realm(field(**ARENA))
 
     def think(self, ctx):
         self.hp = 1
         self.walk_to(20, 20)
-        game.thoughts.append(1 / 0)
+        game.calls.append(1 / 0)
 
     game.Monster.think = think
     world = TestWorld([game.plugin])
@@ -100,15 +100,15 @@ def test_a_failing_brain_is_rolled_back_and_paused():
     assert len(world.incidents) == 1
 
 
-def test_a_brain_that_returns_none_waits_to_be_woken():
+def test_an_ai_update_that_returns_none_waits_to_be_woken():
     game = realm(field(**ARENA))
-    game.Monster.think = lambda self, ctx: game.thoughts.append(ctx.now)
+    game.Monster.think = lambda self, ctx: game.calls.append(ctx.now)
     game.Monster.hurt = lambda self, ctx, by, damage: self.wake()
     world = TestWorld([game.plugin])
     ann = enter(world, "ann")
     world.advance(5)
     kill(world, ann)
-    assert len(game.thoughts) == 2
+    assert len(game.calls) == 2
 
 
 def test_a_world_without_players_goes_to_sleep_and_is_unloaded():
@@ -149,14 +149,14 @@ def test_an_avatar_that_has_walked_into_an_area_during_an_outage_enters_it():
 
 def test_areas_work_without_a_player_nearby():
     game = realm(field(shrine=[(8, 5)]))
-    game.Loot.on_enter_area = lambda self, ctx, area: game.thoughts.append(area.type)
+    game.Loot.on_enter_area = lambda self, ctx, area: game.calls.append(area.type)
     game.scripts["cart"] = lambda me, ctx: game.world.spawn(game.Loot, at=(1.5, 5.5)).walk_to(
         12.5, 5.5, speed=1
     )
     world = TestWorld([game.plugin])
     world.login("god").call("game.run", script="cart")
     world.advance(12)
-    assert game.thoughts == ["shrine"]
+    assert game.calls == ["shrine"]
 
 
 @pytest.mark.parametrize(("away_s", "x"), [(5, 14), (20, 2.5)])
@@ -173,7 +173,7 @@ def test_handlers_that_keep_answering_each_other_are_stopped_with_an_incident():
     game = realm()
 
     def hurt(self, ctx, by, damage):
-        game.thoughts.append(by)
+        game.calls.append(by)
         for _ in range(2):
             self.send(by, self.hurt, by=self, damage=1)
 
@@ -182,7 +182,7 @@ def test_handlers_that_keep_answering_each_other_are_stopped_with_an_incident():
     ann, bob = enter(world, "ann"), enter(world, "bob")
     ann.input("realm.hit", target=bob.me["id"])
     world.advance(1)
-    assert 100 < len(game.thoughts) <= 257 and "can lead to at most 256" in str(world.incidents)
+    assert 100 < len(game.calls) <= 257 and "can lead to at most 256" in str(world.incidents)
 
 
 def test_a_reload_cannot_rename_the_kind_of_the_avatars():
@@ -232,7 +232,7 @@ def test_a_cleared_instance_is_as_new_and_keeps_its_players():
 def test_the_instance_of_an_erased_user_does_not_go_to_the_next_of_that_name():
     game = realm(instance_kept_s=math.inf)
     game.scripts["erase"] = lambda me, ctx: ctx.erase_user(me)
-    game.Hero.on_delete = lambda self, ctx: game.thoughts.append(self.name)
+    game.Hero.on_delete = lambda self, ctx: game.calls.append(self.name)
     world = TestWorld([game.plugin], 4)
     client = world.login("ann")
     ann = client.world("realm")
@@ -240,7 +240,7 @@ def test_the_instance_of_an_erased_user_does_not_go_to_the_next_of_that_name():
     ann.call("realm.drop", gold=50)
     client.call("game.run", script="erase")
     world.advance(1)
-    assert world.all("loot") == {} and "ann" in game.thoughts
+    assert world.all("loot") == {} and "ann" in game.calls
     world.check()
 
 
