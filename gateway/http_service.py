@@ -238,7 +238,7 @@ class HttpService:
                 identity = gateway.context.authenticator.identify(
                     _credentials(authorization), gateway.context.wall()
                 )
-                call = replace(call, login=login_of(identity, call.address))
+                call = replace(call, login=login_of(identity, call.address).fields())
             except Undecided:
                 if gateway.loop.time() < until:
                     again = (client, self._log_in, exchange, call, until)
@@ -251,8 +251,8 @@ class HttpService:
         groups = gateway.context.groups
         home = (
             home_of_connection(client.connection.number, groups)
-            if call.login is None
-            else home_of_user(call.login.user, groups)
+            if (login := call.identity()) is None
+            else home_of_user(login.user, groups)
         )
         self._send(client, exchange, call, home)
 
@@ -274,9 +274,9 @@ class HttpService:
             client.count_login(reply)
         if isinstance(elsewhere, int) and exchange.hops < MAX_HOPS:
             groups = self._gateway.context.groups
-            if reply.get("other_name") and call.login is not None:
-                login = call.login.under_next_name()
-                call, elsewhere = replace(call, login=login), home_of_user(login.user, groups)
+            if reply.get("other_name") and (login := call.identity()):
+                login = login.under_next_name()
+                call, elsewhere = replace(call, login=login.fields()), home_of_user(login.user, groups)
             elif "partition" in reply:  # the worker may know a new group that has no link here yet
                 elsewhere = groups.of(object_id(int(str(reply["partition"])), 0))
             self._send(client, exchange, call, elsewhere)

@@ -63,8 +63,8 @@ class HttpClients:
             pending.answer = reply
             return
         call = pending.call
-        if reply.get("other_name") and call.login is not None:
-            call = replace(call, login=call.login.under_next_name())
+        if reply.get("other_name") and (login := call.identity()):
+            call = replace(call, login=login.under_next_name().fields())
         pending.call, pending.group = call, int(str(reply["elsewhere"]))
         pending.sequence += 1
         self._send(connection, pending)

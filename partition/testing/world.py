@@ -234,10 +234,10 @@ class TestWorld:
         data = body if isinstance(body, bytes) else str(body).encode()
         if not isinstance(body, str | bytes):
             data = json.dumps(body).encode()
-        login = None
+        login = {}
         if user:
             name, roles = (str(user), []) if isinstance(user, str) else (user.user, [*user.roles])
-            login = LoginRequest(user=name, roles=roles, address=address)
+            login = LoginRequest(user=name, roles=roles, address=address).fields()
         call = target.removeprefix(CALLS) if target.startswith(CALLS) else ""
         try:
             arguments = read_http_arguments(data, self._cluster.limits, is_call=bool(call))

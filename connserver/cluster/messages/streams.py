@@ -160,7 +160,7 @@ class HttpCall(Record, kw_only=True, omit_defaults=True):
     """The body of `RequestKind.HTTP`.
 
     * `headers`: with lowercase names.
-    * `login`: the identity in the request's token, or None without a token.
+    * `login`: the fields of the `identity` in the request's token; empty without a token.
     * `refusal`: why the token was rejected, or "".
     * `call`: the method to call with the `arguments` from the body; "" if a plugin's HTTP handler answers.
     * `number`: identifies the request at its gateway, and is preserved when it is redirected to another
@@ -172,12 +172,16 @@ class HttpCall(Record, kw_only=True, omit_defaults=True):
     target: str
     headers: dict[str, str] = field(default_factory=dict)
     body: bytes = b""
-    login: LoginRequest | None = None
+    login: dict[str, Any] = field(default_factory=dict)
     refusal: str = ""
     call: str = ""
     arguments: dict[str, Any] = field(default_factory=dict)
     number: int = 0
     address: str = ""
+
+    def identity(self) -> LoginRequest | None:
+        """Return the `login` as a record, or None without a token."""
+        return convert(self.login, LoginRequest) if self.login else None
 
 
 class OpenStream(Row, tag=10):

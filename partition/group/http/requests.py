@@ -177,10 +177,10 @@ class HttpRequests:
             origin = (source[0], http_call.number) if http_call.number else source
             key = Key(f"from {origin}", UNKEYED_RETENTION_S)
         if route is None or route.is_users:
-            if not http_call.login:
+            if (login := http_call.identity()) is None:
                 reason = http_call.refusal or "this needs a token, in the header `Authorization: Bearer …`"
                 raise ClientError("unauthorized", reason)
-            name = http_call.login.user
+            name = login.user
             me = named_id(USER, name)
         elif (cls := route.run.signature.me) is None:
             has_key = key.kept_s > UNKEYED_RETENTION_S
@@ -203,7 +203,7 @@ class HttpRequests:
         answering = group.router.groups.of(object_id(target.partition, 0))
         if answering != group.group:
             return {"elsewhere": answering, "partition": target.partition}
-        login = http_call.login
+        login = http_call.identity()
         is_users = login and login.other_names and target.me == named_id(USER, login.user)
         if is_users and group.dispatcher.user_name(target.me or 0) is None:
             return {"elsewhere": answering, "other_name": True}
@@ -215,8 +215,9 @@ class HttpRequests:
         """The sender of a request. ClientError if it may not make the request, or see its stored answer."""
         if route is not None and not route.is_users:
             return WEBHOOK_CALLER
-        assert http_call.login is not None, "a user's request has no target without a token"
-        caller = self._users.authenticate(http_call.login)
+        login = http_call.identity()
+        assert login is not None, "a user's request has no target without a token"
+        caller = self._users.authenticate(login)
         if route is not None:
             return caller
         method = self._group.plugins.methods.get(http_call.call)

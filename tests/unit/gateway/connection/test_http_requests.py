@@ -117,7 +117,7 @@ def test_a_request_is_authenticated_by_its_credentials() -> None:
     server = Server()
     server.send("POST", "/call/shop.give", b'{"to":"bob"}', Authorization="Basic YW5uOg==")  # ann
     ((_, call),) = server.asked
-    assert (call.call, call.arguments, call.login.user) == ("shop.give", {"to": "bob"}, "ann")
+    assert (call.call, call.arguments, call.login["user"]) == ("shop.give", {"to": "bob"}, "ann")
     for method, body, status in (("GET", b"", 400), ("POST", b"[1]", 400)):
         other = Server()
         other.send(method, "/call/shop.give", body)
