@@ -427,7 +427,7 @@ class WebSocket final : public Transport {
   explicit WebSocket(std::string_view url) {
     const std::size_t slash = std::min(url.find('/', 5), url.size());
     if (url.substr(0, 5) != "ws://" || slash == 5 || url.find_first_of(" \r\n") != url.npos) {
-      ended_ = "not an address with ws://; for others set Client::connect";
+      ended_ = "the address must begin with ws://; for other schemes, set Client::connect";
       return;
     }
     const std::string host(url.substr(5, slash - 5)), path(url.substr(slash));
@@ -536,7 +536,7 @@ class WebSocket final : public Transport {
     if ((byte(0) & 0x70) || (byte(1) & 0x80) || !fits) {
       input_.clear();
       at_ = 0;
-      ended_ = "a frame that cannot be read";
+      ended_ = "received a malformed frame";
       return false;
     }
     if (rest.size() - head < size) return false;
@@ -1887,14 +1887,14 @@ class Client final : public Shared {
       link_->answer(std::move(done), detail::failed("bad_argument", mistake));
     };
     if (gateways.empty()) return refuse("set `gateways` first");
-    if (state_ != State::closed) return refuse("the client is open");
-    if (!keep.empty() && fetch_token) return refuse("`keep` makes a token itself: leave `fetch_token` out");
+    if (state_ != State::closed) return refuse("the client is already open");
+    if (!keep.empty() && fetch_token) return refuse("`keep` generates its own token: omit `fetch_token`");
     login_ = Value::Map();
     if (!keep.empty()) {
       const std::string stored = load(keep);
       login_ = Value::parse(stored).value_or(Value::Map());
       if (stored.empty()) save_login({{"token", "key-" + detail::random_text(43)}});
-      if (login_["token"].text().empty()) return refuse("`keep` has something else: choose another name");
+      if (login_["token"].text().empty()) return refuse("`keep` names unrelated data: choose another name");
     }
     if (!user.empty()) login_ = detail::with(login_, "user", std::move(user));
     token_.clear();
@@ -2186,7 +2186,7 @@ class Client final : public Shared {
       if (++call->connections < detail::CONNECTIONS_PER_CALL) continue;
       remove(call);
       const std::string& method = call->message["msg"].text();
-      finish(call, detail::failed("timeout", method + ": no reply on many connections", true));
+      finish(call, detail::failed("timeout", method + ": no reply after many reconnects", true));
     }
   }
 
@@ -2255,7 +2255,7 @@ class Client final : public Shared {
     call->done = std::move(done);
     const std::string text = call->message.json();
     if (!Value::is_utf8(text))
-      return finish(call, detail::failed("bad_message", method + ": a text is not UTF-8"));
+      return finish(call, detail::failed("bad_message", method + ": a string is not UTF-8"));
     if (text.size() + 24 > message_bytes_)
       return finish(call, detail::failed("too_large", method + ": the message is too long"));
     if (state_ == State::closed) return finish(call, over_);
@@ -2498,10 +2498,10 @@ class Client final : public Shared {
     if (first == '?') return send_text(text);  // a flow control probe, to be echoed
     const bool is_part = first == '+' || first == '=';
     if (is_part) parts_.append(text, 1);
-    if (parts_.size() > LONGEST_MESSAGE) return lost("a message that is too long");
+    if (parts_.size() > LONGEST_MESSAGE) return lost("received an oversized message");
     if (first == '+') return;
     std::optional<Value> message = decode(is_part ? std::exchange(parts_, {}) : text);
-    if (!message || !(*message)["msg"].is_text()) return lost("a message that cannot be read");
+    if (!message || !(*message)["msg"].is_text()) return lost("received a malformed message");
     number_++;
     if ((*message)["#"].integer(number_) != number_) return lost("a message was lost");
     received(detail::without(*std::move(message), {"#"}));
@@ -2552,7 +2552,7 @@ class Client final : public Shared {
     const bool has_failed = reply["status"].number() != 0;
     if (!reply["status"].is_number() || has_failed == reply["error"].text().empty() ||
         (is_login && !has_failed && reply["resume"].text().empty()))
-      return lost("a reply that cannot be read");
+      return lost("received a malformed reply");
     if (const auto call = requests_.extract(reply["id"].text())) return call.mapped()(reply);
     const std::int64_t id = reply["id"].integer();
     for (const CallPtr& call : in_flight()) {

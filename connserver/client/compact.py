@@ -37,7 +37,7 @@ def decode_world_frame(frame: bytes) -> Message:
     try:
         message: Message = msgspec.to_builtins(_decode_msgpack(frame), str_keys=True)
     except (msgspec.DecodeError, ValueError, TypeError, RecursionError) as error:
-        raise ClientError("bad_message", f"invalid frame of a world: {error!r}") from None
+        raise ClientError("bad_message", f"invalid world frame: {error!r}") from None
     return message
 
 

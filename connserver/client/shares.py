@@ -145,7 +145,7 @@ class Shares(Generic[S]):
             try:
                 listener(change)
             except Exception as error:
-                reason = f"a function for changes of {change.field!r} failed"
+                reason = f"a change listener for {change.field!r} failed"
                 asyncio.get_running_loop().call_exception_handler({"message": reason, "exception": error})
 
     def _affected_entries(self, change: Message) -> list[Entry]:

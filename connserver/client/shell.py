@@ -122,7 +122,7 @@ class Client(Shares[S]):
         if self._encoding is not Encoding.JSON and not all(url.is_websocket for url in self._addresses):
             raise ValueError(f"encoding {encoding} needs WebSockets: use ws:// or wss:// addresses")
         if keep is not None and token is not None:
-            raise ValueError("`keep` makes a token itself: leave `token` out")
+            raise ValueError("`keep` generates its own token: omit `token`")
         self._user, self._token, self._tls = user, token, tls
         self._login_file = Kept(keep) if keep is not None else None
         self._session = Session(
@@ -164,7 +164,9 @@ class Client(Shares[S]):
             raise RuntimeError("the `token` function raised StopIteration") from error
         except Exception:
             if self._machine.state is State.READY:
-                _log.warning("the session needs a newer token; trying again in 30 s", exc_info=True)
+                _log.warning(
+                    "the session's token could not be refreshed; trying again in 30 s", exc_info=True
+                )
             raise
         credentials: Message = {"user": self._user, "token": token}
         if self._login_file is not None:
@@ -310,7 +312,7 @@ class Client(Shares[S]):
     def _validate(self, message: Message) -> int:
         """Validate a message locally, and return its encoded size in bytes."""
         if "id" in message:
-            raise ClientError("bad_argument", "`id` is set by the client; leave it out")
+            raise ClientError("bad_argument", "`id` is set by the client; omit it")
         limits = self._machine.limits
         numbered: Message = {**message, "id": LARGEST_INTEGER}
         check_message(numbered, limits)

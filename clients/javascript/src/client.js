@@ -451,7 +451,7 @@ export class Client extends Shares {
       try { remainingS = (await this.call("login", { user: this.user, token: await token?.() })).login_again_s; }
       catch (error) {
         remainingS = 0;
-        if (!this.#error) console.warn("no newer login:", error);
+        if (!this.#error) console.warn("login refresh failed:", error);
       }
       this.#renew(remainingS, 30000);
     }, min(max(minDelayMs, remainingS * (700 + 100 * Math.random())), 2 ** 31 - 1));

@@ -63,7 +63,7 @@ namespace ConnServer
                 }
                 catch (Exception error)  // a value of the wrong type; resuming resends the full state
                 {
-                    current.Fail("a wrong message: " + error.Message);
+                    current.Fail("invalid message: " + error.Message);
                     Log.Warn(Gateway + " has sent " + current.Failure);
                 }
                 RunDeferred();
@@ -86,9 +86,9 @@ namespace ConnServer
         Task Begin(string user, Func<Task<string>> token)
         {
             if (State != ClientState.Closed)
-                throw new InvalidOperationException("the client is open");
+                throw new InvalidOperationException("the client is already open");
             if (Keep != null && token != null)
-                throw new ArgumentException("Keep makes a token itself: leave the token out");
+                throw new ArgumentException("Keep generates its own token: omit the token");
             this.token = token;
             login = (Keep == null ? new Map() : Kept.Login(Keep)).With("msg", "login");
             if (!string.IsNullOrEmpty(user))

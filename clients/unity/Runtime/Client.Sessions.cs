@@ -157,7 +157,7 @@ namespace ConnServer
                 }
                 catch (CallError error)
                 {
-                    Log.Warn("no newer login: " + error.Message);
+                    Log.Warn("login refresh failed: " + error.Message);
                     ScheduleRenewal(0, RenewAgainMs);
                 }
                 catch (ConnServerError)  // reported through `Ended`

@@ -108,7 +108,7 @@ namespace ConnServer
                 return map;
             }
 
-            FormatException Wrong() => new FormatException("no JSON object: wrong at character " + at);
+            FormatException Wrong() => new FormatException("invalid JSON object at character " + at);
 
             /// <summary>The next non-whitespace character; <c>\0</c> at the end.</summary>
             char Next()

@@ -88,7 +88,7 @@ namespace ConnServer
             {
                 double converted = other.ToDouble(Invariant);
                 if (Math.Abs(converted) > LargestInteger)
-                    throw new ArgumentException(value + " is not exact in JSON; send it as a text");
+                    throw new ArgumentException(value + " loses precision in JSON; send it as a string");
                 return converted;
             }
             if (value is IEnumerable items && !(value is IDictionary))
@@ -99,7 +99,7 @@ namespace ConnServer
                 return list;
             }
             throw new ArgumentException(
-                "a " + value.GetType().Name + " cannot be sent; use numbers, texts, lists and maps");
+                "a " + value.GetType().Name + " cannot be sent; use numbers, strings, lists and maps");
         }
 
         /// <summary>Whether two received values are equal.</summary>

@@ -72,7 +72,7 @@ namespace ConnServer
                     continue;
                 Calls.All.Remove(call);
                 string method = call.Message.GetText("msg");
-                Fail(call, new CallError("timeout", method + ": no reply on many connections; it may have run", true));
+                Fail(call, new CallError("timeout", method + ": no reply after many reconnects; it may have run", true));
             }
         }
 
@@ -304,7 +304,7 @@ namespace ConnServer
             && (message.ContainsKey("world") || Worlds.ContainsKey(KindOf(message.GetText("room"))));
 
         /// <summary>
-        /// Handles a frame from a zone. To the session, a world is a room whose whole state is a full snapshot.
+        /// Handles a frame from a zone. To the session, a world is a room whose state is a full snapshot.
         /// </summary>
         void WorldFrame(string name, Map frame)
         {

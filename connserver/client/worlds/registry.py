@@ -1,6 +1,6 @@
 """Joins worlds, and takes their messages out of a client's traffic.
 
-To the session, a world is a room whose whole state is a full snapshot. Joining, resuming and logging in again
+To the session, a world is a room whose state is a full snapshot. Joining, resuming and logging in again
 therefore work as for any room.
 """
 

@@ -102,7 +102,7 @@ func open(user_name := "", token: Variant = "") -> ConnServerReply:
 	elif not gateways:
 		mistake = "set `gateways` first"
 	elif state != State.CLOSED:
-		mistake = "the client is open"
+		mistake = "the client is already open"
 	if mistake:
 		push_error("ConnServerClient.open: " + mistake)
 		return ConnServerReply.failed("bad_argument", mistake)

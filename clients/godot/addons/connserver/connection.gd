@@ -34,7 +34,7 @@ func _init(url: String, tls: TLSOptions) -> void:
 		_socket.inbound_buffer_size = 2 * UNREAD_BYTES
 		_socket.max_queued_packets = UNREAD_BYTES / 8  # no message is shorter
 	if _socket.connect_to_url(url, tls) != OK:
-		failure = "%s: not an address that can be reached" % url
+		failure = "%s: invalid or unreachable address" % url
 
 
 ## Sends the first message of a connection that has just opened.

@@ -302,7 +302,7 @@ func _renew() -> void:
 	if state == State.CLOSED:
 		return
 	if reply.error:
-		push_warning("no newer login: %s" % reply)
+		push_warning("login refresh failed: %s" % reply)
 	var remaining_s: float = 0.0 if reply.error else reply.result.get("login_again_s", -1.0)
 	_login.accepted(user, remaining_s, Login.AGAIN_S)
 

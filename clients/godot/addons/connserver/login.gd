@@ -18,7 +18,7 @@ func _init(user := "", token: Variant = "", file := "") -> void:
 	_token = token
 	_file = file
 	if file and token:
-		mistake = "`keep` makes a token itself: leave `token` out"
+		mistake = "`keep` generates its own token: omit `token`"
 	elif file:
 		_fields = _read()
 	if user:
@@ -67,4 +67,4 @@ func _write() -> void:
 		draft.store_string(text)
 		draft.close()
 	if not draft or DirAccess.rename_absolute(_file + ".new", _file) != OK:
-		push_error("%s cannot be written: the player will be another one next time" % _file)
+		push_error("%s cannot be written: the next login will create a new player" % _file)

@@ -77,7 +77,7 @@ func resumed() -> void:
 			finish(
 				call,
 				ConnServerReply.failed(
-					"timeout", "%s: no reply on many connections" % call.message.msg, true
+					"timeout", "%s: no reply after many reconnects" % call.message.msg, true
 				)
 			)
 
@@ -272,7 +272,7 @@ func _is_world_frame(message: Dictionary) -> bool:
 	return "world" in message or message.room.get_slice(":", 0) in worlds
 
 
-## Handles a frame from a zone. To the session, a world is a room whose whole state is a full snapshot.
+## Handles a frame from a zone. To the session, a world is a room whose state is a full snapshot.
 func _world_frame(name: String, frame: Dictionary) -> void:
 	var world: ConnServerWorld = worlds.get(name)
 	var is_full: bool = frame.get("all", false)
