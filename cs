@@ -89,7 +89,7 @@ if any(map(is_cluster, command_lines())): sys.exit("""cs: a cluster is running f
 changed. Put the new version into a directory of its own and run `./cs upgrade` there, or stop the cluster: ./cs down""")
 try: fcntl.flock(9, fcntl.LOCK_EX | fcntl.LOCK_NB)
 except BlockingIOError:
-    print("cs: another call is installing, waiting for it", file=sys.stderr); fcntl.flock(9, fcntl.LOCK_EX)' \
+    print("cs: another process is installing, waiting for it", file=sys.stderr); fcntl.flock(9, fcntl.LOCK_EX)' \
     "$(is_usable || echo "$venv/bin/python")"
   # --no-deps because the lock is complete, --no-compile because Python compiles on import: twice as fast.
   pip() { "$venv/bin/python" -m pip install -q --disable-pip-version-check --no-deps --no-compile "$@" >&2; }

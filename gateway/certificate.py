@@ -116,12 +116,12 @@ def validity(pem: str) -> tuple[datetime, datetime] | None:
 def expiry_problem(start: datetime, end: datetime, now: datetime) -> str:
     """What is wrong with a certificate that is valid from `start` to `end`, or will be soon; or ""."""
     if now < start:
-        return f"is not valid before {start:{_TIME_FORMAT}}, and clients refuse it until then"
+        return f"is not valid before {start:{_TIME_FORMAT}}, and clients reject it until then"
     if now < end - min(RENEWAL_MARGIN, (end - start) / 4):
         return ""
     if now < end:
         return f"expires at {end:{_TIME_FORMAT}}: renew it"
-    return f"expired at {end:{_TIME_FORMAT}}, and clients refuse it: renew it"
+    return f"expired at {end:{_TIME_FORMAT}}, and clients reject it: renew it"
 
 
 def _parse_time(digits: bytes) -> datetime:

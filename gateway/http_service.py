@@ -281,7 +281,9 @@ class HttpService:
                 elsewhere = groups.of(object_id(int(str(reply["partition"])), 0))
             self._send(client, exchange, call, elsewhere)
         elif elsewhere is not None:
-            client.refuse(ClientError("unavailable", "the plugin that answers is being replaced"))
+            client.refuse(
+                ClientError("unavailable", "the plugin that handles this request is being reloaded")
+            )
         elif reply.get("error") == "unknown_method" and not call.call:
             self._respond_without_plugin(client, exchange, answer_of(reply))
         else:

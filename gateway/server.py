@@ -75,7 +75,7 @@ SETTLE_S: Final = 0.5
 """After the last client has left, workers have this long to acknowledge that the connections are gone."""
 
 STOPPING: Final = CloseConnection(
-    CloseCode.RECONNECT, "the gateway is stopping: connect again", send_goodbye=True
+    CloseCode.RECONNECT, "the gateway is stopping: reconnect", send_goodbye=True
 )
 
 RELOAD_INTERVAL_S: Final = 30.0
@@ -473,7 +473,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
     metrics_socket = MetricsSocket(loop, options, gateway.metrics, lambda: gateway.problem)
     gateway.on_status = on_status
     if options.joined:
-        gateway.on_outdated = lambda: stop("the cluster has another configuration now", RESTART_STATUS)
+        gateway.on_outdated = lambda: stop("the cluster configuration has changed", RESTART_STATUS)
     gateway.links_changed()
     log.info("gateway.listening", endpoint=endpoint, tls=gateway.tls_context is not None)
     try:

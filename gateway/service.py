@@ -120,5 +120,8 @@ class Service:
             return self._advice
         if self._missing and self._has_peers:
             groups = ", ".join(map(str, self._missing))
-            return f"the gossip process of its node is silent, and partition groups {groups} are not reached"
+            return (
+                f"the gossip process of its node is not responding, and partition groups {groups} are "
+                "unreachable"
+            )
         return ""

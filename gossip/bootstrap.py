@@ -74,12 +74,14 @@ class Bootstrap:
                 f"placement yet: start {_names(silent or own.peers)}, or restore the file from a backup"
             )
         if silent:
-            return Decision(wait=f"a new cluster begins once all its nodes run; start {_names(silent)}")
+            return Decision(
+                wait=f"a new cluster forms once all its nodes are running; start {_names(silent)}"
+            )
         if self._others:
             return Decision(
-                wait="a new cluster begins once all its nodes have the same nodes in cluster.toml. Those of "
-                f"{_names([*self._others])} and {own.node} differ: make the files equal, and restart the "
-                "node whose file was wrong"
+                wait="a new cluster forms once all its nodes have the same node list in cluster.toml. The "
+                f"lists of {_names([*self._others])} and {own.node} differ: make the files identical, "
+                "and restart the node whose file was wrong"
             )
         if own.node == own.names[0]:
             placement = compute(own.cluster, new_cluster_id(self._random), own.names, own.groups)
@@ -91,8 +93,8 @@ class Bootstrap:
         if len(ranked) > 1 and ranked[0][1] == ranked[1][1]:
             holders = _names([name for name, digest in self._digests.items() if digest])
             return Decision(
-                wait=f"{holders} have different placements and this node has none: "
-                "stop the one whose state folder is of another cluster"
+                wait=f"{holders} have different placements and this node has none: stop the one whose state "
+                "directory belongs to another cluster"
             )
         digest = ranked[0][0]
         placement = self._received.get(digest)

@@ -45,7 +45,7 @@ class ClusterView:
         """Why this node serves nothing, or ""."""
         if self.duplicate_address:
             node = self.identity.node
-            return f"the other nodes know another process as {node}, at {self.duplicate_address}"
+            return f"the other nodes already know a different process as {node}, at {self.duplicate_address}"
         return self._placement.refusal(self._peering.placements)
 
     @property

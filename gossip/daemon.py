@@ -92,7 +92,7 @@ def main(options: ProcessOptions) -> int:
     except zmq.ZMQError as error:
         log.error("gossip.cannot_start", reason=f"{error}: check that no other process uses its sockets")
     except OSError as error:
-        log.error("gossip.cannot_start", reason=f"{error}: check that its folder is writable")
+        log.error("gossip.cannot_start", reason=f"{error}: check that its directory is writable")
     finally:
         loop.close()
     return 1
@@ -419,7 +419,7 @@ class Daemon:
         except OSError as error:
             log.error("folder.cannot_write", folder=str(self._folder.path), reason=str(error))
             self.announce_exit(
-                f"its folder {self._folder.path} cannot be written: {failure(error)}. {advice(error)}"
+                f"its directory {self._folder.path} cannot be written: {failure(error)}. {advice(error)}"
             )
             self._failed = True
             self._loop.call_later(LINGER_S, self._end, 1)
@@ -451,9 +451,9 @@ def _refuse_logs_without_placement(folder: Path, logs: LogShell) -> None:
     """Raise ClusterError if logs exist without a placement, since they may be another cluster's."""
     if logs.machine.host.replicas:
         raise ClusterError(
-            f"{folder} has logs of partition groups, but no file `placement` that says of which cluster they "
-            "are: restore it from a backup; or move the whole folder away, and the node copies the groups "
-            "from the others"
+            f"{folder} has logs of partition groups, but no `placement` file that identifies their cluster: "
+            "restore it from a backup; or move the whole directory away, and the node copies the groups from "
+            "the others"
         )
 
 
@@ -473,8 +473,6 @@ def _for_peer(message: Any) -> bytes:
     """Encode a message for another node. An answer that is too large is replaced by an error."""
     payload = encode(message)
     if len(payload) > GOSSIP_MESSAGE_BYTES and isinstance(message, ForwardReply):
-        error = (
-            f"the answer has {len(payload)} bytes; the limit is {GOSSIP_MESSAGE_BYTES}: ask for fewer rows"
-        )
+        error = f"the reply has {len(payload)} bytes; the limit is {GOSSIP_MESSAGE_BYTES}: ask for fewer rows"
         return encode(ForwardReply(message.number, None, error))
     return payload

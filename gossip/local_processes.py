@@ -146,7 +146,8 @@ class LocalProcesses:
         """A message could not be sent."""
         if isinstance(message, AdminRequest | Forward):
             error = ClusterError(
-                "the process that must do it cannot be reached: see `cs-cluster status`; nothing was changed"
+                "the process that handles this command cannot be reached: see `cs-cluster status`; nothing "
+                "was changed"
             )
             self._perform(self._requests.failed(message.number, error))
 

@@ -333,14 +333,14 @@ class GossipNode:
         return Empty()
 
     def _prepare_group(self, request: PrepareGroup, now: float) -> Empty:
-        """Let all nodes have logs and workers for a group that will come from a division."""
+        """Let all nodes have logs and workers for a group that will come from a split."""
         refuse_unfinished(self.peering.level, FeatureLevel.SPLIT)
         groups = Groups(tuple(request.firsts))
         known, move = self._view.groups, self.admin_answers.cluster.move
         if groups.firsts[: len(known)] != known.firsts or len(groups) > len(known) + 1:
             raise ClusterError(f"the groups are {known.firsts}, so {groups.firsts} cannot be the next ones")
-        if move is not None:  # the new group begins on the nodes of the one that is divided
-            raise Retryable(f"group {move[0]} moves to {' '.join(move[1])}; {TRY_AGAIN}")
+        if move is not None:  # the new group begins on the nodes of the one that is split
+            raise Retryable(f"group {move[0]} is moving to {' '.join(move[1])}; {TRY_AGAIN}")
         self._view.planned = groups
         self._updates.changed(Urgency.AT_ONCE)
         return Empty()
@@ -370,7 +370,9 @@ class GossipNode:
             return
         self._effects.append(StoreIncarnation(incarnation))
         cause = (
-            "an earlier process had a higher one" if overtaken else "other nodes had declared this one dead"
+            "an earlier process had a higher incarnation"
+            if overtaken
+            else "other nodes had declared this one dead"
         )
         self._warn("incarnation.raised", incarnation=incarnation, cause=cause)
         self.membership.raised(incarnation)

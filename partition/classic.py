@@ -205,10 +205,10 @@ class Server:
         elif isinstance(content, Mapping):
             fields = dict(content)
         else:
-            raise TypeError(f"only a text or a map of fields can be sent, not {type(content).__name__}")
+            raise TypeError(f"only a string or a map of fields can be sent, not {type(content).__name__}")
         msg = fields.pop("msg", self._name)
         if not isinstance(msg, str):
-            raise TypeError(f"msg must be a text, the name of the message, not {type(msg).__name__}")
+            raise TypeError(f"msg must be a string, the name of the message, not {type(msg).__name__}")
         return msg, fields
 
     def _decode(self, text: str) -> Message | None:

@@ -41,7 +41,7 @@ def end_after_exceptions(loop: asyncio.AbstractEventLoop, remove_limit: Callable
     def finished(task: asyncio.Future[Any]) -> None:
         error = None if task.cancelled() else task.exception()
         if isinstance(error, MemoryError):
-            handle(loop, {"message": "a task had no memory", "exception": error})
+            handle(loop, {"message": "a task ran out of memory", "exception": error})
 
     def new_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
         task = asyncio.Task(coroutine, loop=loop, **options)
@@ -72,7 +72,7 @@ def end_after_memory_errors(remove_limit: Callable[[], None]) -> None:
 
 def end(error: BaseException | None) -> None:
     """Exit this process at once, so that it is restarted."""
-    what = "there was no memory left" if isinstance(error, MemoryError) else "of the exception above"
+    what = "the worker ran out of memory" if isinstance(error, MemoryError) else "of the exception above"
     log.error("worker.ends", reason=f"{what}: the next worker continues from the log")
     exit_process(MEMORY_LIMIT_STATUS if isinstance(error, MemoryError) else RESTART_STATUS)
 

@@ -78,7 +78,8 @@ class WorkerListener:
             limited_log.warning(
                 "stream.refused",
                 sender=message.sender[:80],
-                reason="its cluster.toml has another cluster or database: correct it, and restart its node",
+                reason="its cluster.toml names a different cluster or database: correct it, and restart its "
+                "node",
             )
         elif isinstance(message, GetSnapshot):
             if active is not None:

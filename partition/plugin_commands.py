@@ -104,7 +104,7 @@ class PluginCommands:
             self._refuse(message, error if isinstance(error, Unsupported) else ClusterError(str(error)))
             return
         if self._busy:
-            reason = f"another change of plugins is in progress on this worker: {TRY_AGAIN}"
+            reason = f"another plugin change is in progress on this worker: {TRY_AGAIN}"
             self._refuse(message, Retryable(reason))
             return
         self._busy = True
@@ -239,7 +239,7 @@ class PluginCommands:
         group = active.primary.group
         if self._versions.current.plugin_set.revision != plan.before.revision:
             raise ClusterError(
-                "the group's plugins were changed meanwhile; look at `cs-cluster plugin list` and try again"
+                "the group's plugins were changed concurrently; check `cs-cluster plugin list` and try again"
             )
         # Waiting inputs run with the old code, and may create objects that the new code cannot read.
         group.run_inputs()

@@ -1,4 +1,4 @@
-"""Changes the number of partition groups of a stored world.
+"""Changes the number of partition groups of stored game data.
 
 Objects keep their IDs, so only group-wide state changes: the plugin set and its secrets, the round, and calls
 between groups. A call in flight becomes one that its target's new group has sent to itself. It therefore runs
@@ -47,7 +47,7 @@ KINDS: Final = (*CALLS, *PLUGINS, StoredSecrets.KIND, SUSPECT, COUNTER)
 def regrouped(
     stored: Iterable[Image], begun: Groups, after: Groups, round_: int, *, is_split: bool = False
 ) -> list[Image]:
-    """Return the changes that give a world the groups `after`. Deleted objects have no data.
+    """Return the changes that give the game data the groups `after`. Deleted objects have no data.
 
     * `stored`: all its objects of KINDS.
     * `begun`: the initial groups of its cluster.

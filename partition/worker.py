@@ -168,7 +168,7 @@ class Worker:
         except zmq.ZMQError as error:
             if error.errno != EADDRINUSE:
                 raise
-            self._lifeline.waiting(f"another process uses {endpoint.removeprefix('tcp://')}, its address")
+            self._lifeline.waiting(f"another process is using its address {endpoint.removeprefix('tcp://')}")
             self._loop.call_later(LISTEN_RETRY_S, self._listen)
             return
         except ClusterError as error:
@@ -530,7 +530,7 @@ class Worker:
     def _split(self, primary: Primary, request: AdminRequest) -> None:
         """Split the group. This worker then becomes a backup, and serves the rest under its next grant."""
         if self._role.level < FeatureLevel.SPLIT:
-            why = "groups can be divided when the upgrade is finished: run `cs-cluster upgrade --finish`"
+            why = "groups can be split when the upgrade is finished: run `cs-cluster upgrade --finish`"
             self._reply(AdminReply(request.number, None, why))
             return
         try:

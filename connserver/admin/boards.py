@@ -50,7 +50,7 @@ class Board:
             self._object = self._call("ranking", name, "find-season", previous=previous)["board"]
         elif leaderboard := self._find_part("board", "list-checksums"):
             if previous:
-                raise ClusterError(f"{name} is a Leaderboard, which has no seasons; leave out --previous")
+                raise ClusterError(f"{name} is a Leaderboard, which has no seasons; omit --previous")
             self._part, self._kind, self._object = leaderboard, "board", name
         else:
             raise NotFound(

@@ -136,7 +136,7 @@ class Admin:
 
     def audit(self, operation: str, arguments: Mapping[str, object], error: str) -> None:
         """Add an entry to the audit log, unless the cluster has no state on this host."""
-        # `locations` would create the folder, which commands take as a sign that a world exists.
+        # `locations` would create the folder, which commands take as a sign that game data exists.
         if (self.config.local.state_dir / self.config.cluster.name).is_dir():
             log = OperatorLog(self.locations.log_file("operators"), self.config.host_nodes[0].name)
             log.add(self.operator.name or self.operator.role, self.operator.role, operation, arguments, error)
@@ -280,17 +280,17 @@ def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
     name, folder = config.cluster.name, locations.cluster_dir
     if (running := running_task(folder)) is not None:
         step = describe_operation(running)
-        return f"the cluster {name!r} does not answer on this host yet. In progress: {step}"
+        return f"the cluster {name!r} is not responding on this host yet. In progress: {step}"
     try:
         supervisor = holder(folder / LOCK_FILE)
     except ClusterError:
         failure, task = describe_failure(folder), read_task(folder)
         remedy = f"start it with `cs-cluster up {shlex.quote(str(config.file))}`"
-        if failure and task is not None and task.record.kind == "restore":  # `up` would start an empty world
+        if failure and task is not None and task.record.kind == "restore":  # `up` would start without data
             remedy = "repeat the command that restores its backup"
         return (
-            f"the cluster {name!r} does not run on this host (no process listens in {locations.run_dir()}); "
-            f"{remedy}{failure and '. '}{failure}"
+            f"the cluster {name!r} is not running on this host (no process listens in "
+            f"{locations.run_dir()}); {remedy}{failure and '. '}{failure}"
         )
     return (
         f"the cluster {name!r} is starting or stopping: its supervisor (pid {supervisor.pid}) runs, but none "

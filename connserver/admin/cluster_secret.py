@@ -40,7 +40,9 @@ def start_rotation(path: Path) -> SecretFile:
     """Add a new secret, which processes use from their next start. They still accept the old one."""
     old = read_secrets(path)
     if len(old) > 1:
-        raise ClusterError(f"{path} has {len(old)} secrets: end the last change with --finish first")
+        raise ClusterError(
+            f"{path} has {len(old)} secrets: complete the previous rotation with --finish first"
+        )
     replace_secret_file(path, [token_urlsafe(SECRET_BYTES), *old], retired_keys(path))
     return SecretFile(file=str(path), secrets=2)
 
@@ -63,7 +65,7 @@ def create_secret_file(
         descriptor = open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, owner=owner)
     except FileExistsError:
         raise ClusterError(
-            f"{path} exists already. Copy it to the other machines, or change the secret with --rotate"
+            f"{path} already exists. Copy it to the other machines, or change the secret with --rotate"
         ) from None
     except OSError as error:
         raise ClusterError(f"{path} cannot be created: {error.strerror}") from None

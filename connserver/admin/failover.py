@@ -101,7 +101,7 @@ def balance(admin: Admin, *, progress: Progress) -> Balanced:
     if result.failed:
         raise PartlyBalanced(result)
     if not result.moved and not result.spread:
-        progress.say("nothing to move: every group whose first node is alive has its primary there")
+        progress.say("nothing to move: every group whose preferred node is alive has its primary there")
     return result
 
 

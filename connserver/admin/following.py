@@ -59,8 +59,8 @@ def refuse_previous_release(status: Status) -> None:
     version = next((node.version for node in status.nodes if node.name == status.answered_by), "")
     if status.level < FeatureLevel.INPUTS and version != release():
         raise ClusterError(
-            f"this host runs version {version}, and this is {release()}: use the cs-cluster of that version, "
-            "or run `cs-cluster upgrade` first"
+            f"this host runs version {version}, but this command is version {release()}: use the cs-cluster "
+            "of that version, or run `cs-cluster upgrade` first"
         )
 
 

@@ -75,12 +75,12 @@ def remove_gateway(admin: Admin, gateway: str) -> Gateway:
     if removed is None:
         names = ", ".join(f"{each.name} ({each.listen})" for each in added) or "none"
         raise ClusterError(
-            f"no gateway {gateway} was added to this host; there are: {names}. Those of cluster.toml are "
-            "removed there, and one that has joined from another machine by stopping it"
+            f"no gateway {gateway} was added to this host; added gateways: {names}. To remove a gateway of "
+            "cluster.toml, edit that file; to remove a standalone gateway, stop its process"
         )
     write_added(directory, [other for other in added if other != removed])
     if not until(admin.clock, lambda: _process_of(admin, removed) is None, STOP_TIMEOUT_S):
-        raise ClusterError(f"{removed.name} still runs; see `cs-cluster status`")
+        raise ClusterError(f"{removed.name} is still running; see `cs-cluster status`")
     return Gateway(name=removed.name, node=removed.node, endpoint=removed.listen)
 
 
@@ -99,4 +99,4 @@ def _validate(config: ClusterConfig, added: Sequence[AddedGateway]) -> None:
         raise ClusterError("; ".join(problem.message for problem in problems))
     names = [gateway.name for gateway in added]
     if len(set(names)) < len(names):
-        raise ClusterError(f"{names[-1]} exists already: choose another port")
+        raise ClusterError(f"{names[-1]} already exists: choose another port")

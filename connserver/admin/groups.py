@@ -63,7 +63,7 @@ def split_group(
     if pending is None:
         new = _start_split(admin, status, group, approve)
     elif pending.subject == f"group {group}":
-        progress.say(f"Group {group} is being split already.")
+        progress.say(f"Group {group} is already being split.")
         new = len(status.groups) - (pending.step > SPLIT_STEP)
     else:
         raise ClusterError(f"wait until another split has finished: {describe_operation(pending)}")
@@ -99,7 +99,7 @@ def _start_split(admin: Admin, status: Status, group: int, approve: Callable[[Sp
     approve(SplitPlan(group, new, after, next_ports(admin.config, new)))
     if admin.groups != before:  # the operator may have taken long to answer
         raise ClusterError(
-            "nothing was changed: another command has divided a group meanwhile; see `cs-cluster status`"
+            "nothing was changed: another command split a group concurrently; see `cs-cluster status`"
         )
     _retry(admin, ReserveSplit(group=0, firsts=list(after.firsts)), BUSY_TIMEOUT_S)
     # The cluster would do this itself, unless group 0's primary runs 4ef248e, which reports no reservation.
@@ -114,7 +114,7 @@ def groups_after_split(groups: Groups, group: int) -> Groups:
         raise ClusterError(f"there is no group {group}; the groups are 0 to {len(groups) - 1}")
     first, last = groups.partitions(group)
     if first == last:
-        raise ClusterError(f"group {group} has only one partition, and cannot be divided")
+        raise ClusterError(f"group {group} has only one partition, and cannot be split")
     return Groups((*groups.firsts, (first + last + 1) // 2))
 
 

@@ -44,7 +44,7 @@ ResultT = TypeVar("ResultT", covariant=True)
 
 
 class Effect(Enum):
-    """What an operation does to the cluster or its world."""
+    """What an operation does to the cluster or its game data."""
 
     READS = auto()
     CHANGES = auto()

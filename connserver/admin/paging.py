@@ -32,7 +32,9 @@ def read_page(
     """
     number, _, position = after.partition(".")
     if not re.fullmatch(r"[0-9]{0,9}", number):
-        raise ClusterError(f"{after[:60]!r} is not the start of a page: use the `next` of the previous page")
+        raise ClusterError(
+            f"{after[:60]!r} is not a valid pagination cursor: use the `next` of the previous page"
+        )
     group, group_count = int(number or 0), len(admin.groups)
     rows: list[tuple[int, RowT]] = []
     deadline = time.monotonic() + PAGE_TIMEOUT_S

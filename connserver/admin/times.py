@@ -38,8 +38,8 @@ def parse_past_time(text: str) -> datetime:
         moment = parse_time(text, now)
     except (ValueError, OverflowError):
         raise ValueError(
-            f"{text!r} is not a time: write one such as 2026-12-22 14:05 or 14:05 (UTC), or 90m, 2h, 3d for "
-            "how long ago"
+            f"{text!r} is not a valid time; use, for example, 2026-12-22 14:05 or 14:05 (UTC), or an age "
+            "such as 90m, 2h or 3d"
         ) from None
     if moment > now:
         raise ValueError(f"{format_time(moment)} UTC is in the future: it is {format_time(now)} UTC")

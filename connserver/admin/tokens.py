@@ -25,7 +25,7 @@ def sign_tokens(auth: AuthConfig, users: Sequence[str], valid_s: int, roles: Seq
     from joserfc.jwk import OctKey
 
     if auth.provider != "hmac" or auth.secret_file is None:
-        hint = "; `cs-cluster user key` makes a key for a program" if auth.provider == "plugin" else ""
+        hint = "; `cs-cluster user key` creates an API key for a program" if auth.provider == "plugin" else ""
         raise ClusterError(
             f"cs-cluster can sign tokens only with [auth] provider = 'hmac', and here it is {auth.provider!r}"
             f"{hint}"

@@ -94,8 +94,8 @@ class FetchedKeys:
         self._collect_result()
         if not self._cached.problem:
             return ""
-        who = "clients with a token of a new key" if self._keys else "clients"
-        what = f"The keys of the identity provider cannot be fetched, so that {who} cannot log in"
+        who = "clients whose token is signed with a new key" if self._keys else "clients"
+        what = f"The keys of the identity provider cannot be fetched, so {who} cannot log in"
         return f"{what}: {self._cached.problem}"
 
     def find(self, algorithm: str, kid: str | None) -> list[Key]:
@@ -202,7 +202,8 @@ def fetch_newer(
             return replace(known, tried=tried, problem=shared.problem)  # another gateway has just asked
         if len(tried) >= MAX_FETCHES:
             problem = (
-                f"this host has asked {len(tried)} times in {FETCH_WINDOW_S / 60:.0f} minutes, and waits now"
+                f"this host has requested them {len(tried)} times in {FETCH_WINDOW_S / 60:.0f} minutes, and "
+                "is now rate-limited"
             )
             return replace(known, tried=tried, problem=problem)
         try:
@@ -247,15 +248,15 @@ def fetch(address: str) -> str:
         connection.close()
     if 300 <= response.status < 400:
         location = urljoin(address, response.getheader("Location", ""))
-        raise ValueError(f"{address} redirects to {location[:200]!a}; write that address if you trust it")
+        raise ValueError(f"{address} redirects to {location[:200]!a}; configure that address if you trust it")
     if response.status != 200:
-        raise ValueError(f"{address} answers with status {response.status}")
+        raise ValueError(f"{address} returned HTTP status {response.status}")
     if len(content) > MAX_RESPONSE_BYTES:
         raise ValueError(f"{address} sends more than {MAX_RESPONSE_BYTES} bytes, so it is not a JWKS")
     try:
         parse_jwks(content)
     except ValueError as error:
-        raise ValueError(f"the answer of {address} cannot be used: {error}") from None
+        raise ValueError(f"the response from {address} cannot be used: {error}") from None
     return decode_text(content)
 
 
@@ -273,7 +274,7 @@ def _connection(address: str) -> HTTPConnection:
         ProxyHandler({}).proxy_open(request, proxy, "https")  # parses the URL as urllib does
         connection = HTTPSConnection(request.host, timeout=CONNECT_TIMEOUT_S)
     except (ValueError, HTTPException):  # without the error, which can contain the password
-        raise ValueError("HTTPS_PROXY has another form than http://user:password@host:port") from None
+        raise ValueError("HTTPS_PROXY must have the form http://user:password@host:port") from None
     login = request.get_header("Proxy-authorization")
     connection.set_tunnel(host, target.port, {"Proxy-Authorization": login} if login else {})
     return connection

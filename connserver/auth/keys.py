@@ -29,7 +29,7 @@ MAX_KEYS: Final = 100
 MAX_KEYS_PER_TOKEN: Final = 20
 """Keys that are tried with one token: each takes up to half a millisecond."""
 
-EXPOSED: Final = "other users can read the secret for logins, which the next release refuses"
+EXPOSED: Final = "other users can read the login secret, which the next release will reject"
 
 Key: TypeAlias = OctKey | RSAKey | ECKey | OKPKey
 
@@ -118,7 +118,7 @@ class FileKeys:
         try:
             self._keys = self._read()
         except ConfigError as error:
-            problem = f"Logins are still verified with the former key: {error}"
+            problem = f"Logins are still verified with the previous key: {error}"
             if problem != self.problem:  # it is read again every second
                 log.warning("auth.keys_not_changed", reason=str(error))
             self.problem = problem
@@ -146,7 +146,7 @@ class FileKeys:
             if self._allows_jwks and isinstance(_parse_json(content), dict):
                 keys = parse_jwks(content)
                 if not any(matching_keys(keys, name, None) for name in self._algorithms):
-                    raise ValueError(f"none of its keys fits jwt_algorithms {list(self._algorithms)}")
+                    raise ValueError(f"none of its keys matches jwt_algorithms {list(self._algorithms)}")
                 return keys
             return _parse_single_key(content, self._algorithms)
         except (OSError, *PARSE_ERRORS) as error:
@@ -169,7 +169,9 @@ def parse_jwks(content: bytes) -> tuple[Key, ...]:
         pairs = list(document.items())[:MAX_KEYS]
         keys = [_try_import(RSAKey.import_key, pem, {"kid": kid}) for kid, pem in pairs]
     elif isinstance(address := document.get("jwks_uri"), str):
-        raise ValueError(f"it describes the provider; write the address in its jwks_uri: {address[:200]!a}")
+        raise ValueError(
+            f"it is the provider's discovery document; use the URL in its jwks_uri: {address[:200]!a}"
+        )
     else:
         raise ValueError('it is not a JWKS, which has the form {"keys": [...]}')
     usable = tuple(key for key in keys if key is not None and not _is_short(key))

@@ -107,7 +107,7 @@ class Tokens:
             claimed_user not in (None, "")
             and name_forms(user_name(claimed_user, "unauthorized"))[-1] != name_forms(user)[-1]
         ):
-            raise ClientError("unauthorized", "login: `user` is not the user of the token; leave `user` out")
+            raise ClientError("unauthorized", "login: `user` is not the user of the token; omit `user`")
         roles = parse_roles(claim(claims, config.jwt_roles_claim))
         # A provider's roles can collide with these names, which have a special meaning here.
         reserved = (GUEST_ROLE, BOT_ROLE) if config.provider == "jwt" else (BOT_ROLE,)
@@ -140,7 +140,9 @@ class Tokens:
             self._keys.renew(algorithm, name, has_signed, wall)
             if not keys:
                 raise _refused(f"its key (`kid` is {_quote(kid)}) is not among the keys for {algorithm}")
-            raise _refused("its signature is wrong: it was made with another key, or the token was changed")
+            raise _refused(
+                "its signature is invalid: it was signed with a different key, or the token was modified"
+            )
         claims = json.loads(signed.payload)
         if not isinstance(claims, dict):
             raise ValueError

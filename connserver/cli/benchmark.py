@@ -175,7 +175,7 @@ def bench_command(
     if method is None and (arguments or before):
         raise click.BadParameter("needs --method NAME", param_hint="--args" if arguments else "--before")
     if script is not None and rate is not None:
-        raise click.BadParameter("the bots of --script set their own pace; leave it out", param_hint="--rate")
+        raise click.BadParameter("the bots of --script set their own pace; omit it", param_hint="--rate")
     if {"msg", "id"} & arguments.keys():
         raise click.BadParameter("`msg` and `id` are set by the bench", param_hint="--args")
     config = _load_config(context, required=not addresses)
@@ -308,7 +308,7 @@ def _resolve(endpoint: Endpoint) -> tuple[str, int]:
 
     addresses = RESOLVER.find(endpoint.host, endpoint.port)
     if not addresses:
-        raise ClusterError(f"{endpoint}: the host has no address here; {UNKNOWN_HOST}")
+        raise ClusterError(f"{endpoint}: the host cannot be resolved; {UNKNOWN_HOST}")
     return addresses[0], endpoint.port
 
 
@@ -322,7 +322,7 @@ def _read_limits(address: tuple[str, int]) -> Mapping[str, Any]:
         reply, _ = client.reply(HELLO_TIMEOUT_S)
     limits = reply.message.get("limits")
     if not isinstance(limits, dict):
-        raise ClusterError(f"{address[0]}:{address[1]} is not a gateway of ConnServer")
+        raise ClusterError(f"{address[0]}:{address[1]} is not a ConnServer gateway")
     return limits
 
 

@@ -52,8 +52,8 @@ def check_command(context: click.Context, file: str | None, as_json: bool) -> in
         return 0
     gateways = sum(len(node.gateways) for node in config.nodes)
     echo(
-        f"{config.file.name}: no faults ({config.cluster.name}: {len(config.nodes)} nodes, "
-        f"{gateways} gateways, {current_group_count(config)} partition groups)"
+        f"{config.file.name}: no errors ({config.cluster.name}: {len(config.nodes)} nodes, {gateways} "
+        f"gateways, {current_group_count(config)} partition groups)"
     )
     for note in result.notes:
         echo(f"  {note}")
@@ -61,5 +61,5 @@ def check_command(context: click.Context, file: str | None, as_json: bool) -> in
         echo(f"  {name}: other nodes connect to {config.node(name).host}, TCP ports {ports}")
     if result.next_ports:
         port = describe_ports(result.next_ports)
-        echo(f"  the next group that `cs-cluster group split` makes needs TCP port {port}")
+        echo(f"  the next group that `cs-cluster group split` creates needs TCP port {port}")
     return 0

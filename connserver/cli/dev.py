@@ -49,7 +49,7 @@ def _validate_address(context: click.Context, parameter: click.Parameter, value:
     from connserver.util.addresses import packed_address
 
     if packed_address(value) is None:
-        raise click.BadParameter(f"{value!r} is no IP address; 0.0.0.0 stands for all of this machine")
+        raise click.BadParameter(f"{value!r} is not an IP address; 0.0.0.0 means all interfaces")
     return value
 
 
@@ -279,8 +279,8 @@ class DevReporter(TerminalReporter):
             console().print(words(str(field), STYLES["warning"]), soft_wrap=True)
         if can_answer():
             echo(
-                f"Keep it invisible? Then do nothing. Or type {ROLLBACK_WORD} and Enter: the previous "
-                "version runs until you save again."
+                f"To keep it invisible, do nothing. Otherwise type {ROLLBACK_WORD} and press Enter: the "
+                "previous version runs until you save again."
             )
 
     def plugin_note(self, note: Note, times: int) -> None:

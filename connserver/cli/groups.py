@@ -40,14 +40,14 @@ def split_command(context: click.Context, group: int, yes: bool, as_json: bool) 
     def approve(plan: SplitPlan) -> None:
         if not as_json:
             _print_plan(plan)
-        confirm(f"Divide group {group} now? This cannot be undone.", yes=yes)
+        confirm(f"Split group {group} now? This cannot be undone.", yes=yes)
 
     with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
         split = split_group(cluster, group, approve=approve, progress=progress)
     if as_json:
         print_json(split)
     else:
-        echo(f"Group {group} is divided. Group {split.new} was served after a pause of {split.took_ms} ms.")
+        echo(f"Group {group} was split. Group {split.new} was served after a pause of {split.took_ms} ms.")
 
 
 def _print_plan(plan: SplitPlan) -> None:

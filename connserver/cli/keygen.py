@@ -37,7 +37,9 @@ def keygen_command(
       cs-cluster keygen --finish
     """
     if rotate and finish:
-        raise click.UsageError("--rotate begins a change and --finish ends it; give one of them")
+        raise click.UsageError(
+            "--rotate starts a rotation and --finish completes it; specify only one of them"
+        )
     options = context.find_root().obj
     cluster_file = Path(file or options["cluster"])
     flags = Overrides(state_dir=Path(options["state_dir"]) if options.get("state_dir") else None)
@@ -46,8 +48,7 @@ def keygen_command(
     if rotate:
         secret_file = start_rotation(path)
         steps = (
-            "Copy it to all machines. Then restart them one after the other, and run "
-            "`cs-cluster keygen --finish`."
+            "Copy it to all machines. Then restart them one at a time, and run `cs-cluster keygen --finish`."
         )
     elif finish:
         secret_file = finish_rotation(path)

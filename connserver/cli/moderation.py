@@ -148,7 +148,7 @@ def reports_command(context: click.Context, limit: int, as_json: bool) -> None:
         print_json(cases)
         return
     if not cases.reports:
-        echo("no user is reported")
+        echo("there are no open reports")
         return
     console().print(record_table(COLUMNS, cases.reports))
     if cases.more:
@@ -192,7 +192,7 @@ def _print_imposed(penalty: Penalty[str], *, as_json: bool) -> None:
     if as_json:
         print_json(penalty)
     else:
-        end = f"until {readable_time(penalty.until)} UTC" if penalty.until else "for ever"
+        end = f"until {readable_time(penalty.until)} UTC" if penalty.until else "permanently"
         echo(f"{penalty.user}: {PARTICIPLES[penalty.penalty]} {end}")
 
 
@@ -200,5 +200,5 @@ def _print_lifted(penalty: Penalty[str], *, as_json: bool) -> None:
     if as_json:
         print_json(penalty)
     else:
-        sentence = "{} is not {} any more" if penalty.had else "{} was not {}"
+        sentence = "{} is no longer {}" if penalty.had else "{} was not {}"
         echo(sentence.format(penalty.user, PARTICIPLES[penalty.penalty]))

@@ -76,15 +76,15 @@ def write_folder(path: str, param_hint: str, write: Callable[[Path], list[Path]]
     folder = Path(path)
     if not is_game_name(folder.name) or folder.name in RESERVED:
         raise click.BadParameter(
-            "a name has 1 to 32 characters of a-z, 0-9 and '-', begins with a letter, and must not be "
-            + " or ".join(sorted(RESERVED)),
+            "a name must have 1 to 32 characters of a-z, 0-9 and '-', must begin with a letter, and must not "
+            "be " + " or ".join(sorted(RESERVED)),
             param_hint=param_hint,
         )
     is_new = not os.path.lexists(folder)
     try:
         return folder, write(folder)
     except FileExistsError:
-        raise ClusterError(f"{folder} exists already; choose another name, or delete the folder") from None
+        raise ClusterError(f"{folder} already exists; choose another name, or delete the directory") from None
     except OSError as error:
         if is_new:
             shutil.rmtree(folder, ignore_errors=True)

@@ -33,7 +33,7 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 detach_option = click.option(
     "--detach",
     is_flag=True,
-    help="Do not wait for the groups to move. The cluster completes the change by itself.",
+    help="Do not wait for the groups to move. The cluster completes the change automatically.",
 )
 
 

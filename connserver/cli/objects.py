@@ -91,7 +91,7 @@ def list_command(
       cs-cluster object list --search "golden ring"
     """
     if kind is None and not search:
-        raise click.UsageError("write --kind, --search or both")
+        raise click.UsageError("specify --kind, --search or both")
     with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
         page = list_objects(cluster, kind or "", search, after, limit, group=group)
         while page.next and not page.rows and not as_json:

@@ -74,7 +74,7 @@ def export_command(context: click.Context, user: str, is_login: bool) -> None:
 def delete_command(
     context: click.Context, user: str, yes: bool, force: bool, wait_s: float, is_login: bool, as_json: bool
 ) -> None:
-    """Erase a user and all of their data, for good.
+    """Erase a user and all of their data permanently.
 
     The erasure continues in the cluster if this command is interrupted. Run the command again to see its
     progress. Backups keep the user's data until you delete them.

@@ -129,8 +129,8 @@ def _question(plan: RecoveryPlan) -> str:
     if owner := plan.owner:
         name = f"cluster {owner.cluster_id}" if owner.cluster_id else "a cluster without an id"
         sentences.append(
-            f"PostgreSQL belongs to {name}, which last wrote at {owner.last_write or 'no time'}. It is "
-            "taken over, and that cluster cannot use it any more."
+            f"PostgreSQL has the game data of {name}, which last wrote at {owner.last_write or 'no time'}. "
+            "It is taken over, and that cluster can no longer use it."
         )
     if new_eras := sum(not source.keeps_era for source in plan.sources):
         which = "group" if new_eras == 1 else f"{new_eras} groups"

@@ -1,4 +1,4 @@
-"""`cs-cluster sql`: queries the SQL views of the world."""
+"""`cs-cluster sql`: queries the SQL views of the game data."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ def send_command(
         raise click.BadArgumentUsage('the message is empty; write one, such as \'{"msg":"ping"}\'')
     if text.startswith("["):
         raise click.BadArgumentUsage(
-            'a message is an object, such as {"msg":"ping"}, and this is a list; send its items one by one'
+            'a message must be an object, such as {"msg":"ping"}, not a list; send its items one by one'
         )
     with connect(context, gateway, encoding_of(text)) as client:
         client.send_raw(text.encode())
@@ -113,7 +113,7 @@ def connect(context: click.Context, gateway: str | None, encoding: Encoding) -> 
             return Client(endpoint.host, endpoint.port, encoding)
         except ClusterError as error:
             failures.append(str(error))
-    raise ClusterError("\n".join([*failures, "`cs-cluster status` shows which gateways run"]))
+    raise ClusterError("\n".join([*failures, "`cs-cluster status` shows which gateways are running"]))
 
 
 def show(received: Received, *, as_json: bool, prefix: str = "") -> None:

@@ -31,7 +31,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg] # not generic in olde
         """Return the duration."""
         duration = value if isinstance(value, timedelta) else parse_duration(str(value))
         if not duration:
-            self.fail(f"{value!r} is not a duration: write one such as 90s, 30m, 2h or 7d", param, ctx)
+            self.fail(f"{value!r} is not a valid duration; use, for example, 90s, 30m, 2h or 7d", param, ctx)
         return duration
 
 

@@ -55,4 +55,4 @@ def types_command(context: click.Context, files: tuple[Path, ...]) -> None:
                 text = write_typescript(game, file.name.removesuffix(".d.ts"))
         save(file, text.encode())
         worlds = f", worlds: {len(game.worlds)}" if game.worlds else ""
-        echo(f"{file}: methods: {len(game.methods)}, kinds of rooms: {len(game.rooms)}{worlds}")
+        echo(f"{file}: methods: {len(game.methods)}, room kinds: {len(game.rooms)}{worlds}")

@@ -96,7 +96,7 @@ def undo_command(
     from connserver.admin.history.records import summarize
 
     if (action is None) == (user is None) or (user is None) != (since is None):
-        raise click.UsageError("write --user NAME --since TIME, or --action ID")
+        raise click.UsageError("specify --user NAME --since TIME, or --action ID")
     undo, action_id = None, None if action is None else str(action)
     with admin(context) as cluster:
         user = user and choose_user(cluster, user, is_login=is_login, harms=True)
@@ -134,7 +134,7 @@ def print_plan(plan: Plan) -> None:
         echo("\nAfter that:")
         console().print(record_table(OBJECT_COLUMNS, summary.objects))
     if plan.others:
-        echo("\nOthers have changed these objects since, and that stays:")
+        echo("\nOthers have changed these objects since, and their changes are kept:")
         print_changes(map(change_row, plan.others))
     if summary.skipped:
         echo('\nThese changes would stay, because their kinds are declared with undo="skip":')
@@ -159,7 +159,7 @@ def _print_hints(kept_actions: list[KeptAction]) -> None:
 
 def describe_result(plan: Plan, undo: UUID) -> str:
     """Say how much an undo has reversed. Only a complete one is called done."""
-    hint = f"`cs-cluster undo --action {undo}` takes it back"
+    hint = f"`cs-cluster undo --action {undo}` reverts this undo"
     counts = ((len(plan.stays), "action"), (len(plan.skipped), "change"))
     kept = " and ".join(counted(count, noun) for count, noun in counts if count)
     if not kept:

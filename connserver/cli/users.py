@@ -90,7 +90,7 @@ def list_users_command(context: click.Context, search: str, after: str, limit: i
     with admin(context) as cluster:
         page = list_users(cluster, search, after, limit)
         with TerminalProgress() as progress:
-            while search and page.next and len(page.users) < limit:  # a search pauses in a large world
+            while search and page.next and len(page.users) < limit:  # a search pauses in a large game
                 progress.show(f"searching: {counted(len(page.users), 'user')} so far")
                 more = list_users(cluster, search, page.next, limit - len(page.users))
                 page = Users([*page.users, *more.users], more.next)
@@ -277,7 +277,7 @@ def user_history_command(
 def _check_roles(roles: Iterable[str]) -> None:
     for role in roles:
         if not is_name(role):
-            raise click.BadParameter(f"{role!r} is not a valid name of a role", param_hint="--role")
+            raise click.BadParameter(f"{role!r} is not a valid role name", param_hint="--role")
 
 
 def _lazy_admin(context: click.Context) -> Admin:

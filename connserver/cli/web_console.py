@@ -61,7 +61,7 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
     folder = Locations(config).cluster_dir
     if stop:
         if not end(folder):
-            raise ClusterError("no console runs on this host")
+            raise ClusterError("no console is running on this host")
         return
     name = name or login_name() or "operator"
     if problem := user_name_problem(name):

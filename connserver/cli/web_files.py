@@ -77,7 +77,8 @@ def _report(publication: Publication, *, as_json: bool) -> int:
     for node in () if as_json else publication.nodes:
         if node.problem:
             echo(
-                f"{node.node} may be out of date, and catches up by itself once this is fixed: {node.problem}"
+                f"{node.node} may be out of date, and catches up automatically once this is fixed: "
+                f"{node.problem}"
             )
         else:
             echo(f"{node.node} serves {f'version {node.version}' if node.version else 'its own directory'}")

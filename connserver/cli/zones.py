@@ -30,7 +30,7 @@ def zones_command(context: click.Context, as_json: bool) -> None:
     """List the zones of worlds that are in use, busiest first.
 
     The load is the part of one core that a zone takes. The zones of a group share one core; if they come
-    close to filling it, divide them with `cs-cluster group split`. Ghosts are copies of entities in adjacent
+    close to filling it, split it with `cs-cluster group split`. Ghosts are copies of entities in adjacent
     zones.
 
     \b

@@ -79,7 +79,7 @@ def _check_cluster_secret(config: ClusterConfig) -> Iterator[Problem]:
             yield Problem(
                 ("nodes", index, "host"),
                 f"this node is on {node.host}, and connections between machines need a secret; run "
-                "`cs-cluster keygen` in the folder of this file, and copy cluster.secret to that folder on "
+                "`cs-cluster keygen` in this file's directory, and copy cluster.secret to that directory on "
                 "all machines",
             )
             return
@@ -90,7 +90,7 @@ def _check_wildcard_hosts(config: ClusterConfig) -> Iterator[Problem]:
         if is_wildcard(node.host):
             yield Problem(
                 ("nodes", index, "host"),
-                f"other nodes cannot connect to {node.host}; write the address of this machine",
+                f"other nodes cannot connect to {node.host}; use the address of this machine",
             )
 
 
@@ -211,8 +211,8 @@ def _check_token_key(config: ClusterConfig) -> Iterator[Problem]:
         more = "jwks or " if auth.provider == "jwt" else ""
         yield Problem(
             ("auth", "provider"),
-            f"provider {auth.provider!r} needs the key that tokens are checked with: write {more}secret_file "
-            "here or auth_secret_file under [secrets] in local.toml, or set CS_AUTH_SECRET_FILE",
+            f"provider {auth.provider!r} needs the key that verifies tokens: set {more}secret_file here or "
+            "auth_secret_file under [secrets] in local.toml, or set CS_AUTH_SECRET_FILE",
         )
     elif auth.jwks and auth.secret_file is not None:
         yield Problem(
@@ -222,7 +222,7 @@ def _check_token_key(config: ClusterConfig) -> Iterator[Problem]:
     if auth.jwks.startswith("https:") and not (auth.jwt_issuer or auth.jwt_audience):
         yield Problem(
             ("auth", "jwks"),
-            "the provider also signs tokens for others, and with these anyone could log in here; write "
+            "the provider also signs tokens for other applications, which would be accepted here; set "
             "jwt_issuer or jwt_audience, or both",
         )
 
@@ -236,14 +236,14 @@ def _check_jwt_algorithms(config: ClusterConfig) -> Iterator[Problem]:
     elif any(shared) and not all(shared):
         yield Problem(
             ("auth", "jwt_algorithms"),
-            "algorithms with a shared secret (HS…) and with a public key cannot be mixed, because anyone "
-            "who has the public key could sign tokens with it; remove one sort",
+            "algorithms with a shared secret (HS…) and with a public key cannot be mixed, because anyone who "
+            "has the public key could sign tokens with it; remove one of the two types",
         )
     elif any(shared) and config.auth.jwks:
         yield Problem(
             ("auth", "jwt_algorithms"),
-            "HS… needs a shared secret, and jwks has public keys; write what the provider signs with, such "
-            "as RS256",
+            "HS… needs a shared secret, and jwks has public keys; list the algorithm that the provider signs "
+            "with, such as RS256",
         )
 
 
@@ -297,7 +297,8 @@ def _check_unsent_limit(config: ClusterConfig) -> Iterator[Problem]:
     if config.limits.unsent_bytes < config.limits.message_bytes:
         yield Problem(
             ("limits", "unsent_bytes"),
-            "unsent_bytes must be at least message_bytes; else one message could disconnect its receiver",
+            "unsent_bytes must be at least message_bytes; otherwise one message could disconnect its "
+            "receiver",
         )
 
 
@@ -327,7 +328,7 @@ def _check_plugin_paths(config: ClusterConfig) -> Iterator[Problem]:
                 where, f"{plugin.path} is listed twice; write one [[plugins]] section with all its groups"
             )
         elif not os.path.isdir(plugin.path):  # noqa: PTH112 - False, too, without permission
-            yield Problem(where, f"there is no folder {plugin.path}; correct the path")
+            yield Problem(where, f"there is no directory {plugin.path}; correct the path")
         elif not os.path.isfile(plugin.path / "plugin.toml"):  # noqa: PTH113
             yield Problem(where, f"{plugin.path} is not a plugin: it has no plugin.toml")
         seen.add(plugin.path)

@@ -316,7 +316,7 @@ def _with_files_read(
             and len(content.strip()) < MIN_SECRET_BYTES
         ):
             content = (
-                f"{path} has fewer than {MIN_SECRET_BYTES} bytes and could be guessed; write a longer secret"
+                f"{path} has fewer than {MIN_SECRET_BYTES} bytes and could be guessed; use a longer secret"
             )
         if isinstance(content, bytes) and key == "dsn_file":
             try:

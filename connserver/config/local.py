@@ -130,6 +130,6 @@ def default_state_dir(environ: Mapping[str, str]) -> Path:
     try:
         base = Path(written) if written.startswith("/") else Path.home() / ".local" / "state"
     except RuntimeError:
-        message = "you have no home folder for the cluster's state; choose a folder with --state-dir"
+        message = "you have no home directory for the cluster's state; choose a directory with --state-dir"
         raise ConfigError([Fault("--state-dir", 0, message)]) from None
     return base / "connserver"

@@ -141,7 +141,9 @@ def _ensure_folder(path: Path, mode: int, owner: Owner | None = None) -> Path:
             make_directory(path, mode, owner)
     except OSError as error:
         fault = Fault(
-            str(path), 0, f"this folder cannot be created: {error.strerror}; choose another with --state-dir"
+            str(path),
+            0,
+            f"this directory cannot be created: {error.strerror}; choose another with --state-dir",
         )
         raise ConfigError([fault]) from error
     return path
@@ -156,7 +158,7 @@ def _ensure_private_folder(path: Path, owner: Owner) -> Path:
         fault = Fault(
             str(path),
             0,
-            "this folder for sockets belongs to another user; remove it, or choose a shorter --state-dir",
+            "this socket directory belongs to another user; remove it, or choose a shorter --state-dir",
         )
         raise ConfigError([fault])
     if stat.S_IMODE(status.st_mode) != 0o700:

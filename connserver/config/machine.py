@@ -34,8 +34,8 @@ def node_of_this_machine(config: ClusterConfig) -> str | None:
         if not is_loopback(node.host) and all(map(is_loopback, resolved[node.name])):
             raise _fault(
                 config,
-                f"the host of node {node.name}, {node.host}, is {resolved[node.name][0]} on this machine, "
-                "where other machines cannot connect; correct /etc/hosts, or write the IP address as `host`",
+                f"the host of node {node.name}, {node.host}, is {resolved[node.name][0]} on this machine, to "
+                "which other machines cannot connect; correct /etc/hosts, or write the IP address as `host`",
             )
         return node.name
     names = " and ".join(here)

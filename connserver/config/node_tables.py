@@ -70,8 +70,8 @@ def _table_lines(text: str, index: int) -> tuple[int, int]:
     tables = Positions(text).tables("nodes")
     if index >= len(tables):
         raise ClusterError(
-            "`nodes` in cluster.toml is a list in brackets, which this command cannot change: write a table "
-            "[[nodes]] for each node"
+            "`nodes` in cluster.toml is an inline array, which this command cannot change: write a [[nodes]] "
+            "table for each node"
         )
     return tables[index]
 

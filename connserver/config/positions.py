@@ -78,7 +78,7 @@ def _read_around(text: str, error: tomllib.TOMLDecodeError) -> ParsedToml:
 def _lookalike(line: str) -> str:
     """Return a hint if the line has a typographic quote or space, as pasted from a web page; else ""."""
     match = _LOOKALIKE.search(line)
-    return f"; it contains {match[0]!a}, which only looks like a plain blank or quote" if match else ""
+    return f"; it contains {match[0]!a}, which only looks like a plain space or quote" if match else ""
 
 
 def _stands_alone(line: str) -> bool:

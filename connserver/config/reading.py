@@ -189,7 +189,7 @@ def did_you_mean(word: str, known: Iterable[str], cutoff: float = 0.6) -> str:
     """`; did you mean 'x'?` if a known word is similar, else the known words; appended to a message."""
     names = sorted(known)
     near = nearest(word, names, cutoff)
-    return f"; did you mean {near[0]!r}?" if near else f"; known are {', '.join(names)}"
+    return f"; did you mean {near[0]!r}?" if near else f"; valid names: {', '.join(names)}"
 
 
 def nearest(word: str, known: list[str], cutoff: float = 0.6) -> list[str]:

@@ -43,7 +43,7 @@ def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
     except (TypeError, AttributeError, RecursionError):
         known = {}
     if "nodes" not in known:
-        raise ValueError("these are no settings of a cluster")
+        raise ValueError("these are not valid cluster settings")
     reader = Reader(config.file.parent)
     read = reader.document(known)
     if reader.problems:

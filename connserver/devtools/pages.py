@@ -144,7 +144,7 @@ class Handler(WebHandler):
             content = response.read()
         except (OSError, http.client.HTTPException) as error:
             self.send_error(
-                HTTPStatus.BAD_GATEWAY, explain=f"The gateway at {gateway} does not answer: {error}"
+                HTTPStatus.BAD_GATEWAY, explain=f"The gateway at {gateway} is not responding: {error}"
             )
             return
         finally:

@@ -190,12 +190,12 @@ def cache_folder() -> Path:
         status = folder.stat()
     except OSError as error:
         raise PluginLoadError(
-            f"{folder} cannot be created ({error.strerror}); set CS_NATIVE_CACHE to another folder"
+            f"{folder} cannot be created ({error.strerror}); set CS_NATIVE_CACHE to another directory"
         ) from None
     if status.st_uid != os.geteuid() or stat.S_IMODE(status.st_mode) & 0o022:
         raise PluginLoadError(
             f"{folder} must belong to this user, and no other user may write to it, because code is loaded "
-            "from it; run chmod 700 as its owner, or set CS_NATIVE_CACHE to another folder"
+            "from it; run chmod 700 as its owner, or set CS_NATIVE_CACHE to another directory"
         )
     return folder
 
@@ -204,7 +204,7 @@ def _user_cache() -> Path:
     try:
         return system.user_cache_directory()
     except RuntimeError:
-        raise PluginLoadError("this user has no home folder; set CS_NATIVE_CACHE to a folder") from None
+        raise PluginLoadError("this user has no home directory; set CS_NATIVE_CACHE to a directory") from None
 
 
 def _fingerprint() -> str:
@@ -248,13 +248,13 @@ def _run(command: list[str], building: Path | None) -> str:
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise PluginLoadError(f"{command[0]} did not end within {COMPILER_TIMEOUT_S} s{purpose}") from None
+        raise PluginLoadError(f"{command[0]} did not finish within {COMPILER_TIMEOUT_S} s{purpose}") from None
     output = result.stdout.decode(errors="replace").strip()
     if len(output) > COMPILER_OUTPUT_CHARS:
         # the beginning is kept, because later errors often follow from the first
-        output = output[:COMPILER_OUTPUT_CHARS] + "\n… (the rest of the output is left out)"
+        output = output[:COMPILER_OUTPUT_CHARS] + "\n… (the rest of the output is omitted)"
     if result.returncode != 0:
         raise PluginLoadError(
-            f"{shlex.join(command)}\nended with status {result.returncode}{purpose}:\n{output}"
+            f"{shlex.join(command)}\nexited with status {result.returncode}{purpose}:\n{output}"
         )
     return output

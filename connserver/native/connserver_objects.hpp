@@ -21,7 +21,7 @@ public:
 
 /// A host function failed, and the call fails with its error. Do not catch this exception.
 struct HostFailed : std::exception {
-    const char *what() const noexcept override { return "a function of the host failed"; }
+    const char *what() const noexcept override { return "a host function failed"; }
 };
 
 /// The base class of kinds. Declare the static members `kind` and, if it is not 1, `schema`, and list the

@@ -137,7 +137,7 @@ public:
         switch (mark) {
         case 0xcc: case 0xcd: case 0xce: case 0xcf: {
             const auto number = big(1u << (mark - 0xcc));
-            expect(number <= INT64_MAX, "an integer of 64 bits");
+            expect(number <= INT64_MAX, "a 64-bit integer");
             return static_cast<std::int64_t>(number);
         }
         case 0xd0: return static_cast<std::int8_t>(big(1));
@@ -153,7 +153,7 @@ public:
             return big(8);
         }
         const auto number = integer();
-        expect(number >= 0, "an integer that is not negative");
+        expect(number >= 0, "a non-negative integer");
         return static_cast<std::uint64_t>(number);
     }
     double number() {
@@ -202,24 +202,24 @@ private:
         if (!fits) throw BadValue(std::string("expected ") + what);
     }
     std::uint8_t take() {
-        if (at_ == end_) throw BadValue("the value is cut off");
+        if (at_ == end_) throw BadValue("the value is truncated");
         return *at_++;
     }
     std::uint64_t big(unsigned size) {
-        if (static_cast<std::size_t>(end_ - at_) < size) throw BadValue("the value is cut off");
+        if (static_cast<std::size_t>(end_ - at_) < size) throw BadValue("the value is truncated");
         std::uint64_t value = 0;
         while (size-- > 0) value = value << 8 | *at_++;
         return value;
     }
     std::string_view some(std::uint64_t size) {
-        if (static_cast<std::uint64_t>(end_ - at_) < size) throw BadValue("the value is cut off");
+        if (static_cast<std::uint64_t>(end_ - at_) < size) throw BadValue("the value is truncated");
         const auto *begin = reinterpret_cast<const char *>(at_);
         at_ += size;
         return {begin, static_cast<std::size_t>(size)};
     }
     std::size_t counted(std::uint64_t count) {
         // each element has at least one byte; a larger count must not make the caller reserve memory
-        if (static_cast<std::uint64_t>(end_ - at_) < count) throw BadValue("the value is cut off");
+        if (static_cast<std::uint64_t>(end_ - at_) < count) throw BadValue("the value is truncated");
         return static_cast<std::size_t>(count);
     }
 
@@ -391,7 +391,7 @@ template <class T> struct Type<std::optional<T>> {
 };
 
 inline Value Reader::value(int levels) {
-    if (at_ == end_) throw BadValue("the value is cut off");
+    if (at_ == end_) throw BadValue("the value is truncated");
     if (levels == 0) throw BadValue("the value is nested too deeply");
     const auto mark = *at_;
     if (mark == 0xc0) return nil(), Value();
@@ -416,7 +416,7 @@ inline Value Reader::value(int levels) {
 }
 
 inline void Reader::skip(int levels) {
-    if (at_ == end_) throw BadValue("the value is cut off");
+    if (at_ == end_) throw BadValue("the value is truncated");
     if (levels == 0) throw BadValue("the value is nested too deeply");
     const auto mark = *at_;
     if ((mark >= 0x90 && mark <= 0x9f) || mark == 0xdc || mark == 0xdd) {

@@ -16,10 +16,10 @@ static PyObject *refuse(const char *what, const char *why) {
 /* A C string as bytes, at most MAX_TEXT_CHARS long. With `may_be_null`, NULL becomes empty bytes. */
 static PyObject *text(const char *what, const char *from, int may_be_null) {
     if (from == NULL) {
-        return may_be_null ? PyBytes_FromStringAndSize("", 0) : refuse(what, "the text is NULL");
+        return may_be_null ? PyBytes_FromStringAndSize("", 0) : refuse(what, "the string is NULL");
     }
     size_t size = strnlen(from, MAX_TEXT_CHARS + 1);
-    if (size > MAX_TEXT_CHARS) return refuse(what, "the text is longer than 1024 bytes, or has no NUL at its end");
+    if (size > MAX_TEXT_CHARS) return refuse(what, "the string is longer than 1024 bytes, or is not NUL-terminated");
     return PyBytes_FromStringAndSize(from, (Py_ssize_t)size);
 }
 

@@ -14,7 +14,7 @@ MAX_ROWS: Final = 100
 def check_player(player: str) -> None:
     """Raise `ValueError` if a board cannot list this name."""
     if not 0 < len(player) <= KEY_CHARS:
-        raise ValueError(f"a name on a leaderboard has 1 to {KEY_CHARS} characters, not {player!r}")
+        raise ValueError(f"a name on a leaderboard must have 1 to {KEY_CHARS} characters, not {player!r}")
 
 
 def name_and_picture(profile: Mapping[str, Any] | None) -> tuple[str, str]:

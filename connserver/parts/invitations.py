@@ -190,7 +190,7 @@ class Invitations(Part):
         self, ctx: Context, then: Any, invitation: str, password: str, fields: dict[str, Any]
     ) -> Reply:
         if len(password) > PASSWORD_LENGTHS.stop:
-            raise Refused("bad_password", f"a password has at most {PASSWORD_LENGTHS.stop} characters")
+            raise Refused("bad_password", f"a password can have at most {PASSWORD_LENGTHS.stop} characters")
         return ctx.background(self._hash, then=then, invitation=invitation, password=password, fields=fields)
 
     @part.background("hash", queue=HASHING_QUEUE)

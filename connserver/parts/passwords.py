@@ -78,7 +78,7 @@ def checked_name(typed: str) -> str:
     name = folded(typed) if len(typed) <= MAX_TYPED_NAME_CHARS else ""
     if len(name) not in NAME_LENGTHS or not is_displayable(name) or invisible_in(name):
         shortest, longest = NAME_LENGTHS.start, NAME_LENGTHS.stop - 1
-        raise Refused("bad_name", f"a name has {shortest} to {longest} visible characters")
+        raise Refused("bad_name", f"a name must have {shortest} to {longest} visible characters")
     if is_player_name(name):
         raise Refused("bad_name", "this name has the form of a login name: choose another one")
     return name
@@ -88,7 +88,7 @@ def check_password(password: str, name: str = "") -> None:
     """Raise `Refused` if the account with this folded name cannot have this password."""
     if len(password) not in PASSWORD_LENGTHS:
         shortest, longest = PASSWORD_LENGTHS.start, PASSWORD_LENGTHS.stop - 1
-        raise Refused("bad_password", f"a password has {shortest} to {longest} characters")
+        raise Refused("bad_password", f"a password must have {shortest} to {longest} characters")
     comparable = normalize("NFKC", password).strip().casefold()
     if name and comparable in (name, name.partition("@")[0]):
         raise Refused("bad_password", "the password must not be the account's name: choose another one")

@@ -107,7 +107,7 @@ class Rounds(RoomObject):
         self._require_host(ctx, member)
         user = next((other.user for other in ctx.room().members() if other.key == player), None)
         if user is None:
-            raise Refused("no_player", f"{player} is not here")
+            raise Refused("no_player", f"{player} is not in this room")
         self.removed = [*self.removed, user][-MAX_REMOVED:]
         ctx.room().leave(user)
 

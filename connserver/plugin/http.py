@@ -155,10 +155,11 @@ class HttpResponse:
                 value.isprintable() and value.isascii() and value == value.strip()
             ):
                 raise ValueError(
-                    f"the header {name!r}: {value!r} cannot be sent; use ASCII, with no blanks at its ends"
+                    f"the header {name!r}: {value!r} cannot be sent; use ASCII, without leading or trailing "
+                    "whitespace"
                 )
             if name.lower() in _RESERVED_HEADERS:
-                raise ValueError(f"the gateway sets the header {name} itself; leave it out")
+                raise ValueError(f"the gateway sets the header {name} itself; omit it")
 
     def to_message(self) -> Message:
         """Return the response encoded as a handler result, the form in which it is passed through calls."""
@@ -215,11 +216,11 @@ def declare_http(
     """Return the declaration of an endpoint. Raises `PluginLoadError` if the route is invalid or reserved."""
     name = f"{plugin}.{function.__name__}"
     if method not in METHODS:
-        source.refuse(f"{name}: {method!r} is not possible here; use one of {', '.join(METHODS)}")
+        source.refuse(f"{name}: {method!r} is not supported; use one of {', '.join(METHODS)}")
     if not _is_path(path):
-        source.refuse(f"{name}: {path!r} cannot be the path of a request; write it like '/pay', in ASCII")
+        source.refuse(f"{name}: {path!r} is not a valid request path; use an ASCII path such as '/pay'")
     if path.startswith((*_RESERVED_PATHS, CALLS)) or path.endswith("/refusal"):
-        source.refuse(f"{name}: gateways answer {path} themselves; choose another path")
+        source.refuse(f"{name}: {path} is reserved by the gateway; choose another path")
     if key_scope:
         key_scope = f"{method} {key_scope}" if str(key_scope).startswith("/") else str(key_scope)
         scope_method, _, scope_path = key_scope.partition(" ")

@@ -38,16 +38,15 @@ class InvisibleField(Struct, frozen=True):
         where = {None: "", 1: " in 1 object"}.get(self.objects, f" in {self.objects} objects")
         if not self.field:
             return (
-                f"kind {self.kind} is not declared any more, and now invisible. It stays stored{where}, and "
-                "is there again when you declare it again"
+                f"kind {self.kind} is no longer declared, and is now invisible. It stays stored{where}, and "
+                "reappears when you declare it again"
             )
         to, successor = self.schema + 1, self.successor or "NEW NAME"
         return (
-            f"kind {self.kind}: {self.field} is not declared any more, and now invisible. It stays "
-            f"stored{where}, and is there again when you declare it again. To rename it, declare the kind "
-            f'with schema={to}, and add plugin.migrate("{self.kind}", to={to}, '
-            f'renamed={{"{self.field}": "{successor}"}}). To delete it, write '
-            f'dropped=["{self.field}"] instead'
+            f"kind {self.kind}: {self.field} is no longer declared, and is now invisible. It stays "
+            f"stored{where}, and reappears when you declare it again. To rename it, declare the kind with "
+            f'schema={to}, and add plugin.migrate("{self.kind}", to={to}, renamed={{"{self.field}": '
+            f'"{successor}"}}). To delete it, write dropped=["{self.field}"] instead'
         )
 
 

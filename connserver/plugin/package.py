@@ -111,13 +111,13 @@ def files_of(folder: Path) -> Iterator[Path]:
             yield path
         else:
             raise PluginLoadError(
-                f"{path}: only files and folders can be part of a plugin; replace it with a copy"
+                f"{path}: only files and directories can be part of a plugin; replace it with a copy"
             )
 
 
 def _too_large(folder: Path, reason: str) -> PluginLoadError:
     return PluginLoadError(
-        f"{folder}: {reason}; keep only code and maps in this folder, and other assets outside it"
+        f"{folder}: {reason}; keep only code and maps in this directory, and other assets outside it"
     )
 
 
@@ -138,7 +138,9 @@ def unpack_each(data: bytes) -> Iterator[tuple[str, bytes]]:
         while size <= MAX_INFLATED_BYTES and (chunk := stream.read(CHUNK_BYTES)):
             size += len(chunk)
         if not stream.decompressor.eof:
-            raise PluginLoadError(f"the package is cut off, or its files have more than {PLUGIN_BYTES} bytes")
+            raise PluginLoadError(
+                f"the package is truncated, or its files have more than {PLUGIN_BYTES} bytes"
+            )
         unpacker = msgpack.Unpacker(
             _Inflated(data),
             read_size=CHUNK_BYTES,

@@ -82,8 +82,8 @@ class Plugin:
         self.source = caller()
         if not _is_plugin_name(name) or name in RESERVED_PREFIXES:
             self.source.refuse(
-                f"{name!r} cannot be the name of a plugin: use at most 32 of a-z, 0-9, '_' and '-', "
-                f"beginning with a letter, and none of {', '.join(sorted(RESERVED_PREFIXES))}"
+                f"{name!r} is not a valid plugin name: use at most 32 of a-z, 0-9, '_' and '-', beginning "
+                f"with a letter, and none of {', '.join(sorted(RESERVED_PREFIXES))}"
             )
         if not version:
             self.source.refuse(f"plugin {name}: the version is empty")
@@ -122,8 +122,8 @@ class Plugin:
             source.refuse(f"kind {name}: `undo` must be 'reverse', 'skip' or 'protect', not {undo!r}")
         if not _is_kind_name(name) or name == "user":
             source.refuse(
-                f"{name!r} cannot be the name of a kind: use at most 48 of a-z, 0-9, '_' and '-', beginning "
-                "with a letter, and not 'user'"
+                f"{name!r} is not a valid kind name: use at most 48 of a-z, 0-9, '_' and '-', beginning with "
+                "a letter, and not 'user'"
             )
         if schema < 1:
             source.refuse(f"kind {name}: `schema` must be at least 1, not {schema}")
@@ -373,7 +373,7 @@ class Plugin:
             source.refuse(f"migrate: `to` must be at least 1, not {to}")
         if renamed or dropped:
             if down:
-                source.refuse("migrate: `renamed` and `dropped` also migrate back; leave `down` out")
+                source.refuse("migrate: `renamed` and `dropped` also migrate back; omit `down`")
             self.migrations += declare_renames(kind, to, dict(renamed or {}), as_names(dropped), source)
             return None
 

@@ -68,7 +68,7 @@ class Login:
         for role in self.roles:
             if not is_name(role):
                 raise ValueError(
-                    f"{role!r} cannot be the name of a role: use ASCII letters, digits, '_', '.' and '-'"
+                    f"{role!r} is not a valid role name: use ASCII letters, digits, '_', '.' and '-'"
                 )
         if self.until is not None and not (
             type(self.until) in (int, float) and abs(self.until) <= LARGEST_INTEGER

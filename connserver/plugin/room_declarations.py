@@ -130,7 +130,7 @@ def _collect_handlers(name: str, cls: type[RoomObject]) -> tuple[_Methods, _Tick
             suggestions = get_close_matches(attribute, HOOKS, n=1, cutoff=0.8) or HOOKS
             source_of(function).refuse(
                 f"room {name}: the server never calls {attribute}; write {' or '.join(suggestions)}, or "
-                'begin the name of a method of your own with "_"'
+                'prefix the name of a helper method with "_"'
             )
     for declared, function in methods:
         if [other.name for other, _ in methods].count(declared.name) > 1:

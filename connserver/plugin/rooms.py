@@ -317,6 +317,6 @@ def check_method_name(name: str, source: SourceLine) -> None:
     """Raise `PluginLoadError` unless this is a valid name for a method that clients call."""
     if not is_name(name) or "." not in name or name.split(".")[0] in RESERVED_PREFIXES:
         source.refuse(
-            f"{name!r} cannot be the name of a plugin's method: write 'topic.action', with a topic other "
-            f"than {', '.join(sorted(RESERVED_PREFIXES))}"
+            f"{name!r} is not a valid method name: write 'topic.action', with a topic other than "
+            f"{', '.join(sorted(RESERVED_PREFIXES))}"
         )

@@ -44,7 +44,7 @@ def secret(name: str) -> str:
             ctx.room("lobby").send(text=request.json()["text"])
     """
     if not is_secret_name(name):
-        raise ValueError(f"{name!r} cannot be the name of a secret: {NAME_RULE}")
+        raise ValueError(f"{name!r} is not a valid secret name: {NAME_RULE}")
     value = (_source(name) if _source is not None else None) or os.environ.get(name)
     if value:  # anybody could sign with an empty key
         hide(value)

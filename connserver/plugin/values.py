@@ -43,7 +43,7 @@ def outgoing_fields(fields: Mapping[str, Any], what: str) -> Message:
     result: Message = {}
     for name, value in fields.items():
         if type(name) is not str or not is_name(name):
-            raise ValueError(f"{what}: {name!r} cannot be the name of a field: {NAME_RULE}")
+            raise ValueError(f"{what}: {name!r} is not a valid field name: {NAME_RULE}")
         result[name] = copier.copy(value, OUTGOING_DEPTH, name)
     return result
 
@@ -75,7 +75,7 @@ class _Copier:
         if kind is int:
             if not -LARGEST_INTEGER <= value <= LARGEST_INTEGER:
                 raise ValueError(
-                    f"{_prefix(path)}an integer must be within ±(2^53-1); send larger ones as text"
+                    f"{_prefix(path)}an integer must be within ±(2^53-1); send larger ones as strings"
                 )
             return value  # type: ignore[no-any-return]
         if value is None or kind is bool:

@@ -90,7 +90,7 @@ def check_message(message: Any, limits: Limits, require_msg: bool = True) -> int
     if require_msg:
         method = message.get("msg")
         if type(method) is not str:
-            raise ClientError("bad_message", "the field 'msg' must be text with the name of the method")
+            raise ClientError("bad_message", "the field 'msg' must be a string with the method name")
         if method not in _known_names and _name(method) is None:
             raise ClientError("bad_message", f"'msg' has the invalid method name {shown(method)}")
     return members
@@ -143,7 +143,8 @@ def measure(container: Any, levels: int, fields: int, is_message: bool = False) 
         elif not (value is None or kind is bool or kind is bytes):
             raise ClientError(
                 "bad_message",
-                f"{_describe_position(container, value)} is {describe_type(value)}, outside the model",
+                f"{_describe_position(container, value)} is {describe_type(value)}, which the protocol does "
+                "not support",
             )
     return members
 
@@ -182,13 +183,13 @@ def _describe_position(container: Any, value: object) -> str:
     """Describe the position of an invalid value in its map or list, for an error message."""
     if type(container) is dict:
         return "the field " + next(shown(name) for name, member in container.items() if member is value)
-    return "an item of a list"
+    return "a list item"
 
 
 def bad_name(name: object) -> str:
     """The error message for an invalid name."""
     if type(name) is not str:
-        return f"the name of a field must be text, not {describe_type(name)}"
+        return f"a field name must be a string, not {describe_type(name)}"
     return (
         f"{shown(name)} is not a valid name: use at most {NAME_CHARS} letters, digits, '_', '.' and '-', "
         "beginning with a letter or '_'"
@@ -198,7 +199,7 @@ def bad_name(name: object) -> str:
 def bad_key(key: object) -> str:
     """The error message for an invalid key."""
     if type(key) is not str:
-        return f"a key of a map must be text, not {describe_type(key)}"
+        return f"a map key must be a string, not {describe_type(key)}"
     if len(key) > KEY_CHARS:
         return f"the key {shown(key)} has {len(key)} characters; at most {KEY_CHARS} are allowed"
     return f"the key {shown(key)} {bad_text(key)}"
@@ -259,7 +260,7 @@ def unpack(data: bytes) -> Message:
         )
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise WireError(
-            f"{len(data)} bytes are no packed message: {error or type(error).__name__}"
+            f"{len(data)} bytes are not a valid packed message: {error or type(error).__name__}"
         ) from error
     if type(message) is not dict:
         raise WireError(f"expected a packed message, found {describe_type(message)}")

@@ -124,7 +124,10 @@ def user_name_problem(name: str) -> str:
 def new_user_problem(name: str) -> str:
     """Why no user with this name can be created, or "". `name` is the last of its `name_forms`."""
     if len(name) > USER_NAME_CHARS:
-        return f"the name of a new user must have at most {USER_NAME_CHARS} characters, also in the form NFC"
+        return (
+            f"the name of a new user must have at most {USER_NAME_CHARS} characters, also after NFC "
+            "normalization"
+        )
     invisible = invisible_in(name)
     return f"the name of a new user must not have the invisible character {invisible}" if invisible else ""
 

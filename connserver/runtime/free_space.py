@@ -94,7 +94,7 @@ def disk_full_problem(folder: Path) -> str:
     # f_blocks is 0 if the file system reports no sizes
     if disk.f_blocks == 0 or disk.f_bavail * disk.f_frsize >= MIN_FREE_BYTES:
         return ""
-    return f"the disk of {folder} is full: make room there"
+    return f"the disk of {folder} is full: free up space"
 
 
 def device_of(folder: Path) -> int:

@@ -55,7 +55,7 @@ def request_configuration(node: Endpoint, secrets: SecretFiles) -> Configuration
     assert secrets.cluster_secret_file is not None
     addresses = RESOLVER.find(node.host, node.port + 1, JOIN_TIMEOUT_S)
     if not addresses:
-        raise NoAnswer(f"cannot join the cluster at {node}: {node.host} has no address here; {UNKNOWN_HOST}")
+        raise NoAnswer(f"cannot join the cluster at {node}: {node.host} cannot be resolved; {UNKNOWN_HOST}")
     context = sockets.context(Keyring(secrets.cluster_secret_file))
     peer = Endpoint(addresses[0], node.port + 1)
     identity = b"gateway:joining:%x" % int.from_bytes(os.urandom(8))
@@ -66,7 +66,7 @@ def request_configuration(node: Endpoint, secrets: SecretFiles) -> Configuration
         monitor.close()
         context.destroy(linger=0)
     if answer.error:
-        raise ClusterError(f"node {answer.node} at {node} refuses this gateway: {answer.error}")
+        raise ClusterError(f"node {answer.node} at {node} rejected this gateway: {answer.error}")
     return answer
 
 
@@ -75,23 +75,23 @@ def _exchange(dealer: sockets.Socket, monitor: PeerMonitor, node: str) -> Config
     poller = zmq.Poller()
     poller.register(monitor.socket, zmq.POLLIN)
     poller.register(dealer, zmq.POLLIN | zmq.POLLOUT)
-    reason = "nothing answers there: check the address, and that the firewalls let its ports through"
+    reason = "no response: check the address, and that the firewalls allow its ports"
     deadline = time.monotonic() + JOIN_TIMEOUT_S
     while (remaining_s := deadline - time.monotonic()) > 0:
         ready = dict(poller.poll(int(remaining_s * 1000) + 1))
         if monitor.socket in ready:
             event = sockets.receive(monitor.socket)
             if event is not None and monitor.read(event) is Peer.OTHER_SECRET:
-                reason = "it has another secret"
+                reason = "it has a different cluster secret"
         if ready.get(dealer, 0) & zmq.POLLOUT and sockets.send(dealer, request) is SendResult.YES:
             poller.modify(dealer, zmq.POLLIN)
-            reason = "it does not answer; see the log of its gossip process"
+            reason = "it is not responding; see the log of its gossip process"
         frames = sockets.receive(dealer)
         if frames is not None:
             try:
                 answer = decode(frames[-1])
             except WireError as error:
-                raise ClusterError(f"{node} runs another version of ConnServer: {error}") from None
+                raise ClusterError(f"{node} runs a different version of ConnServer: {error}") from None
             if isinstance(answer, Configuration):
                 return answer
     raise NoAnswer(f"cannot join the cluster at {node}: {reason}")

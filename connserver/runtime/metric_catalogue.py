@@ -32,21 +32,21 @@ METRICS: Final[dict[str, Metric]] = {
     # gateways, workers and gossip processes
     "connserver_loop_delay_seconds": Metric(
         "histogram",
-        "How late a timer of the event loop ran, measured once a second.",
+        "Event loop lag, measured once a second.",
         bounds=LATENCY_BUCKETS_S,
     ),
-    "connserver_log_lines_suppressed_total": Metric("counter", "Log lines left out by rate limits."),
+    "connserver_log_lines_suppressed_total": Metric("counter", "Log lines dropped by rate limits."),
     "connserver_log_lines_lost_total": Metric("counter", "Log lines that could not be written."),
     # gateways
     "connserver_gateway_connections": Metric("gauge", "Client connections."),
-    "connserver_gateway_requests_total": Metric("counter", "Requests of clients forwarded to workers."),
+    "connserver_gateway_requests_total": Metric("counter", "Client requests forwarded to workers."),
     "connserver_gateway_inputs_total": Metric("counter", "Player inputs forwarded to workers."),
     "connserver_gateway_dropped_inputs_total": Metric(
         "counter", "Player inputs dropped because their worker was unreachable or behind."
     ),
     "connserver_gateway_messages_sent_total": Metric("counter", "Replies and events sent to clients."),
     "connserver_gateway_reply_seconds": Metric(
-        "histogram", "Time from receiving a request of a client to its reply.", bounds=LATENCY_BUCKETS_S
+        "histogram", "Time from receiving a client request to its reply.", bounds=LATENCY_BUCKETS_S
     ),
     "connserver_gateway_unanswered_bytes": Metric("gauge", "Size of the requests that wait for a reply."),
     "connserver_gateway_slow_clients_total": Metric(
@@ -57,7 +57,7 @@ METRICS: Final[dict[str, Metric]] = {
     ),
     # the primary worker of a group
     "connserver_callback_seconds": Metric(
-        "histogram", "Time that a callback of a plugin ran.", ("group", "method"), CALLBACK_BUCKETS_S
+        "histogram", "Execution time of plugin callbacks.", ("group", "method"), CALLBACK_BUCKETS_S
     ),
     "connserver_commit_seconds": Metric(
         "histogram",

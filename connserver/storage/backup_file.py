@@ -74,7 +74,7 @@ class BackupFile(Struct, frozen=True):
     def open(cls, path: Path, programs: Path, cluster: str = "") -> BackupFile:
         """Read the file's metadata. Raises StorageError if it is damaged, not a backup, or too new.
 
-        `programs` is the directory of PostgreSQL's binaries. `cluster` selects a world if there are several.
+        `programs` is the directory of PostgreSQL's binaries. `cluster` selects one if there are several.
         """
         require_signature(path)
         worlds = list(_worlds(path, programs))

@@ -162,9 +162,7 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
         )
     except psycopg.Error as error:
         connection.close()
-        raise StorageError(
-            f"PostgreSQL ({where}) refused the settings of the session: {describe(error)}"
-        ) from None
+        raise StorageError(f"PostgreSQL ({where}) rejected the session settings: {describe(error)}") from None
     return connection
 
 

@@ -88,7 +88,7 @@ class Stage(enum.Enum):
     """The state of the server."""
 
     STOPPED = "stopped"
-    INITDB = "creating the data folder"
+    INITDB = "creating the data directory"
     STARTING = "starting"
     READY = "ready"
     EXITED = "exited"
@@ -157,7 +157,7 @@ class EmbeddedPostgres:
         if self._stage in (Stage.INITDB, Stage.STARTING, Stage.READY):
             raise RuntimeError(f"the embedded PostgreSQL is already {self._stage.value}")
         if not self._lock.held or self._lock.path != self.state:
-            raise StorageError(f"{self.state}: lock this state folder before starting PostgreSQL")
+            raise StorageError(f"{self.state}: lock this state directory before starting PostgreSQL")
         self._progress = on_progress or self._progress
         try:
             if self._programs is None:
@@ -254,19 +254,19 @@ class EmbeddedPostgres:
         return [self._data, *self.state.glob(f"{TEMPORARY_PREFIX}*")]
 
     def _check_reachable(self) -> None:
-        """Raise StorageError if the account cannot reach the state folder through its parents."""
+        """Raise StorageError if the account cannot reach the state directory through its parents."""
         if self._account.foreign and self._account.run(["test", "-x", self.state]).returncode != 0:
             raise StorageError(
-                f"{self.state}: PostgreSQL runs as {self._account.name}, which cannot reach this folder; "
-                "choose a state_dir that is not in a private folder, for example in /var/lib"
+                f"{self.state}: PostgreSQL runs as {self._account.name}, which cannot reach this directory; "
+                "choose a state_dir that is not in a private directory, for example in /var/lib"
             )
 
     def _check_data(self) -> None:
         for path in sorted(self.state.glob("pg[0-9]*")):
             if path != self._data and (path / "PG_VERSION").exists():
                 raise StorageError(
-                    f"{path} was written by another version of PostgreSQL than {MAJOR}; dump the data with "
-                    "its pg_dumpall and load it into a new state_dir"
+                    f"{path} was written by a PostgreSQL version other than {MAJOR}; dump the data with its "
+                    "pg_dumpall and load it into a new state_dir"
                 )
         with contextlib.suppress(FileNotFoundError):
             owner = self._data.stat().st_uid
@@ -274,7 +274,7 @@ class EmbeddedPostgres:
                 raise StorageError(
                     f"{self._data} belongs to uid {owner}, but PostgreSQL would run as {self._account.name} "
                     f"(uid {self._account.uid}); start the cluster as the same user as before, or change the "
-                    "owner of the folder"
+                    "owner of the directory"
                 )
 
     def _create_socket_folder(self) -> Path:

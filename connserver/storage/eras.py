@@ -54,6 +54,6 @@ def _read(connection: BoundedConnection, access: ArchiveAccess, group: int) -> A
         "SELECT era, view, archived_op FROM partition_groups WHERE group_id = %s", (group,)
     ).fetchone()
     if row is None:
-        raise StorageError(f"PostgreSQL ({describe_dsn(access.dsn)}) has no row of partition group {group}")
+        raise StorageError(f"PostgreSQL ({describe_dsn(access.dsn)}) has no row for partition group {group}")
     era, view, op = map(int, row)
     return ArchivedGroup(era, view, op, read_owner(connection, access.dsn, access.cluster_id))

@@ -25,7 +25,7 @@ PID_BYTES = 32
 
 
 class StateLock:
-    """The lock of the state folder `path`, which is created if it is missing.
+    """The lock of the state directory `path`, which is created if it is missing.
 
     Child programs do not inherit the file descriptor, so only this process holds the lock.
     """
@@ -63,7 +63,8 @@ class StateLock:
             )
         except OSError as error:
             raise StorageError(
-                f"{self.path}: the state folder cannot be used ({error.strerror}); choose another state_dir"
+                f"{self.path}: the state directory cannot be used ({error.strerror}); choose another "
+                "state_dir"
             ) from error
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -71,8 +72,8 @@ class StateLock:
             pid = _read_pid(descriptor)
             os.close(descriptor)
             raise StorageError(
-                f"a cluster already runs on this state folder (pid {pid}): {self.path}; "
-                "stop it with `cs-cluster down`, or choose another state_dir for the new one"
+                f"a cluster is already running in this state directory (pid {pid}): {self.path}; stop it "
+                "with `cs-cluster down`, or choose another state_dir for the new one"
             ) from None
         except OSError as error:
             os.close(descriptor)
@@ -115,7 +116,7 @@ def is_locked(file: Path) -> bool:
 
 
 def make_state_folder(path: Path) -> Path:
-    """Create the state folder, private to its owner, and return its path without links.
+    """Create the state directory, private to its owner, and return its path without links.
 
     For root its mode is 0711, so that PostgreSQL's account can reach its own folder. Other users cannot write
     there, and a folder that belongs to another user is refused, because that user could replace files in it.
@@ -125,7 +126,7 @@ def make_state_folder(path: Path) -> Path:
     status = path.stat()
     if status.st_uid not in (0, os.geteuid()) or (os.geteuid() == 0 and status.st_uid != 0):
         raise StorageError(
-            f"{path}: the state folder belongs to uid {status.st_uid}, but you start the cluster as uid "
+            f"{path}: the state directory belongs to uid {status.st_uid}, but you start the cluster as uid "
             f"{os.geteuid()}; start it as the owner, or choose another state_dir"
         )
     mode = stat.S_IMODE(status.st_mode)

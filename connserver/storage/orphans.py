@@ -51,7 +51,7 @@ def terminate_orphans(folders: Iterable[Path], account: Account) -> int:
             time.sleep(POLL_INTERVAL_S)
     if processes:
         raise StorageError(
-            f"an old PostgreSQL of this state folder does not exit (pid {processes[0].pid}); end it with "
+            f"an old PostgreSQL of this state directory does not exit (pid {processes[0].pid}); kill it with "
             f"`kill -9 {processes[0].pid}` and try again"
         )
     return count

@@ -152,10 +152,10 @@ def take_over(
                 "UPDATE cluster SET id = %s WHERE coalesce(id, '') = %s", (own, owner)
             ).rowcount
             if not updated:
-                raise StorageError("the archive has changed hands meanwhile; run the command again")
+                raise StorageError("the archive's owner changed during the command; run the command again")
             if empty and connection.execute(IS_SPLIT).fetchone() == (True,):
                 raise StorageError(
-                    "a group was divided since the first start, so no group can continue from a log that "
+                    "a group was split since the first start, so no group can continue from a log that "
                     "replaces what PostgreSQL has: use --archive"
                 )
             if back:
@@ -175,7 +175,9 @@ def drop_archive(dsn: str, cluster_id: str, watch_s: float = WATCH_S) -> bool:
         addresses = _watch_owner(connection, "", cluster_id, watch_s)
         if addresses is not None:
             where = " and ".join(addresses) or "another host"
-            raise StorageError(f"the cluster still runs and is connected from {where}: stop it there, too")
+            raise StorageError(
+                f"the cluster is still running and is connected from {where}: stop it there, too"
+            )
         drop_tables(connection)
     return True
 
@@ -218,7 +220,7 @@ def living(owner: str, addresses: Iterable[str]) -> str:
     where = " and ".join(addresses) or "a process that loads it"
     return (
         f"the archive belongs to cluster {owner or 'without an id'}, which is running: it is connected from "
-        f"{where}. Give this cluster a database of its own ([storage] dsn), or stop the other one for good "
+        f"{where}. Give this cluster its own database ([storage] dsn), or stop the other one permanently "
         "first"
     )
 
@@ -242,16 +244,16 @@ def _refusal_message(owner: Owner) -> str:
     if not owner.cluster_id:
         return (
             "this database has the objects of a cluster without an id, and this cluster is new. To continue "
-            "from them, run `cs-cluster recover --all`; otherwise give this cluster a database of its own"
+            "from them, run `cs-cluster recover --all`; otherwise give this cluster its own database"
         )
     # Omit the time while the owner is connected: a changing message would raise a new alert on every write.
     state = f"last wrote at {owner.last_write}" if owner.last_write else "has written nothing"
     if owner.addresses:
         state = f"is connected from {' and '.join(owner.addresses)}"
     return (
-        f"the archive belongs to another cluster, {owner.cluster_id}, which {state}. Give this cluster a "
-        "database of its own ([storage] dsn). Only if the other one will never run again, take its archive "
-        "over with `cs-cluster recover --all`"
+        f"the archive was written by a cluster with a different id, {owner.cluster_id}, which {state}. If "
+        "you have just restored a backup into this database, or that cluster will never run again, take it "
+        "over with `cs-cluster recover --all`. Otherwise give this cluster its own database ([storage] dsn)"
     )
 
 

@@ -60,8 +60,8 @@ def find_programs(
         raise StorageError(f"{target} belongs to another user; delete it")
     if not _can_run(account, target / "bin"):
         raise StorageError(
-            f"{target}: PostgreSQL's programs cannot be run as {account.name}; delete this folder, and check "
-            "that it is not on a file system mounted with noexec"
+            f"{target}: PostgreSQL's programs cannot be run as {account.name}; delete this directory, and "
+            "check that it is not on a file system mounted with noexec"
         )
     return target / "bin"
 

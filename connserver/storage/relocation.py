@@ -70,7 +70,7 @@ def _check_target(
     original, copy = _positions(source), _positions(target)
     if is_fenced:
         if owner != cluster_id or any(copy.get(group, (0, 0)) < at for group, at in original.items()):
-            raise StorageError(f"the archive was moved to another database than {where}; name that one")
+            raise StorageError(f"the archive was moved to a database other than {where}; name that one")
         return
     is_empty = owner is None and not any(op for _, op in copy.values())
     is_older = owner == cluster_id and all(at <= original.get(group, (0, 0)) for group, at in copy.items())

@@ -117,7 +117,7 @@ def _check_cluster(connection: BoundedConnection, dsn: str, name: str, groups: i
     if row[1] != FORMAT:
         raise StorageError(
             f"PostgreSQL ({describe_dsn(dsn)}) has objects of format {row[1]}, but this program needs format "
-            f"{FORMAT}; run the version of ConnServer that has written them"
+            f"{FORMAT}; run the version of ConnServer that wrote them"
         )
     if row[2] != groups:
         raise StorageError(

@@ -122,7 +122,7 @@ class NodeConfigs:
         if node in nodes_in(text):
             config = with_shared(config, text)
         if config.digest != self.host.digest:
-            log.error("settings.refused", reason="they need a full stop")
+            log.error("settings.refused", reason="they require stopping the whole cluster")
             return False
         if is_one_machine(self.host.nodes) and lacks_secret(config):
             log.error("settings.refused", reason="connections between machines need a secret")
@@ -213,8 +213,9 @@ def read_settings(folder: Path) -> dict[str, ClusterConfig]:
     except (OSError, ValueError, TypeError, KeyError, AttributeError, StopIteration) as error:
         raise ClusterError(f"{file} cannot be read: {type(error).__name__}: {error}") from None
     raise ClusterError(
-        f"this is version {release()} of ConnServer, and the cluster runs {version}, which cannot run beside "
-        "it. This upgrade needs a full stop: run `cs-cluster down` on all machines, then `cs-cluster up`"
+        f"this is version {release()} of ConnServer, and the cluster runs {version}, which is incompatible "
+        "with it. This upgrade requires stopping the whole cluster: run `cs-cluster down` on all machines, "
+        "then `cs-cluster up`"
     )
 
 

@@ -109,8 +109,8 @@ class StorageProcess:
                     raise
                 log.error("storage.disk_full", reason=str(error))
                 self._lifeline.waiting(
-                    f"PostgreSQL cannot start, because the disk of {server.state} is full: make room there. "
-                    "It is tried again by itself"
+                    f"PostgreSQL cannot start, because the disk of {server.state} is full: free up space. "
+                    "The start is retried automatically"
                 )
                 server.stop(STOP_TIMEOUT_S)
                 await self._pause(CHECK_INTERVAL_S)

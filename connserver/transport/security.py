@@ -110,11 +110,11 @@ def _read_text(file: Path) -> str:
     if exposed:
         raise _fault(file, f"other users can read the cluster's secret: run `chmod 600 {file}`")
     if len(content) > MAX_FILE_BYTES:
-        raise _fault(file, f"larger than {MAX_FILE_BYTES} bytes, so this is not the file that `keygen` makes")
+        raise _fault(file, f"larger than {MAX_FILE_BYTES} bytes, so this is not a file created by `keygen`")
     try:
         return decode_text(content)
     except UnicodeDecodeError:
-        raise _fault(file, "this is not a text file, so not one that `keygen` makes") from None
+        raise _fault(file, "this is not a text file, so it was not created by `keygen`") from None
 
 
 def read_secrets(file: Path) -> list[str]:
@@ -125,15 +125,17 @@ def read_secrets(file: Path) -> list[str]:
         if not secret or secret.startswith("#"):
             continue
         if not _SECRET.fullmatch(secret) or len(secret) < MIN_SECRET_CHARS:
-            problem = f"a secret has at least {MIN_SECRET_CHARS} characters, all of them ASCII and no blanks"
-            raise _fault(file, f"{problem}; `cs-cluster keygen` makes one", number)
+            problem = (
+                f"a secret must have at least {MIN_SECRET_CHARS} characters, all ASCII and without spaces"
+            )
+            raise _fault(file, f"{problem}; `cs-cluster keygen` creates one", number)
         if secret not in secrets:
             secrets.append(secret)
     if not secrets:
         raise _fault(file, "there is no secret in this file; remove it, and run `cs-cluster keygen`")
     if len(secrets) > MAX_SECRETS:
         raise _fault(
-            file, f"{len(secrets)} secrets; at most {MAX_SECRETS} are possible. Remove the last lines"
+            file, f"{len(secrets)} secrets; at most {MAX_SECRETS} are allowed. Remove the last lines"
         )
     return secrets
 

@@ -121,12 +121,12 @@ class Resolver:
             return "0.0.0.0"
         addresses = self.find(host)
         if not addresses:
-            raise OSError(f"{host} has no address here; {UNKNOWN_HOST}")
+            raise OSError(f"{host} cannot be resolved; {UNKNOWN_HOST}")
         return next((address for address in addresses if ":" not in address), addresses[0])
 
     def connect(self, host: str, port: int, timeout_s: float) -> socket.socket:
         """Like `socket.create_connection`, which looks up the name without a time limit."""
-        failure = OSError(f"{host} has no address here; {UNKNOWN_HOST}")
+        failure = OSError(f"{host} cannot be resolved; {UNKNOWN_HOST}")
         for address in self.find(host, unknown_s=timeout_s):
             try:
                 return socket.create_connection((address, port), timeout_s)

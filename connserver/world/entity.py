@@ -361,7 +361,7 @@ def create_entity(
     if hasattr(kind, "input_ack") and "user" not in server_fields:
         raise TypeError(f"{kind.__name__} is an avatar, which is created when its player joins the world")
     if reserved := SERVER_FIELDS.intersection(fields):
-        raise TypeError(f"spawn: the server sets the field {min(reserved)!r}; leave it out")
+        raise TypeError(f"spawn: the server sets the field {min(reserved)!r}; omit it")
     handler = running.get()
     tiles = kind.DECLARATION.world.maps[split_place(place)[0]]
     x, y = landing_point(tiles, at)

@@ -231,12 +231,12 @@ def _check_options(world: WorldDeclaration) -> None:
     source, label = world.source, f"world {world.name}"
     if not isinstance(world.name, str) or not _is_name(world.name) or world.name in RESERVED_PREFIXES:
         source.refuse(
-            f"{world.name!r} cannot be the name of a world: use at most 24 of a-z, 0-9, '_' and '-', "
-            f"beginning with a letter, and none of {', '.join(sorted(RESERVED_PREFIXES))}"
+            f"{world.name!r} is not a valid world name: use at most 24 of a-z, 0-9, '_' and '-', beginning "
+            f"with a letter, and none of {', '.join(sorted(RESERVED_PREFIXES))}"
         )
     if invalid := [repr(name) for name in world.maps if not (isinstance(name, str) and _is_map_name(name))]:
         source.refuse(
-            f"{label}: {', '.join(invalid)} cannot be the name of a map: use at most 24 of a-z, 0-9, '_' and "
+            f"{label}: {', '.join(invalid)} is not a valid map name: use at most 24 of a-z, 0-9, '_' and "
             "'-', beginning with a letter or a digit"
         )
     if not world.maps or not all(isinstance(tiles, TileMap) for tiles in world.maps.values()):

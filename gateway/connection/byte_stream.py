@@ -61,7 +61,7 @@ class ByteStream:
         splitter = self.splitter
         if splitter is None or not splitter.is_pending:
             return None
-        reason = f"this message has no end: {HOW_MESSAGES_END[splitter.encoding]}"
+        reason = f"this message is not terminated: {HOW_MESSAGES_END[splitter.encoding]}"
         return Refuse("bad_message", reason, close=True, data=splitter.unfinished)
 
     @property

@@ -62,7 +62,7 @@ FINAL_CLOSES: Final = (CloseCode.KICKED, CloseCode.REPLACED)
 """After these a client does not resume, so it would never get the messages that it has missed."""
 
 ELSEWHERE: Final = CloseConnection(
-    CloseCode.RECONNECT, "this gateway cannot serve now: connect to another one", send_goodbye=True
+    CloseCode.RECONNECT, "this gateway is unavailable: connect to another one", send_goodbye=True
 )
 """Tells a client to use another gateway while this one is not serving (see `gateway.service`)."""
 

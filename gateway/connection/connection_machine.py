@@ -234,7 +234,7 @@ class ConnectionMachine:
     def _count_refused_login(self) -> None:
         self._refused_logins += 1
         if self._refused_logins >= MAX_LOGIN_ATTEMPTS:
-            self._close(CloseConnection(CloseCode.POLICY, "too many refused logins", send_goodbye=True))
+            self._close(CloseConnection(CloseCode.POLICY, "too many failed logins", send_goodbye=True))
 
     def drain(self, closing: CloseConnection) -> None:
         """Stop receiving, and close once every received message is answered. Call `process` afterwards."""

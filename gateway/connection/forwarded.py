@@ -41,9 +41,9 @@ def hosts(headers: Headers) -> list[str]:
 def unlisted(proxy: str) -> str:
     """Advice for the operator when clients share a limit because their proxy is not in `trusted_proxies`."""
     return (
-        f"Too many clients count as one, with the address {proxy}, which forwards them. If it belongs to "
-        "your proxy or load balancer, add it to `trusted_proxies` under [gateway] in cluster.toml, and "
-        "run `cs-cluster apply`."
+        f"Too many clients share the address {proxy}, which forwards them. If it belongs to your proxy or "
+        "load balancer, add it to `trusted_proxies` under [gateway] in cluster.toml, and run `cs-cluster "
+        "apply`."
     )
 
 

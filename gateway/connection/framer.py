@@ -56,19 +56,20 @@ class ListenerSettings(Struct, frozen=True, kw_only=True):
 
 
 NO_HEADER: Final = (
-    "Connections come without a PROXY header, which `proxy_protocol = true` under [gateway] in cluster.toml "
-    "requires: let the proxy send it (`send-proxy-v2` in HAProxy), or change that and run `cs-cluster apply`."
+    "Connections arrive without a PROXY header, which `proxy_protocol = true` under [gateway] in "
+    "cluster.toml requires: configure the proxy to send it (`send-proxy-v2` in HAProxy), or change that and "
+    "run `cs-cluster apply`."
 )
 UNEXPECTED_HEADER: Final = (
-    "Connections come with a PROXY header: set `proxy_protocol = true` under [gateway] in cluster.toml and "
-    "run `cs-cluster apply`, or let the proxy send none."
+    "Connections arrive with a PROXY header: set `proxy_protocol = true` under [gateway] in cluster.toml and "
+    "run `cs-cluster apply`, or disable it in the proxy."
 )
 SECOND_HEADER: Final = (
-    "Connections come with two PROXY headers: each proxy of a chain must accept that of the one before it "
-    "(`accept-proxy` in HAProxy), and no proxy may send it inside TLS."
+    "Connections arrive with two PROXY headers: each proxy of a chain must accept the previous proxy's "
+    "header (`accept-proxy` in HAProxy), and no proxy may send it inside TLS."
 )
 UNKNOWN_PROXY: Final = (
-    "Connections come with a PROXY header from addresses that are not in `trusted_proxies` under [gateway] "
+    "Connections arrive with a PROXY header from addresses that are not in `trusted_proxies` under [gateway] "
     "in cluster.toml: add all networks of your load balancer there, and run `cs-cluster apply`."
 )
 

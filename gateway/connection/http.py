@@ -201,7 +201,7 @@ def refuse_head(received: bytearray, searched: int, end: int) -> bytes:
     elif end < 0 and len(received) >= HEAD_BYTES:
         has_line = received.find(b"\n", 0, HEAD_BYTES) >= 0
         status = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE if has_line else HTTPStatus.REQUEST_URI_TOO_LONG
-        data = response(status, f"The head of a request may have at most {HEAD_BYTES} bytes.\n")
+        data = response(status, f"The request line and headers may have at most {HEAD_BYTES} bytes.\n")
     else:
         return b""
     return without_body(data) if received.startswith(b"HEAD ") else data

@@ -59,7 +59,7 @@ def advice(origin: str) -> str:
     if not is_origin(origin):
         return f"Pages from {ascii(origin)[:SHOWN_CHARS]} may not connect to this gateway."
     is_file = origin in FILE_ORIGINS
-    pages = "that were opened from a disk" if is_file else f"from {origin}"
+    pages = "that were opened from a local file" if is_file else f"from {origin}"
     return (
         f"Pages {pages} may not connect to this gateway. If they are yours, add "
         f'"{FILE_ORIGINS[1] if is_file else origin}" to allowed_origins under [gateway] in cluster.toml, and '

@@ -26,9 +26,9 @@ def why_refused(first: bytes) -> str:
     if first[:1] in (b"\0", b"\xfe") or first[1:2] == b"\0":
         return "this is UTF-16: send UTF-8"
     if is_http(first) or first.startswith(POLICY_REQUEST):
-        return "this request is not possible in a WebSocket"
+        return "this request is not supported over a WebSocket"
     if can_begin_message(first):
-        return f"more than {DETECTION_SKIP_BYTES} blanks before the first message"
+        return f"more than {DETECTION_SKIP_BYTES} whitespace characters before the first message"
     if first.startswith(TLS):
         return (
             "this port has no TLS: connect without it (ws:// instead of wss://), or configure a certificate"

@@ -102,7 +102,7 @@ class ReplicaCommands:
                 f"group {group} has only one replica, on {self._node}, and cannot be handed over"
             )
         if target == self._node and replica.primary == self._node:
-            raise ClusterError(f"{target} is primary of group {group} already")
+            raise ClusterError(f"{target} is already the primary of group {group}")
         refusal = self._log.resign(group, target)
         if refusal:
             raise ClusterError(refusal)
@@ -157,8 +157,8 @@ class ReplicaCommands:
             self._refuse_with_majority(group, replica)
         if not request.archive and not log_has_archive:
             raise ClusterError(
-                f"the archive of group {group} (op {archived.op}, era {archived.era}) does not fit the "
-                f"log of {self._node} (op {replica.head}, era {replica.era}): go on from the archive"
+                f"the archive of group {group} (op {archived.op}, era {archived.era}) does not match the log "
+                f"of {self._node} (op {replica.head}, era {replica.era}): recover from the archive"
             )
         above = max(era, archived.era), max(view, archived.view)
         return self._start_era(group, archived.op if request.archive else None, above)

@@ -26,11 +26,7 @@ def refuse_unfinished(level: int, needed: FeatureLevel = FeatureLevel.RECONFIGUR
     splitting them.
     """
     if level < needed:
-        what = (
-            "groups can be divided"
-            if needed == FeatureLevel.SPLIT
-            else "the nodes that have groups can change"
-        )
+        what = "groups can be split" if needed == FeatureLevel.SPLIT else "replicas can move between nodes"
         raise ClusterError(
             f"{what} when the upgrade is finished: run `cs-cluster upgrade` of the new version on each "
             "machine, then `cs-cluster upgrade --finish`"
@@ -41,7 +37,7 @@ def _older(cluster: ClusterState, level: int) -> Iterable[str]:
     for name, state in cluster.states.items():
         record = cluster.records.get(name)
         if record is None:
-            yield f"node {name} is {state}, and nothing is known of its version"
+            yield f"node {name} is {state}, and its version is unknown"
             continue
         if record.level < level:
             yield f"node {name} runs {_version(record.release)}"

@@ -57,7 +57,7 @@ def clock_alerts(clocks: Clocks, now: float) -> Iterable[Alert]:
     if clocks.is_catching_up:
         text = (
             "The system time was changed, and the game's clock (ctx.now) is still catching up, so schedules "
-            "run early or late. Check the system time. If it is right, this ends by itself."
+            "run early or late. Check the system time. If it is right, this ends automatically."
         )
         yield Alert("clock-off", "cluster", text)
     for name in clocks.wrong(now):

@@ -93,7 +93,7 @@ class Learner(Recovery):
         if self.me in nodes or self.me in (self.target_nodes or ()):
             others = ", ".join(name for name in nodes if name != self.me)
             self.alert(
-                f"{self.me} finds no node with the present log of this group; "
+                f"{self.me} finds no node with the current log of this group; "
                 + (f"start {others}, or " if others else "")
                 + "see `cs-cluster recover`",
                 needs_recovery=True,

@@ -92,7 +92,7 @@ class Reconfiguration(Learner):
         if copied:
             return f"the log of group {self.group} is being copied to {' and '.join(copied)}"
         if behind:
-            return f"group {self.group} moves as soon as {' and '.join(behind)} is in step"
+            return f"group {self.group} moves as soon as {' and '.join(behind)} has caught up"
         if self._first_primary(self._near_head) is None:
             targets = ", ".join(self.target_nodes or ())
             return f"group {self.group} moves as soon as one of {targets} has a worker"
@@ -235,7 +235,7 @@ class Reconfiguration(Learner):
             self.next_drain_at = self.now + self.host.timing.handoff_ms / 1000
             self._resume_serving()
             targets = ", ".join(self.target_nodes or ())
-            text = f"the change to {targets} was put off: they were not in step in time"
+            text = f"the change to {targets} was postponed: they did not catch up in time"
             self.outgoing.effect(ReplicaAlert(self.group, text))
         else:
             super().cancel_expired_handoff()

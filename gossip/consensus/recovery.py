@@ -96,13 +96,13 @@ class Recovery(ViewChange):
         statuses = [answer.status for answer in answers]
         if self.status is Status.RECOVERING and not self.peers:
             self.alert(
-                "the only replica of this group lost its log: "
-                "no automatic way back, see `cs-cluster recover`",
+                "the only replica of this group lost its log: automatic recovery is impossible, see "
+                "`cs-cluster recover`",
                 needs_recovery=True,
             )
         elif self.status is Status.RECOVERING and Status.RECOVERING in statuses:
             self.alert(
-                "two replicas lost their disks: no automatic way back, see `cs-cluster recover`",
+                "two replicas lost their disks: automatic recovery is impossible, see `cs-cluster recover`",
                 needs_recovery=True,
             )
         elif len(statuses) == len(self.peers) and self.offer is None and not set(statuses) & set(OPENED):
@@ -110,7 +110,8 @@ class Recovery(ViewChange):
             known_here = self.era if self.status is Status.RECOVERING else 0
             if Status.FORMING in statuses or era > known_here:
                 self.alert(
-                    f"era {era} of this group was begun and no node holds its log: see `cs-cluster recover`",
+                    f"era {era} of this group was started, but no node holds its log: see `cs-cluster "
+                    "recover`",
                     needs_recovery=True,
                 )
 
@@ -398,7 +399,7 @@ class Recovery(ViewChange):
         if base is None and not holds:
             return f"{self.me} holds no log of it ({self.status.value})"
         if base is None and self._is_working() and known_era <= self.era:
-            return "it works, there is nothing to recover"
+            return "it is healthy, so there is nothing to recover"
         # If a later era exists, it has already discarded what this replica's era committed.
         if base is not None and holds and base < self.commit and known_era <= self.era:
             return f"{self.me} holds committed entries up to op {self.commit}, above the archive's {base}"

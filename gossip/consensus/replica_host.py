@@ -163,7 +163,9 @@ class ReplicaHost:
         the reconfiguration entry has been appended.
         """
         if len(nodes) not in (1, 3) or len(set(nodes)) != len(nodes):
-            raise ValueError(f"group {group}: one node or three different ones can hold it, not {nodes}")
+            raise ValueError(
+                f"group {group}: its replicas must be on one node or three different ones, not {nodes}"
+            )
         replica = self.replicas.get(group)
         if replica is not None:
             self._now = now

@@ -167,7 +167,7 @@ def _check_outline(outline: p.Outline) -> None:
     runs = outline.runs
     rising = all(a[0] < b[0] and a[1] < b[1] for a, b in pairwise(runs))
     if not (outline.base <= outline.commit <= outline.head and rising):
-        raise WireError("the numbers of an outline must rise")
+        raise WireError("the numbers of an outline must increase")
     if runs and runs[-1][0] > outline.head:
         raise WireError("the last run of an outline must not begin above its head")
 

@@ -296,7 +296,9 @@ class WorkerSide(ReplicaState):
             return f"group {self.group}: {self.me} holds its only replica"
         if target is not None and target not in self.peers:
             others = ", ".join(self.peers)
-            return f"group {self.group}: {target} is not another replica of it; those are {others}"
+            return (
+                f"group {self.group}: {target} is not another replica of it; the other replicas are {others}"
+            )
         until = now + self.host.timing.handoff_ms / 1000
         drained = not self.grant or (self.handoff is not None and self.handoff.drained)
         self.handoff = Handoff(target, until, drained)

@@ -53,7 +53,7 @@ def _removal(seen: Observation, kind: str, name: str, awaited: list[str]) -> Ste
         staying = (node for node in nodes_in(settings.text) if node != name)
         problem = next(filter(None, (absence(cluster, node) for node in staying)), "")
         return Step(OperationRecord(kind, name, 1, 2, text, problem, cancel))
-    record = OperationRecord(kind, name, 2, 2, f"taking {name} out of the node list", cancel=cancel)
+    record = OperationRecord(kind, name, 2, 2, f"removing {name} from the node list", cancel=cancel)
     # Served groups prove that the placement is current. A minority could supersede a change of the majority.
     others = [node for node in nodes_in(settings.text) if node != name]
     uses = [use for node in others if (use := cluster.settings_of(node))]

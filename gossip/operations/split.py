@@ -86,7 +86,12 @@ def _pending_step(seen: Observation, firsts: list[int], *, is_lost: bool, is_pla
     problem = _source_problem(cluster, source)
     endpoints = [worker.endpoint for name in live if (worker := cluster.worker(name, new))]
     return Step(
-        _record(groups, SPLIT_STEP, f"giving the partitions from {firsts[-1]} on to group {new}", problem),
+        _record(
+            groups,
+            SPLIT_STEP,
+            f"transferring the partitions from {firsts[-1]} upwards to group {new}",
+            problem,
+        ),
         None if problem else SplitGroup(group=source.group, firsts=firsts),
         endpoints=[endpoint for endpoint in endpoints if endpoint.startswith("tcp://")],
     )

@@ -182,9 +182,9 @@ class Peering:
         if fits or (before is not None and before.at == inf):
             return False
         text = (
-            f"Node {peer} has another secret than node {self.identity.node}, so they cannot connect. Copy "
-            f"{file or 'cluster.secret'} to all machines, and restart the node whose secret was wrong or "
-            "missing."
+            f"Node {peer} has a different cluster secret from node {self.identity.node}, so they cannot "
+            f"connect. Copy {file or 'cluster.secret'} to all machines, and restart the node whose secret "
+            "was wrong or missing."
         )
         self._refused[peer] = _Refusal(inf, text)
         return True
@@ -265,7 +265,7 @@ class Peering:
             differing = [name for name in self._differing(peer) if name in CLUSTER_SECTIONS]
             where = " and ".join(f"[{name}]" for name in differing) or "a section that is not known yet"
             return (
-                f"Node {peer} runs with another cluster or database in its cluster.toml, and is refused: "
+                f"Node {peer} runs with a different cluster or database in its cluster.toml, and is refused: "
                 f"{where} differs. Make the files identical and restart the node whose file was wrong. To "
                 "change these settings deliberately, stop all nodes first."
             )
@@ -289,14 +289,14 @@ class Peering:
 def _impossible(heartbeat: Heartbeat) -> str:
     numbers = heartbeat.incarnation, heartbeat.number
     if 0 in numbers or not _in_range(*numbers):
-        return "impossible numbers"
+        return "out-of-range numbers"
     if len(heartbeat.sightings) > RECORD_ROWS or len(heartbeat.records) > RECORD_ROWS:
         return "too many rows"
     if len(heartbeat.failure) > FAILURE_CHARS:
-        return "too long a failure message"
+        return "an oversized failure message"
     for row in heartbeat.sightings:
         if row.state not in _STATES or not _in_range(row.incarnation, row.number):
-            return "impossible sightings"
+            return "invalid reports about other nodes"
     return ""
 
 

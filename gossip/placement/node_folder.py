@@ -44,8 +44,8 @@ class NodeFolder:
         except BlockingIOError:
             os.close(self._lock)
             raise ClusterError(
-                f"{path}: another gossip process of this node is running; stop the cluster that uses "
-                "this folder (cs-cluster down), or choose another with --state-dir"
+                f"{path}: another gossip process of this node is running; stop the cluster that uses this "
+                "directory (cs-cluster down), or choose another with --state-dir"
             ) from None
 
     def close(self) -> None:
@@ -79,16 +79,17 @@ class NodeFolder:
             document = _read(path)
             level = document["level"] if document else FeatureLevel.FIRST
             if not isinstance(level, int) or level < FeatureLevel.FIRST:
-                raise DamagedFile(f"{level!r} is not a level")
+                raise DamagedFile(f"{level!r} is not a feature level")
         except (DamagedFile, KeyError) as error:
             raise ClusterError(
                 f"{path} is damaged ({error}): if other nodes are running, remove it, and this node gets the "
-                "level from them; otherwise restore it from a backup"
+                "feature level from them; otherwise restore it from a backup"
             ) from None
         if level > KNOWN:
             raise ClusterError(
-                f"version {release()} of ConnServer is too old for {self.path}: the cluster uses level "
-                f"{level}, and this version knows {KNOWN}. Start the one that ran here last"
+                f"version {release()} of ConnServer is too old for {self.path}: the cluster uses feature "
+                f"level {level}, and this version supports up to {KNOWN}. Start the version that ran here "
+                "last"
             )
         return level
 

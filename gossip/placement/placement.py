@@ -152,8 +152,8 @@ def misfit(placement: Placement, cluster: str, nodes: Sequence[str], groups: int
     """Why this host's cluster.toml conflicts with a placement, or ""."""
     if placement.cluster != cluster:
         return (
-            f"the placement is of cluster {placement.cluster!r} and cluster.toml of {cluster!r}: "
-            "give each cluster its own state folder"
+            f"the placement belongs to cluster {placement.cluster!r}, but cluster.toml names {cluster!r}: "
+            "give each cluster its own state directory"
         )
     begun = len(placement.groups) - placement.divided
     if begun != groups:

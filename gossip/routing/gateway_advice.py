@@ -24,7 +24,9 @@ def gateway_advice(
 ) -> GatewayAdvice:
     """Advice for a local gateway that cannot reach the `missing` groups and supports feature `level`."""
     if level < cluster.level:
-        reason = "its version of ConnServer is too old for this cluster: install that of the nodes"
+        reason = (
+            "its version of ConnServer is too old for this cluster: install the version that the nodes run"
+        )
         return GatewayAdvice(reason, cluster.settings, at_once=True, level=cluster.level)
     cut_off = {entry.group for entry in routes if cluster.is_cut(cluster.node, entry.node)}
     if cut_off:
@@ -41,7 +43,7 @@ def gateway_advice(
 def _reason_to_leave(cluster: ClusterState, missing: Collection[int]) -> str:
     node = cluster.node
     if cluster.waiting:
-        return f"node {node} serves nothing: {cluster.waiting}"
+        return f"node {node} is not serving: {cluster.waiting}"
     if not missing:
         return ""
     away = [name for name, state in cluster.states.items() if state not in LIVING]
@@ -54,7 +56,7 @@ def _reason_to_leave(cluster: ClusterState, missing: Collection[int]) -> str:
     better = sum(any(theirs < set(missing) for theirs in gateways) for gateways in others)
     if better and 2 * better >= len(others):
         groups = ", ".join(map(str, sorted(missing)))
-        return f"node {node} does not reach the workers of partition groups {groups}, and other nodes do"
+        return f"node {node} cannot reach the workers of partition groups {groups}, but other nodes can"
     return ""
 
 

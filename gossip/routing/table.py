@@ -115,7 +115,7 @@ def move_condition(cluster: ClusterState, entry: RouteEntry) -> str:
         return ""
     record = cluster.current(entry.node) if entry.node in cluster.states else None
     waits = [row.waits for row in record.positions if row.group == entry.group] if record else []
-    return next(filter(None, waits), "it has just begun")
+    return next(filter(None, waits), "it has just started")
 
 
 def _without_log(group: int, lost: list[str], away: dict[str, str]) -> str:
@@ -142,7 +142,7 @@ def _unavailability(cluster: ClusterState, node: str) -> str:
         return f"node {node} was stopped: start it again"
     record = cluster.current(node)
     if record is not None and record.refusal:
-        return f"node {node} serves nothing: {record.refusal}"
+        return f"node {node} is not serving: {record.refusal}"
     return ""
 
 

@@ -273,11 +273,11 @@ def restart_blocker(cluster: ClusterState, name: str, newest: str, *, is_named: 
     phase, record = _phase_of(cluster.records.get(name)), cluster.current(name)
     may_be_away = phase in AWAY or (phase and cluster.states[name] != "alive")  # it may be restarting by now
     if phase == RestartPhase.FAILED.value and is_named:
-        return f"node {name} could not start with them, and uses the former ones"
+        return f"node {name} could not start with them, and is using the previous ones"
     if phase == RestartPhase.UPGRADING.value and is_named:
         return f"node {name} is being upgraded"
     if may_be_away and is_named:
-        return f"node {name} restarts with other settings"
+        return f"node {name} is restarting with different settings"
     if record is not None and record.settings is not None and record.settings.running == newest:
         return unready_reason(cluster, name)
     if cluster.placement is None:
@@ -308,7 +308,7 @@ def _unready_replica(cluster: ClusterState, name: str, groups: Collection[int]) 
     if record is None:
         return (absence(cluster, name) or f"node {name} is {cluster.states[name]}") if groups else ""
     lacking = sorted({*groups} - {row.group for row in record.positions if row.ready})
-    return f"the copy of group {lacking[0]} on {name} is not up to date" if lacking else ""
+    return f"the replica of group {lacking[0]} on {name} is not up to date" if lacking else ""
 
 
 def _upgrade_in_progress(cluster: ClusterState) -> str:
@@ -324,7 +324,7 @@ def _upgrade_blocker(cluster: ClusterState, name: str) -> str:
     if _claim_of(cluster, name):
         return f"node {name} is being upgraded"
     if _phase_of(cluster.records.get(name)) in AWAY:
-        return f"node {name} restarts with other settings"
+        return f"node {name} is restarting with different settings"
     if (placement := cluster.placement) is None:
         return ""
     return _unready_replica(cluster, name, placement.groups_of(cluster.node) & placement.groups_of(name))

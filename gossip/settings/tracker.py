@@ -99,10 +99,10 @@ class SettingsTracker:
         if len(text) > TEXT_CHARS:
             raise ValueError(f"the settings have {len(text)} characters; the limit is {TEXT_CHARS}")
         if self._started.is_fixed:
-            raise ClusterError("`cs-cluster dev` runs this cluster, with settings of its own")
+            raise ClusterError("`cs-cluster dev` runs this cluster, with its own settings")
         if number != self.in_force.number:
             raise ClusterError(
-                "the settings have just been changed by another command: look at them, and try again"
+                "the settings have just been changed by another command: review them, and try again"
             )
         self._adopt(self.in_force.followed_by(text))
         return self.in_force

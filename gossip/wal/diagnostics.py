@@ -30,7 +30,7 @@ def describe_damage(damage: list[str], node: DurableNode, aside: Path) -> str:
 def describe_write_failure(folder: Path, error: OSError) -> str:
     """The last output of a process that cannot write its log. No final period."""
     text = f"the log in {folder} cannot be written: {failure(error)}"
-    return f"{text}. Only what is on disk was confirmed; the other nodes continue. {advice(error)}"
+    return f"{text}. Only what is on disk was acknowledged; the other nodes continue. {advice(error)}"
 
 
 def failure(error: OSError) -> str:
@@ -45,4 +45,4 @@ def advice(error: OSError) -> str:
         return "Free space on that disk, then start this node again"
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
         return "Allow this user to write there, check that the disk is not mounted read-only, and start again"
-    return "Look at the disk and the kernel's log, then start this node again"
+    return "Check the disk and the kernel log, then start this node again"

@@ -140,9 +140,9 @@ class WalFiles:
             other = other_format(_header_of(path))
             if other:
                 raise ClusterError(
-                    f"{self.folder / _name(number)} has format {other}, and this version reads "
-                    f"{READABLE[0]} to {READABLE[-1]}: start the node with the version that wrote it. Or, "
-                    "while its peers run, move the folder away: the node then recovers from them"
+                    f"{self.folder / _name(number)} has format {other}, and this version reads {READABLE[0]} "
+                    f"to {READABLE[-1]}: start the node with the version that wrote it. Or, while its peers "
+                    "run, move the directory away: the node then recovers from them"
                 )
 
     def _refuse_others(self, stored: Boot | None, ours: Boot) -> None:
@@ -150,7 +150,7 @@ class WalFiles:
             raise ClusterError(
                 f"{self.folder} holds the log of node {stored.node} of cluster {stored.cluster}, and this is "
                 f"node {ours.node} of cluster {ours.cluster}: start it with its own --state-dir. Or, while "
-                "its peers run, move the folder away: the node then recovers from them"
+                "its peers run, move the directory away: the node then recovers from them"
             )
 
     def _resume(self, paths: list[tuple[int, Path]], restored: Restored, *, rewrite: bool) -> None:

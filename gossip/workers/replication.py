@@ -471,8 +471,8 @@ class Replication:
         if worker is None or worker.attach.era <= row.era or row.status is not protocol.Status.NORMAL:
             return ""
         return (
-            f"the archive of group {row.group} is of era {worker.attach.era} and its log of era {row.era}: "
-            "start the nodes that have the logs of that era, or see `cs-cluster recover`"
+            f"the archive of group {row.group} is in era {worker.attach.era}, but its log is in era "
+            f"{row.era}: start the nodes that have the logs of that era, or see `cs-cluster recover`"
         )
 
     def check_invariants(self) -> None:

@@ -130,7 +130,7 @@ class WorkerProcesses:
         if not 0 <= message.group < MAX_GROUPS or message.pid <= 1:
             raise ValueError(f"group {message.group}, pid {message.pid}")
         if len(message.endpoint) > ENDPOINT_CHARS or not message.endpoint.startswith(ENDPOINT_FORMS):
-            raise ValueError("its endpoint is none")
+            raise ValueError("its endpoint is invalid")
 
     def set_grant(self, worker: WorkerProcess, grant: int) -> None:
         """Record the grant that a replica has given its worker, or 0 if it has revoked the last one."""

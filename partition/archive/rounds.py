@@ -51,7 +51,9 @@ TRY_COMPLETE: Final = "SELECT pg_try_advisory_xact_lock(%s)"
 BEGIN: Final = "UPDATE cluster SET round = %s, round_at = now()"
 
 
-LACKS: Final = "all groups together are archived only as of {} UTC, because group {} is not archived further"
+LACKS: Final = (
+    "the archive's latest consistent snapshot is from {} UTC, because group {} has not been archived since"
+)
 
 
 class Progress(Struct, frozen=True):

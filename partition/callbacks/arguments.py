@@ -260,7 +260,7 @@ def _signature(
             rest = True
         elif parameter.kind in (parameter.VAR_KEYWORD, parameter.VAR_POSITIONAL, parameter.POSITIONAL_ONLY):
             source.refuse(
-                f"{label}: the parameter `{parameter}` is not possible: arguments are passed by name; "
+                f"{label}: the parameter `{parameter}` is not supported: arguments are passed by name; "
                 "declare each one"
             )
         elif internal and parameter.name == RESULT:
@@ -299,8 +299,8 @@ def _me_class(name: str, hints: dict[str, Any], label: str, source: SourceLine) 
 def _check_name(name: str, label: str, source: SourceLine, internal: bool) -> None:
     if not is_name(name):
         source.refuse(
-            f"{label}: `{name}` cannot be the name of an argument: use at most {NAME_CHARS} ASCII letters, "
-            "digits and '_'"
+            f"{label}: `{name}` is not a valid argument name: use at most {NAME_CHARS} ASCII letters, digits "
+            "and '_'"
         )
     if not internal and name in RESERVED:
         source.refuse(f"{label}: the argument name `{name}` is reserved by the protocol; choose another name")

@@ -179,7 +179,9 @@ class _Callbacks:
             parameter.name not in parameters for parameter in method.signature.parameters
         ):
             expected = ", ".join(["ctx", "me", *parameters])
-            declared.source.refuse(f"{declared.name}: a {what} callback has the parameters ({expected}) only")
+            declared.source.refuse(
+                f"{declared.name}: a {what} callback must have the parameters ({expected}) only"
+            )
         return method
 
     def _add_login(self, declared: HookDeclaration) -> None:
@@ -285,7 +287,9 @@ def _choose_user_kind(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLin
             "annotate it with the class of the kind that user objects have"
         )
     kind = table.kinds.of_class(cls)
-    require_defaults(kind, kinds[kind.name][1], f"kind {kind.name} is that of user objects, created at login")
+    require_defaults(
+        kind, kinds[kind.name][1], f"kind {kind.name} is the kind of user objects, which are created at login"
+    )
     table.kinds.user = kind.name
 
 
@@ -315,8 +319,8 @@ def _add_every(declared: PeriodicDeclaration, plugin: Plugin, table: PluginTable
     signature = read_signature(declared.function, declared.name, declared.source, me=each, internal=False)
     if signature.parameters or signature.rest:
         declared.source.refuse(
-            f"{declared.name}: a @plugin.every callback has the parameter (ctx), or (ctx, me) to run on "
-            "each object of a kind"
+            f"{declared.name}: a @plugin.every callback must have the parameter (ctx), or (ctx, me) to run "
+            "on each object of a kind"
         )
     kinds = _kinds_of_every(declared, signature.me, plugin, table)
     for name in declared.where:

@@ -208,7 +208,9 @@ class RunContext(Context):
     def _own_room(self) -> str:
         me = self.transaction.get(self.me) if self.me is not None else None
         if not isinstance(me, RoomObject):
-            raise ValueError("ctx.room() without a name is the room that `me` is, and `me` is no room here")
+            raise ValueError(
+                "ctx.room() without a name refers to `me`, which is not a room here; pass the room's name"
+            )
         return me.named
 
     def people_in(self, room: str) -> People:
@@ -226,7 +228,9 @@ class RunContext(Context):
     def require_own(self, room: str, what: str) -> None:
         """Raise ValueError unless this room is `me`."""
         if room != self._own_room():
-            raise ValueError(f"ctx.room({room!r}).{what}(): this is only possible in the methods of the room")
+            raise ValueError(
+                f"ctx.room({room!r}).{what}(): this can be called only in the room's own methods"
+            )
 
     def online(self, user: Target) -> bool:
         return self._environment.people.is_online(self._local_user(user, "ctx.online", "online"))
@@ -308,7 +312,7 @@ class RunContext(Context):
     def tell(self, user: Target, msg: str, /, **fields: Any) -> None:
         if not is_name(msg):
             raise ValueError(
-                f"{msg!r} cannot be the name of an event: use ASCII letters, digits, '_', '.' and '-'"
+                f"{msg!r} is not a valid event name: use ASCII letters, digits, '_', '.' and '-'"
             )
         what = f"the event {msg}"
         self.add(
@@ -402,7 +406,7 @@ class RunContext(Context):
     def timer(self, name: str, on: Target | None = None) -> Timer:
         if not isinstance(name, str) or not is_name(name):
             raise ValueError(
-                f"{name!r} cannot be the name of a timer: use ASCII letters, digits, '_', '.' and '-'"
+                f"{name!r} is not a valid timer name: use ASCII letters, digits, '_', '.' and '-'"
             )
         if on is None and self.me is None:
             raise ValueError(
@@ -435,7 +439,7 @@ class RunContext(Context):
         """Refuse a continuation that waits in memory, which could not follow an entity to another zone."""
         if self.me is not None and isinstance(self.transaction.get(self.me), Entity):
             raise TypeError(
-                f"{what} is not possible in an entity; use it in a method of the user, with ctx.call"
+                f"{what} is not available in an entity; use it in a method of the user, with ctx.call"
             )
 
     def next_reply(self) -> Reply:
@@ -462,7 +466,7 @@ class RunContext(Context):
         if then is None:
             return None
         if self.me is None:
-            raise ValueError("`then` runs on `me`, and this callback has no `me`; leave `then` out")
+            raise ValueError("`then` runs on `me`, and this callback has no `me`; omit `then`")
         method = self.plugins.internal_of(then)
         if not method.signature.takes_result:
             raise TypeError(f"{method.name} cannot be used as `then`: add a parameter `result` to it")
@@ -508,7 +512,7 @@ class RunContext(Context):
         """RuntimeError if the callback has ended."""
         if self.closed:
             raise RuntimeError(
-                "this ctx belongs to a callback that has ended; use the ctx of the present callback"
+                "this ctx belongs to a callback that has ended; use the ctx of the current callback"
             )
 
     def reply_of(self, number: int) -> Reply:
@@ -531,7 +535,7 @@ class RunContext(Context):
                 return
         raise ValueError(
             "the returned Reply belongs to another callback; return one that this callback's ctx.call or "
-            "ctx.background gave"
+            "ctx.background returned"
         )
 
     def _await_thread(self) -> None:

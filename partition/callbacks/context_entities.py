@@ -42,12 +42,12 @@ class RunEntities:
         sight = entity.DECLARATION.world.sight
         if not 0 <= radius <= sight:
             raise ValueError(f"the radius must be from 0 to the world's `sight`, {sight:g}, not {radius!r}")
-        self._require_own(entity, "look around")
+        self._require_own(entity, "query its surroundings")
         return cast("list[E]", self._zones.neighbors(entity, kind, radius, limit, self._context.world_time))
 
     def find(self, entity: Entity, target: Target) -> Entity | None:
         """Return a read-only copy of a target that the entity's zone knows."""
-        self._require_own(entity, "look around")
+        self._require_own(entity, "query its surroundings")
         return self._zones.find(entity, _id_of(target), self._context.world_time)
 
     def create(self, kind: type[E], fields: Mapping[str, Any]) -> E:
@@ -74,12 +74,12 @@ class RunEntities:
         self._require_own(entity, "emit events")
         if not (isinstance(event, str) and is_name(event)):
             raise ValueError(
-                f"{event!r} cannot be the name of an event: use ASCII letters, digits, '_', '.' and '-'"
+                f"{event!r} is not a valid event name: use ASCII letters, digits, '_', '.' and '-'"
             )
         data = pack(outgoing_fields(fields, f"the event {event}"))
         if len(data) > MAX_EVENT_BYTES:
             raise ValueError(
-                f"the event {event} has {len(data)} bytes; at most {MAX_EVENT_BYTES} are possible"
+                f"the event {event} has {len(data)} bytes; at most {MAX_EVENT_BYTES} are allowed"
             )
         x, y = entity.position
         emitted = EmitEvent(entity.zone, entity.place, str(entity.entity_id), event, x, y, radius, data)

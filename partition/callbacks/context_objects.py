@@ -109,7 +109,7 @@ def id_of_named(kind: Kind, plugins: PluginTable, name: str) -> ObjectId:
     """
     if not isinstance(name, str) or not name:
         error = InvalidName if isinstance(name, str) else ValueError
-        raise error(f"the name of an object must be a non-empty text, not {name!r}")
+        raise error(f"the name of an object must be a non-empty string, not {name!r}")
     if kind.name in plugins.rooms:
         return room_object_id(name)
     return named_id(USER if kind.name == plugins.user_kind else kind.name, name)

@@ -37,15 +37,15 @@ def checked_place(at: tuple[float, float]) -> tuple[float, float]:
     try:
         x, y = map(float, at)
     except (TypeError, ValueError):
-        raise ValueError(f"a place must be two numbers (x, y), not {at!r}") from None
+        raise ValueError(f"a position must be two numbers (x, y), not {at!r}") from None
     if not (isfinite(x) and isfinite(y) and max(abs(x), abs(y)) <= LARGEST_INTEGER):
-        raise ValueError(f"the coordinates of a place must be within ±(2^53-1), not {at!r}")
+        raise ValueError(f"the coordinates of a position must be within ±(2^53-1), not {at!r}")
     return x, y
 
 
 def checked_room_name(name: str) -> str:
     """Return the name; ValueError if it is not a valid room name."""
-    rule = f"the name of a room must be a text of 1 to {ROOM_NAME_CHARS} characters"
+    rule = f"the name of a room must be a string of 1 to {ROOM_NAME_CHARS} characters"
     if not isinstance(name, str):
         raise ValueError(f"{rule}, not {name!r}")
     stored = composed(str(name))
@@ -65,7 +65,7 @@ def _event_fields(room: str, fields: Mapping[str, Any]) -> Message:
 def _volatile_value(key: str, value: Any) -> Value:
     """A copy of a volatile value; ValueError if it cannot be sent under this key."""
     if not isinstance(key, str) or not key or not is_key(str.__str__(key)):
-        raise ValueError(f"a key must be a text of 1 to {KEY_CHARS} characters, not {key!r}")
+        raise ValueError(f"a key must be a string of 1 to {KEY_CHARS} characters, not {key!r}")
     checked = outgoing(value)
     if len(pack({"value": checked})) > ROOM_VALUE_BYTES:
         raise ValueError(

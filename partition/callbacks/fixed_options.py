@@ -53,7 +53,7 @@ def refuse_changed_options(
         if world is not None and world.avatar.kind.name != name and any(counts.get(name, {}).values()):
             raise PluginLoadError(
                 f"world {world.name}: its avatars are stored as the kind {name!r}, and their players could "
-                f"not join any more; keep @world.avatar({name!r})"
+                f"no longer join; keep @world.avatar({name!r})"
             )
         if kind is None or kind.schema != old["schema"] or not any(counts.get(name, {}).values()):
             continue

@@ -32,13 +32,13 @@ def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> N
     other = table.https.get((declared.method, declared.path))
     if other is not None:
         source.refuse(
-            f"{name}: {declared.method} {declared.path} is answered by {other.run.name} of plugin "
-            f"{other.run.plugin} already; choose another path"
+            f"{name}: {declared.method} {declared.path} is already handled by {other.run.name} of plugin "
+            f"{other.run.plugin}; choose another path"
         )
     signature = read_http_signature(declared.function, name, source)
     cls = signature.me
     if cls is None and (declared.on is not None or declared.create):
-        source.refuse(f"{name}: `on` and `create` are about `me`; add this parameter: (ctx, me, request)")
+        source.refuse(f"{name}: `on` and `create` apply to `me`; add this parameter: (ctx, me, request)")
     if declared.on == "":
         source.refuse(f"{name}: `on` is empty; give the name of the object")
     if cls is not None and issubclass(cls, RoomObject):

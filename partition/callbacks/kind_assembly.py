@@ -149,7 +149,7 @@ def _fields(cls: type[Object], declared: KindDeclaration) -> dict[str, Field]:
             try:
                 prepared.check(default)
             except ValueError as error:
-                declared.source.refuse(f"{label}: the default does not fit the annotation: {error}")
+                declared.source.refuse(f"{label}: the default does not match the annotation: {error}")
         fields[name] = Field(name, prepared, default, transient, shared, sensitive)
     return fields
 

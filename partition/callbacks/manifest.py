@@ -28,9 +28,9 @@ _python_file = re.compile(r"[A-Za-z_][A-Za-z0-9_]*\.py\Z").match
 _path_inside = re.compile(r"(?:[A-Za-z0-9_][A-Za-z0-9_.-]*/)*[A-Za-z0-9_][A-Za-z0-9_.-]*\Z").match
 
 ENTRIES = {
-    PYTHON: (_python_file, 'a Python file in the plugin\'s folder, like "main.py"'),
-    NATIVE: (_path_inside, 'a shared library in the plugin\'s folder, like "libworld.so"'),
-    CLASSIC: (_python_file, 'a Python file in the plugin\'s folder, like "main.py"'),
+    PYTHON: (_python_file, 'a Python file in the plugin\'s directory, like "main.py"'),
+    NATIVE: (_path_inside, 'a shared library in the plugin\'s directory, like "libworld.so"'),
+    CLASSIC: (_python_file, 'a Python file in the plugin\'s directory, like "main.py"'),
 }
 """For each language: a check of `entry`, and what `entry` must be."""
 
@@ -58,7 +58,7 @@ def read_manifest(folder: Path, *, built: bool = True) -> Manifest:
     content = _read(folder)
     unknown = sorted(set(content) - KEYS)
     if unknown:
-        raise _error(folder, f"unknown key {unknown[0]!r}; possible keys: {', '.join(sorted(KEYS))}")
+        raise _error(folder, f"unknown key {unknown[0]!r}; valid keys: {', '.join(sorted(KEYS))}")
     for key in ("name", "version", "language", "entry"):
         if not isinstance(content.get(key), str) or not content[key]:
             raise _error(folder, f'missing key `{key}`; write {key} = "…"')
@@ -100,7 +100,7 @@ def _read(folder: Path) -> dict[str, object]:
         reading = read_toml(decode_text(file.read_bytes()))
     except OSError as error:
         raise PluginLoadError(
-            f"{file}: cannot be read: {error.strerror}; a plugin is a folder with a {MANIFEST}"
+            f"{file}: cannot be read: {error.strerror}; a plugin is a directory with a {MANIFEST}"
         ) from None
     except UnicodeDecodeError:
         raise _error(folder, "the file is not valid UTF-8; save it as UTF-8") from None
@@ -112,7 +112,7 @@ def _read(folder: Path) -> dict[str, object]:
 def _check_entry(manifest: Manifest, built: bool) -> None:
     if manifest.language not in ENTRIES:
         known = ", ".join(f'"{language}"' for language in ENTRIES)
-        manifest.refuse(f"unknown language {manifest.language!r}; possible: {known}")
+        manifest.refuse(f"unknown language {manifest.language!r}; supported: {known}")
     fits, required = ENTRIES[manifest.language]
     if not fits(manifest.entry):
         manifest.refuse(f"entry = {manifest.entry!r}: it must be {required}")
@@ -120,7 +120,9 @@ def _check_entry(manifest: Manifest, built: bool) -> None:
         advice = (
             f"; build it: cs-cluster plugin build {manifest.folder}" if manifest.language == NATIVE else ""
         )
-        manifest.refuse(f"entry = {manifest.entry!r}: there is no such file in the plugin's folder{advice}")
+        manifest.refuse(
+            f"entry = {manifest.entry!r}: there is no such file in the plugin's directory{advice}"
+        )
 
 
 def _error(folder: Path, reason: str) -> PluginLoadError:

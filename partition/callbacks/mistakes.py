@@ -66,9 +66,9 @@ def _check_kind(kind: KindDeclaration) -> None:
             default = "..." if value else "{}" if isinstance(value, dict) else "[]"
             source = source_of_attribute(owner, name) or kind.source
             source.refuse(
-                f"kind {kind.name}, field {name!r}: its type is missing; write "
-                f"{name}: {type_of_default(value)} = {default}, or {name.upper()} if it never changes: all "
-                "objects would have the same one"
+                f"kind {kind.name}, field {name!r}: its type is missing; write {name}: "
+                f"{type_of_default(value)} = {default}, or {name.upper()} if it never changes: all objects "
+                "would share the same value"
             )
 
 

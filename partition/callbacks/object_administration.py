@@ -152,7 +152,7 @@ def _check_entity_change(entity: Object | None, values: Mapping[str, Any]) -> No
         raise ValueError("an entity must be spawned by its plugin")
     for name in sorted(SERVER_FIELDS.intersection(values)):
         if values[name] != getattr(entity, name):
-            raise ValueError(f"the server manages the field {name!r} of an entity; leave it out")
+            raise ValueError(f"the server manages the field {name!r} of an entity; omit it")
 
 
 def reverse(

@@ -66,7 +66,7 @@ def add_room(declared: RoomDeclaration, plugin: Plugin, table: PluginTable) -> N
         run = builder.method(name, function, source, member=False)
         _refuse_parameters(run, source, "(self, ctx)")
         if name in table.periodic_tasks:
-            source.refuse(f"{name}: two callbacks that run regularly have this name; rename one")
+            source.refuse(f"{name}: two periodic callbacks have this name; rename one")
         table.periodic_tasks[name] = Every(
             method=run, period_s=tick.period_s, kinds=(kind,), where={}, each=True
         )
@@ -125,8 +125,8 @@ def _criterion(declared: RoomDeclaration, kind: Kind, name: str) -> Parameter:
         )
     if field.transient or field.type.container:
         declared.source.refuse(
-            f"room {declared.name}: rooms cannot be found `by` {name!r}, because it is transient or fast, or "
-            "holds a list or map"
+            f"room {declared.name}: rooms cannot be matched `by` {name!r}, because it is transient or fast, "
+            "or holds a list or map"
         )
     if name in ("room", "history"):
         declared.source.refuse(f"room {declared.name}: `by` {name!r}: room.join has an argument of this name")

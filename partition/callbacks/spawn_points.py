@@ -60,7 +60,7 @@ def _fields(shape: MapObject, kind: Kind, label: str, problems: Problems) -> dic
             try:
                 values[name] = field.from_stored(offered[name])
             except MISFIT_ERRORS as error:
-                problems.add(f"{label}: its property {name!r} does not fit the field: {error}")
+                problems.add(f"{label}: its property {name!r} is not valid for the field: {error}")
         elif field.default is REQUIRED:
             problems.add(f"{label} lacks a property, so its field {name!r} needs a default")
     return values

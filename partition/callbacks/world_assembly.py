@@ -59,7 +59,7 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
     if name in table.worlds or name in table.rooms:
         source.refuse(f"world {name}: a room or another world has this name; choose another")
     if len(kinds) > MAX_KINDS:
-        source.refuse(f"world {name} has {len(kinds)} kinds of entities; at most {MAX_KINDS} are possible")
+        source.refuse(f"world {name} has {len(kinds)} kinds of entities; at most {MAX_KINDS} are allowed")
     methods = _client_methods(avatar, plugin)
     for method in methods.values():
         other = table.methods.setdefault(method.name, method)

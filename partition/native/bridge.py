@@ -45,7 +45,7 @@ def unpack_map(data: bytes, what: str) -> dict[str, Any]:
         raise ValueError(f"{what} must be a map, not {type(value).__name__}")
     for name in value:
         if type(name) is not str:
-            raise ValueError(f"{what}: the keys of the map must be text")
+            raise ValueError(f"{what}: the keys of the map must be strings")
     return value
 
 

@@ -53,7 +53,7 @@ def _add_needed(elf: Elf, folder: Path, files: dict[str, LibraryFile | None]) ->
         if own is None:
             continue
         if len(files) > MAX_BUNDLED_LIBRARIES:
-            raise ValueError(f"the library brings more than {MAX_BUNDLED_LIBRARIES} dependencies along")
+            raise ValueError(f"the library bundles more than {MAX_BUNDLED_LIBRARIES} dependencies")
         inner, file = read_file(own)
         _add_needed(inner, own.parent, files)
         del files[soname]

@@ -100,7 +100,7 @@ class _Reader:
             raise ValueError("the library must be for a 64-bit little-endian machine")
         if machine != _MACHINES.get(self._machine, machine):
             raise ValueError(
-                f"the library is for another processor (ELF machine {machine}); this machine is "
+                f"the library is for a different CPU architecture (ELF machine {machine}); this machine is "
                 f"{self._machine}"
             )
         if kind != _SHARED:
@@ -134,13 +134,13 @@ class _Reader:
 
     def _string(self, position: int) -> str:
         if not 0 <= position < self._strings_size:
-            raise ValueError("the file is damaged: a name is outside of the table of names")
+            raise ValueError("the file is damaged: a name is outside the string table")
         begin = self._strings_offset + position
         end = self._data.find(
             b"\0", begin, min(self._strings_offset + self._strings_size, begin + _MAX_NAME_BYTES)
         )
         if end < 0:
-            raise ValueError("the file is damaged: a name has no end")
+            raise ValueError("the file is damaged: a name is not terminated")
         return self._data[begin:end].decode("utf-8", "backslashreplace")
 
     def _symbols(self, tags: dict[int, int]) -> tuple[frozenset[str], frozenset[str]]:
@@ -170,7 +170,7 @@ class _Reader:
     def _gnu_hash(self, position: int) -> range:
         buckets, first, bloom, _ = struct.unpack_from("<IIII", self._data, position)
         if buckets > NATIVE_SYMBOLS or bloom > NATIVE_SYMBOLS:
-            raise ValueError("the file is damaged: the size of its hash table is impossible")
+            raise ValueError("the file is damaged: the size of its hash table is invalid")
         buckets_offset = position + 16 + 8 * bloom
         last = max(struct.unpack_from(f"<{buckets}I", self._data, buckets_offset), default=0)
         if last < first:

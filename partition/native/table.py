@@ -92,7 +92,7 @@ def _text(data: bytes, what: str) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        raise ValueError(f"{what} must be text in UTF-8, not {data[:40]!r}") from None
+        raise ValueError(f"{what} must be a UTF-8 string, not {data[:40]!r}") from None
 
 
 def read_type(text: str, levels: int = NATIVE_TYPE_DEPTH) -> Any:
@@ -106,7 +106,7 @@ def read_type(text: str, levels: int = NATIVE_TYPE_DEPTH) -> Any:
         return read_type(text.removesuffix(" or null"), levels - 1) | None
     if text not in TYPES:
         raise ValueError(
-            f"unknown type {text[:80]!r}; possible: {', '.join(TYPES)}, list of …, map of …, … or null"
+            f"unknown type {text[:80]!r}; supported: {', '.join(TYPES)}, list of …, map of …, … or null"
         )
     return TYPES[text]
 
@@ -164,7 +164,7 @@ def _default(annotation: Any, data: bytes, what: str) -> Any:
         value = unpack(data)
         return Ref(value) if annotation is Ref else value
     except (ValueError, TypeError) as error:
-        raise ValueError(f"{what}: wrong default: {error}") from None
+        raise ValueError(f"{what}: invalid default: {error}") from None
 
 
 def _add_room(plugin: Plugin, row: RoomRow) -> None:
@@ -199,7 +199,7 @@ class _Method:
         if not isfinite(self._hz):
             raise ValueError(f"{self._name}: the rate must be finite")
         if self._type not in range(CLIENT, ON_EXPIRE + 1):
-            raise ValueError(f"{self._name}: unknown type of method {self._type}")
+            raise ValueError(f"{self._name}: unknown method type {self._type}")
         self._check_options()
 
     def _check_options(self) -> None:
@@ -216,8 +216,7 @@ class _Method:
         plugin = self._plugin
         if self._type != CLIENT and not (is_name(self._name) and self._name.isidentifier()):
             raise ValueError(
-                f"{self._name!r} cannot be the name of a function; only the names of client methods have a "
-                "dot"
+                f"{self._name!r} is not a valid function name; only the names of client methods have a dot"
             )
         if self._type == CLIENT:
             plugin.method(self._name, roles=self._roles, rate_hz=self._hz)(self._function())

@@ -226,12 +226,12 @@ def _explain(value: Any) -> None:
             except ValueError as error:
                 raise ValueError(f"{repr(key) if kind is dict else f'item {key}'}: {error}") from None
     elif kind is str:
-        raise ValueError(f"the text {bad_text(value)}")
+        raise ValueError(f"the string {bad_text(value)}")
     elif kind is int or kind is float:
         _check_number(value)
     else:
         plain = next((name for base, name in _PLAIN_FORMS if isinstance(value, base)), "")
-        remedy = f"convert it with {plain}(…)" if plain else "use numbers, text, bytes, lists and dicts"
+        remedy = f"convert it with {plain}(…)" if plain else "use numbers, strings, bytes, lists and dicts"
         raise ValueError(f"{getattr(kind, 'DESCRIPTION', describe_type(value))} cannot be stored; {remedy}")
 
 
@@ -350,7 +350,7 @@ def _map_of(item: FieldType) -> FieldType:
 
 def _check_key(key: Any) -> None:
     if type(key) is not str:
-        raise ValueError(f"{key!r} cannot be a key of a map, because it is not text: write str(…)")
+        raise ValueError(f"{key!r} cannot be a map key, because it is not a string: write str(…)")
     if not _is_known_key(key):
         raise ValueError(bad_key(key))
 
@@ -409,7 +409,7 @@ def _record(record: Record) -> FieldType:
 
     for name in members:
         if not is_name(name):
-            raise TypeError(f"{name!r} in {record.name} cannot be the name of a field")
+            raise TypeError(f"{name!r} in {record.name} is not a valid field name")
     for name, default in defaults.items():
         try:
             members[name].check(default)
@@ -505,7 +505,7 @@ def _union(options: list[FieldType]) -> FieldType:
 
 def _literal(choices: tuple[Any, ...]) -> FieldType:
     if not all(type(choice) in (str, int, bool, bytes, type(None)) for choice in choices):
-        raise TypeError(f"Literal{list(choices)} cannot be stored; use text, integers and booleans")
+        raise TypeError(f"Literal{list(choices)} cannot be stored; use strings, integers and booleans")
     name = "one of " + ", ".join(map(repr, choices))
 
     def check(value: Any) -> None:

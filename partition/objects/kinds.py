@@ -214,14 +214,14 @@ class Kind(Struct, eq=False):
         if size > NEARBY_BYTES:
             raise ValueError(
                 f"entity {self.name}: its `nearby` fields have {size} bytes, and at most {NEARBY_BYTES} are "
-                "possible, because every change sends them to all players nearby; keep large data in a field "
+                "allowed, because every change sends them to all players nearby; keep large data in a field "
                 "without `nearby`, and return it from a method"
             )
 
     def too_large(self, data: bytes) -> ValueError:
         """The error for an object whose stored form, `data`, exceeds the size limit."""
         return ValueError(
-            f"kind {self.name}: an object has {len(data)} bytes; at most {OBJECT_BYTES} are possible"
+            f"kind {self.name}: an object has {len(data)} bytes; at most {OBJECT_BYTES} are allowed"
         )
 
     def _add_invisible(self, instance: Object, fields: dict[str, Any], known: Parts | None) -> None:
@@ -304,7 +304,7 @@ class Kind(Struct, eq=False):
         try:
             converted, parts = field.adapted(value)
         except MISFIT_ERRORS as error:
-            raise self._unreadable(image, f"has a wrong value in {field.name!r}: {error}") from None
+            raise self._unreadable(image, f"has an invalid value in {field.name!r}: {error}") from None
         if parts:
             instance._invisible = instance._invisible or Invisible()
             instance._invisible.parts[field.name] = parts

@@ -67,7 +67,7 @@ def _common_prefix(old: bytes, new: bytes, size: int, order: Literal["big", "lit
 def apply_patch(old: Image | None, patch: Patch) -> Image:
     """Return the patched image. Raises ValueError if the patch was made for another image."""
     if old is None or old.data is None or len(old.data) != patch.length:
-        raise ValueError(f"a patch of object {patch.oid:016x} is not for its present image")
+        raise ValueError(f"a patch of object {patch.oid:016x} does not apply to its current image")
     parts: list[bytes] = []
     old_at = 0
     for keep, drop, insert in zip(patch.keep, patch.drop, patch.insert, strict=True):
@@ -75,7 +75,7 @@ def apply_patch(old: Image | None, patch: Patch) -> Image:
         old_at += keep + drop
     data = b"".join((*parts, old.data[old_at:]))
     if crc32(data) != patch.crc:
-        raise ValueError(f"a patch of object {patch.oid:016x} does not give the image that was written")
+        raise ValueError(f"a patch of object {patch.oid:016x} does not produce the image that was written")
     return Image(old.oid, old.kind, old.schema, data)
 
 

@@ -41,7 +41,7 @@ def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:
 
 def _check_deadline(shared: Shared, type_: Type) -> None:
     if shared.fast:
-        raise TypeError("`deadline` and `fast` exclude each other: a deadline has to be stored")
+        raise TypeError("`deadline` and `fast` are mutually exclusive: a deadline has to be stored")
     while isinstance(type_, (MapOf, ListOf)):
         type_ = type_.item
     options = type_.options if isinstance(type_, OneOf) else (type_,)
@@ -63,7 +63,7 @@ def _check_place(shared: Shared, entry: Type) -> None:
     if not shared.fast:
         raise TypeError("`at` is for fast fields: add fast=True")
     if shared.owner:
-        raise TypeError("`at` and `owner` exclude each other: each member sees only its own entry")
+        raise TypeError("`at` and `owner` are mutually exclusive: each member sees only its own entry")
     if type(names) is not tuple or len(names) != 2 or not all(type(name) is str for name in names):
         raise TypeError(f"`at` must have the names of two coordinates, such as ('x', 'y'), not {names!r}")
     if not isinstance(entry, Record):

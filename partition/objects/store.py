@@ -606,8 +606,8 @@ class Store:
         for name in kind.stored:
             value, stored = live.__dict__[name], fresh.__dict__[name]
             assert value == stored and (not isinstance(value, dict) or list(value) == list(stored)), (
-                f"{kind.name} {live.oid:016x} was changed outside a callback: {name} is {value!r}, stored is "
-                f"{stored!r}; keep a Ref between callbacks, not the object"
+                f"{kind.name} {live.oid:016x} was changed outside a callback: {name} is {value!r}, but the "
+                f"stored value is {stored!r}; keep a Ref between callbacks, not the object"
             )
         actual, expected = (
             state._invisible.values() if state._invisible else None for state in (live, fresh)
@@ -620,7 +620,7 @@ class Store:
 def describe_reset(kind: str, field: str, reason: str) -> str:
     """The incident message for a transient field that has lost its values."""
     return (
-        f"{kind}: the field {field!r} was reset to its default, because its values do not fit any more: "
+        f"{kind}: the field {field!r} was reset to its default, because its values no longer match its type: "
         f"{reason}"
     )
 

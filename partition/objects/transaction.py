@@ -350,5 +350,5 @@ def _check_size(changes: list[Change]) -> None:
     if size > CALLBACK_BYTES:
         raise ValueError(
             f"the callback changes {len(changes)} objects with {size} bytes; at most {CALLBACK_BYTES} bytes "
-            "are possible: spread the changes over several callbacks with ctx.timer or ctx.call"
+            "are allowed: spread the changes over several callbacks with ctx.timer or ctx.call"
         )

@@ -100,7 +100,7 @@ def _check_items(name: str, versions: Sequence[list[Any]], items: list[Any]) -> 
     for member in items[0] if items and isinstance(items[0], dict) else ():
         orders = set.intersection(*(_orders(version, member) for version in versions))
         if orders - _orders(items, member):
-            raise Conflict(f"has another {name} now, which may be sorted by {member}")
+            raise Conflict(f"has a different {name} now, which may be sorted by {member}")
 
 
 def _has_duplicates(items: list[Any]) -> bool:

@@ -73,9 +73,9 @@ def reversed_in(
     None means that the object does not exist.
     """
     if present is None and after is not None:
-        raise Conflict("is gone")
+        raise Conflict("no longer exists")
     if present is not None and after is None:
-        raise Conflict("is there again")
+        raise Conflict("exists again")
     if present is None or after is None or present == after:
         return before
     if before is None:
@@ -156,10 +156,10 @@ def _unmergeable(own: list[Difference], later: list[Difference], rules: MergeRul
     for path, _, _ in blocking or own:
         if path in later_paths:
             names = _integer_names(blocking, rules) or candidates
-            return Conflict(f"has another {describe_path(path)} now", names)
+            return Conflict(f"has a different {describe_path(path)} now", names)
     restored = "its timer" if rules.has_timer else describe_path((blocking or own)[0].path)
     changed = describe_path(later[0].path)
-    return Conflict(f"has another {changed} now, which may depend on {restored}", candidates)
+    return Conflict(f"has a different {changed} now, which may depend on {restored}", candidates)
 
 
 def _integer_names(differences: list[Difference], rules: MergeRules) -> tuple[str, ...]:
@@ -193,15 +193,15 @@ def _merge_value(present: Any, after: Any, before: Any, *, path: Path, rules: Me
         return _merge_map(present, after, before, path, rules)
     if all(_is_inventory(Difference(path, *pair), rules) for pair in ((before, after), (after, present))):
         return _merge_inventory(present, after, before, describe_path(path))
-    raise Conflict(f"has {'no' if present is ABSENT else 'another'} {describe_path(path)} now")
+    raise Conflict(f"has {'no' if present is ABSENT else 'a different'} {describe_path(path)} now")
 
 
 def _merge_inventory(present: list[Any], after: list[Any], before: list[Any], name: str) -> list[Any]:
     old, new = count_items(before), count_items(after)
     for missing in (new - old) - count_items(present):
-        raise Conflict(f"has no {msgpack.unpackb(missing, strict_map_key=False)!r} in {name} any more")
+        raise Conflict(f"no longer has {msgpack.unpackb(missing, strict_map_key=False)!r} in {name}")
     if len(before) == len(after) == len(present):
-        raise Conflict(f"has another {name} now, which may be a list of fixed length")
+        raise Conflict(f"has a different {name} now, which may be a list of fixed length")
     removed = old - new
     result = [*_without(present, new - old), *(item for item in before if _take(removed, item))]
     if any(_are(sortable, *before, *after, *present) for sortable in (str, int)):

@@ -532,7 +532,9 @@ class Primary:
         def give_up() -> None:
             self._pending_split = None
             missing = "another group" if not self.group.outbox.all_confirmed else "a gateway"
-            why = f"{missing} has not confirmed in time what group {self.group.group} has sent; {TRY_AGAIN}"
+            why = (
+                f"{missing} did not acknowledge the messages of group {self.group.group} in time; {TRY_AGAIN}"
+            )
             self._log.reply(AdminReply.failure(number, Retryable(why)))
 
         self._intake.run_inputs()

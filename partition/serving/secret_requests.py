@@ -33,7 +33,7 @@ def _list_secrets(request: ListSecrets, group: Group, now: float) -> Secrets:
 
 def _check_name(name: str) -> None:
     if not is_secret_name(name):
-        raise ValueError(f"`name` cannot be the name of a secret: {NAME_RULE}")
+        raise ValueError(f"`name` is not a valid secret name: {NAME_RULE}")
 
 
 HANDLERS: Final[tuple[Handler[[Group, float]], ...]] = (

@@ -112,7 +112,7 @@ def dry_load(
         ) from None
     except OSError as error:
         raise PluginLoadError(
-            f"the plugin could not be tried, because no process could be started: {error.strerror}"
+            f"the plugin could not be validated, because no process could be started: {error.strerror}"
         ) from None
     result = _read_result(process)
     if result["error"]:
@@ -143,7 +143,7 @@ def _read_result(process: subprocess.CompletedProcess[bytes]) -> dict[str, Any]:
     stderr = process.stderr.decode("utf-8", "replace").strip()[-MAX_STDERR_CHARS:]
     output = f"; its last output: {stderr}" if stderr else ""
     exit_reason = describe_exit(process.returncode)
-    return {"error": f"the plugin ended the process in which it was loaded: {exit_reason}{output}"}
+    return {"error": f"the plugin terminated the process in which it was loaded: {exit_reason}{output}"}
 
 
 # --- in the separate process ------------------------------------------------------------------------------

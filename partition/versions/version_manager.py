@@ -85,7 +85,7 @@ class PluginChange(Struct, frozen=True):
         if not request.name and request.action != "attach":
             raise ValueError("`name` must be the name of a plugin")
         if bool(request.code) != (request.action in ("attach", "reload")):
-            raise ValueError("`code` is required for attach and reload, and not possible for other actions")
+            raise ValueError("`code` is required for attach and reload, and not allowed for other actions")
         return cls(
             request.action, request.name, request.code, request.folder, request.timeout_ms, request.revision
         )
@@ -361,11 +361,11 @@ class VersionManager:
     def untested_plan(self, change: PluginChange, before: PluginSet, code: dict[str, bytes]) -> PlannedChange:
         """Compute a change without running its code, or raise PluginLoadError. Call it in a thread."""
         if change.revision is not None and change.revision > before.revision:
-            raise Retryable(f"this replica has not applied the last change of plugins yet: {TRY_AGAIN}")
+            raise Retryable(f"this replica has not applied the last plugin change yet: {TRY_AGAIN}")
         if change.revision is not None and change.revision != before.revision:
             raise PluginLoadError(
                 f"the plugins were changed by another command (revision {before.revision}, expected "
-                f"{change.revision}); look at `cs-cluster plugin list` and try again"
+                f"{change.revision}); check `cs-cluster plugin list` and try again"
             )
         with self._lock:  # otherwise `load` could delete the new copy before its digest is recorded
             name, after = self._apply(change, before, code)

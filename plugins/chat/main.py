@@ -144,7 +144,7 @@ def topic(ctx: Context, me: Object, room: str, topic: str) -> Reply:
     room = channel_name(room)
     require_member(profile_of(ctx, me), room)
     if len(topic) > 200:
-        raise Refused("chat.too_long", "a topic has at most 200 characters")
+        raise Refused("chat.too_long", "a topic can have at most 200 characters")
     moderation.check_speech(ctx, me, topic)
     return ctx.call(channel(ctx, room), set_topic, topic=topic)
 
@@ -272,7 +272,7 @@ def profile_of(ctx: Context, me: Object) -> Profile:
 
 def channel(ctx: Context, room: str) -> Ref[Channel]:
     if not 0 < len(room) <= 64:
-        raise Refused("chat.bad_room", "a channel's name has 1 to 64 characters")
+        raise Refused("chat.bad_room", "a channel's name must have 1 to 64 characters")
     return ctx.objects.named(Channel, room)
 
 
@@ -300,4 +300,4 @@ def require_member(profile: Profile, room: str) -> None:
 
 def check_text(text: str) -> None:
     if not text.strip() or len(text) > MAX_TEXT_CHARS:
-        raise Refused("chat.bad_text", f"a text must have 1 to {MAX_TEXT_CHARS} characters")
+        raise Refused("chat.bad_text", f"a message must have 1 to {MAX_TEXT_CHARS} characters")

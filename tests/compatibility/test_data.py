@@ -92,7 +92,7 @@ def printed_by(cluster: Cluster, *commands: tuple[str, ...]) -> dict[tuple[str, 
 
 @pytest.fixture(scope="module")
 def past(release: Release) -> Iterator[Past]:
-    """Build a cluster with the release's code, and keep one state folder for each way of ending it."""
+    """Build a cluster with the release's code, and keep one state directory for each way of ending it."""
     plugins = [release.folder / "plugins" / name for name in ("chat", "world")]
     with new_cluster(nodes=1, groups=GROUPS, plugins=plugins, more=SETTINGS, database=False) as cluster:
         cluster.environment = release.environment

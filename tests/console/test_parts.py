@@ -59,11 +59,11 @@ def test_a_failed_job_reports_its_error() -> None:
     job = Job(1, "drill", ANNA)
 
     def work(job: Job) -> None:
-        raise ClusterError("the cluster does not run")
+        raise ClusterError("the cluster is not running")
 
     job.run(work)
     document = job.document()
-    assert (document["state"], document["error"]) == ("failed", "the cluster does not run")
+    assert (document["state"], document["error"]) == ("failed", "the cluster is not running")
 
 
 def test_method_timings_are_aggregated_over_all_groups() -> None:

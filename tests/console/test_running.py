@@ -186,4 +186,4 @@ def test_roles_are_enforced_and_the_console_can_be_stopped(page: Page, running: 
     with pytest.raises(ConnectionError):
         page.ask("live")
     done = running.cli("console", "--stop")
-    assert done.returncode == 1 and "no console runs" in done.stderr
+    assert done.returncode == 1 and "no console is running" in done.stderr

@@ -192,12 +192,12 @@ def test_the_audit_log_omits_field_values(server: ConsoleServer) -> None:
     browser = logged_in(server, OPERATOR)
     arguments = {"oid": "0:1", "kind": "player", "fields": {"diary": "hidden"}}
     status, answer = browser.call("object.put", arguments)
-    assert (status, answer["code"]) == (409, "refused") and "does not run" in answer["error"]
+    assert (status, answer["code"]) == (409, "refused") and "is not running" in answer["error"]
     _, answer = browser.call("operator.history")
     newest, login = answer["result"]["operations"]
     assert (newest["operator"], newest["operation"]) == ("anna", "object.put")
     assert newest["arguments"] == {"oid": "0:1", "kind": "player", "fields": ["diary"]}
-    assert "does not run" in newest["error"] and login["operation"] == "login"
+    assert "is not running" in newest["error"] and login["operation"] == "login"
 
 
 @pytest.mark.parametrize(
@@ -209,7 +209,7 @@ def test_the_audit_log_omits_field_values(server: ConsoleServer) -> None:
         ("object.get", {"oid": "ring"}, "object id or KIND:NAME"),
         ("backup", {"file": "world.backup"}, "absolute path"),
         ("undo.plan", {"user": "ben"}, "`user` and `since`"),
-        ("undo.plan", {"user": "ben", "since": "soon"}, "is not a time"),
+        ("undo.plan", {"user": "ben", "since": "soon"}, "is not a valid time"),
         ("drill", {"kill": "cat"}, "kill"),
     ],
 )

@@ -49,13 +49,13 @@ class Upgrade(Fault):
         second.environment = self.new
         start(second)
         shows(world, "9.0", "9.0", ours)
-        assert "You can still go back" in upgrade(third, self.new)
+        assert "You can still roll back" in upgrade(third, self.new)
         shows(world, "9.0", "9.0", "9.0")
         upgrade(third, {})
         shows(world, "9.0", "9.0", ours)
         assert f"node n3 runs version {release()}" in first.run("upgrade", "--finish").stderr
         upgrade(third, self.new)
-        assert "use all that is new" in run(first, "upgrade", "--finish")
+        assert "new features are enabled" in run(first, "upgrade", "--finish")
 
     def why_ineffective(self, world: World) -> str:
         return ""  # `strike` has seen the versions
@@ -85,7 +85,7 @@ class UpgradeFromRelease(Upgrade):
             wait_for("the upgrades", are_done, 240)
         for command in commands:
             command.result()
-        assert "use all that is new" in run(world.nodes["n3"], "upgrade", "--finish")
+        assert "new features are enabled" in run(world.nodes["n3"], "upgrade", "--finish")
 
     def _switch(self, node: Node) -> None:
         assert "PYTHONPATH" in node.process.environ()

@@ -119,7 +119,7 @@ def test_a_lagging_group_is_reported(groups: Groups) -> None:
     groups.write(1, 3)
     groups.connection.execute("UPDATE cluster SET complete_at = '2026-01-02 03:04:05+00'")
     lacks = rounds.advance(groups.connection).lacks
-    assert lacks.endswith("only as of 2026-01-02 03:04:05 UTC, because group 2 is not archived further")
+    assert lacks.endswith("is from 2026-01-02 03:04:05 UTC, because group 2 has not been archived since")
 
 
 def test_a_fully_rewritten_group_skips_earlier_rounds(groups: Groups) -> None:

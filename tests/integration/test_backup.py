@@ -262,7 +262,7 @@ def test_an_interrupted_start_can_be_retried(
             "it can do what a new cluster can"
         )
         refused = cluster.cli("up", "--from", str(tmp_path / "another"))
-        assert refused.returncode == 1 and f"begins with {backup}" in refused.stderr
+        assert refused.returncode == 1 and f"is being restored from {backup}" in refused.stderr
 
 
 def test_status_shows_a_restore_while_it_loads_and_after_an_interruption(postgres: str, backup: Path) -> None:

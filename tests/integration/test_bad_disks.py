@@ -230,7 +230,7 @@ def test_entries_that_cannot_be_written_are_not_acknowledged(disks: BadDisks) ->
         try:
             worker.submit(b"perhaps")  # it can be committed when the others are back, or not
             reason = ended(demo, node)
-            assert words in reason and "Only what is on disk was confirmed" in reason
+            assert words in reason and "Only what is on disk was acknowledged" in reason
             assert never_committed(worker)
             if not number:
                 assert words in disks.refused(node) and "check that the disk is not" in disks.refused(node)
@@ -388,7 +388,7 @@ def recovered(demo: Cluster, node: str, group: int) -> int:
         started and still expects the primary."""
         peer.say(AdminRequest(1, "recover.begin", {"group": group, "node": node}))
         reply = peer.hear(AdminReply)
-        assert not reply.error or "it works" in reply.error
+        assert not reply.error or "it is healthy" in reply.error
         return None if reply.error else reply.result.get("era")
 
     return wait_for("a new era", begun)

@@ -192,7 +192,7 @@ class TestCheck:
         (tmp_path / "cluster.toml").write_text('[[nodes]]\nname = "n1"\n')
         done = run("check", folder=tmp_path)
         assert (done.returncode, done.stderr) == (0, "")
-        assert "no faults" in done.stdout
+        assert "no errors" in done.stdout
 
 
 class TestWithoutACluster:
@@ -206,7 +206,7 @@ class TestWithoutACluster:
         file.write_text('[cluster]\nname = "other"\n[[nodes]]\nname = "n1"\n')
         done = run("--state-dir", str(tmp_path), "status", CS_CLUSTER=str(file))
         assert done.returncode == 1
-        assert "'other' does not run on this host" in done.stderr
+        assert "'other' is not running on this host" in done.stderr
         assert f"cs-cluster up {file}" in done.stderr
 
     def test_every_gateway_that_does_not_answer_is_named(self, tmp_path: Path) -> None:
@@ -335,7 +335,9 @@ class TestLookingIn:
             single.ask("user", "role", "mason", "--remove", "builder")
             assert voice.call("world.spawn", name="wolf")["error"] == "forbidden"
         again = single.cli("user", "role", "mason", "--remove", "builder")
-        assert again.returncode == 1 and "no operator gave mason the role builder, only: gm" in again.stderr
+        assert (
+            again.returncode == 1 and "no operator granted mason the role builder, only: gm" in again.stderr
+        )
         assert "no user has logged in as masno" in single.cli("user", "role", "masno").stdout
 
     def test_no_call_is_parked(self, single: Cluster) -> None:

@@ -149,7 +149,7 @@ def test_an_existing_folder_is_not_changed(game: Path) -> None:
         [*CLI, "new", "star-field"], cwd=game.parent, capture_output=True, text=True, check=False
     )
     assert done.returncode == 1
-    assert "exists already" in done.stderr
+    assert "already exists" in done.stderr
     assert (game / "plugin" / "main.py").read_text() == before
 
 

@@ -84,11 +84,11 @@ def test_sighup_makes_a_gateway_read_a_changed_secret(tmp_path: Path) -> None:
     claims = {"sub": 4711, "exp": int(time.time()) + 60}
     old, new = (jwt.encode({"alg": "HS256"}, claims, OctKey.import_key(key * 32)) for key in "ab")
     with running(tmp_path, groups=1, more=more) as (_, gateway), Client(gateway.port) as client:
-        assert "signature is wrong" in client.ask(msg="login", token=new)["reason"]
+        assert "signature is invalid" in client.ask(msg="login", token=new)["reason"]
         file.write_text("b" * 32)
         gateway.process.send_signal(signal.SIGHUP)
         until(lambda: "auth.keys_changed" in gateway.log.read_text(), "a new key")
-        assert "signature is wrong" in client.ask(msg="login", token=old)["reason"]
+        assert "signature is invalid" in client.ask(msg="login", token=old)["reason"]
         assert client.ask(msg="login", token=new)["status"] == 0
 
 

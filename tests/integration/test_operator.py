@@ -122,7 +122,7 @@ def test_balance_moves_groups_back_to_their_first_nodes(running: Cluster) -> Non
 def test_an_impossible_handoff_is_an_error(running: Cluster) -> None:
     primary = running.ask("routes")["routes"][0]["node"]
     for arguments, words in (
-        (("0", "--to", primary), f"{primary} is primary of group 0 already"),
+        (("0", "--to", primary), f"{primary} is already the primary of group 0"),
         (("0", "--to", "n9"), "n9 is not another replica"),
         (("7",), "there is no partition group 7"),
     ):

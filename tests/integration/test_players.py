@@ -165,4 +165,4 @@ def test_a_program_gets_a_key_with_a_role_for_http(cluster: Cluster) -> None:
     connection.close()
     assert cluster.ask("user", "role", player) == {"user": player, "roles": ["moderator"], "known": True}
     refused = cluster.cli("user", "token", "ann")
-    assert refused.returncode == 1 and "user key` makes a key" in refused.stderr
+    assert refused.returncode == 1 and "user key` creates an API key" in refused.stderr

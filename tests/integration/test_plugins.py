@@ -217,7 +217,7 @@ def test_an_incompatible_plugin_is_refused_and_nothing_changes(
 ) -> None:
     before = now(cluster)
     for arguments, words in (
-        (("attach", "nowhere"), "there is no folder nowhere"),
+        (("attach", "nowhere"), "there is no directory nowhere"),
         (("attach", str(folders["tally"])), "is already attached"),
         (("detach", "toys"), "plugin toys is not attached"),
         (("rollback", "toys"), "plugin toys is not attached"),

@@ -205,7 +205,7 @@ def test_a_split_during_the_preload_is_noticed_at_once(postgres: str) -> None:
 
 def test_no_log_replaces_a_split_world(postgres: str) -> None:
     bank = split_bank(postgres, 1)
-    with pytest.raises(StorageError, match="a group was divided"):
+    with pytest.raises(StorageError, match="a group was split"):
         take_over(bank.access, None, [1])
 
 

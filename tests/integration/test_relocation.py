@@ -79,7 +79,7 @@ def test_an_interrupted_move_leaves_the_original_writable_and_a_complete_one_nev
     move(source, postgres)
     assert run(postgres, CONTENT) == advanced
     run(postgres, "UPDATE partition_groups SET archived_op = 1")
-    with pytest.raises(StorageError, match="was moved to another database"):
+    with pytest.raises(StorageError, match="was moved to a database other than"):
         move(source, postgres)
 
 

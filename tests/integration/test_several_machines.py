@@ -246,7 +246,7 @@ def test_the_documented_three_machine_setup_works(three: Machines) -> None:
     places = [int(line) for line in output.splitlines()]
     assert len(places) > 10 and places == list(range(places[0], places[-1] + 1))
     assert places[-1] <= last_place() <= places[-1] + 1
-    assert three.logged("another secret") == []
+    assert three.logged("a different cluster secret") == []
     assert "keepalive_ms = 20000" in three.run("fifth", "cs-cluster config show")[1]
     assert all("second version" in page_of(machine) for machine in ("first", *LATER))
     assert three.run("fourth", "cs-cluster check")[0] == 0
@@ -256,6 +256,6 @@ def test_the_documented_three_machine_setup_works(three: Machines) -> None:
     secret.write_text("x" * 43)
     status, output = three.run("fourth", "cs-cluster up cluster.toml --detach")
     assert status == 1, output
-    assert f"has another secret than node n4, so they cannot connect. Copy {secret}" in output
-    alert = 'event=alert.raised about=node:n4 severity=critical text="Node n4 has another secret'
+    assert f"has a different cluster secret from node n4, so they cannot connect. Copy {secret}" in output
+    alert = 'event=alert.raised about=node:n4 severity=critical text="Node n4 has a different cluster secret'
     wait_for("an alert at the others", lambda: three.logged(alert))

@@ -53,7 +53,7 @@ with StateLock(state) as lock:
 
 @pytest.fixture
 def new_state() -> Iterator[Path]:
-    """A state folder that does not exist yet. Other accounts can reach it, and its path has a space."""
+    """A state directory that does not exist yet. Other accounts can reach it, and its path has a space."""
     parent = Path(tempfile.mkdtemp(prefix="connserver test "))
     parent.chmod(0o755)
     yield parent / "state"
@@ -62,7 +62,7 @@ def new_state() -> Iterator[Path]:
 
 @pytest.fixture
 def state(new_state: Path) -> Path:
-    """A state folder with an initialized data folder."""
+    """A state directory with an initialized data folder."""
     give_database(new_state)
     return new_state
 
@@ -218,7 +218,7 @@ def test_a_second_cluster_on_the_folder_is_refused(
         capture_output=True, text=True, check=False, cwd="/", timeout=90, stdin=subprocess.DEVNULL,
     )  # fmt: skip
     assert other.returncode != 0
-    assert f"a cluster already runs on this state folder (pid {os.getpid()})" in other.stderr
+    assert f"a cluster is already running in this state directory (pid {os.getpid()})" in other.stderr
     assert answers(dsn)
 
 
@@ -363,7 +363,7 @@ def test_a_failed_server_start_reports_the_cause(state: Path) -> None:
 def test_data_of_another_version_is_left_alone(new_server: EmbeddedPostgres) -> None:
     (new_server.state / "pg17").mkdir()
     (new_server.state / "pg17" / "PG_VERSION").write_text("17\n")
-    with pytest.raises(StorageError, match="another version of PostgreSQL"):
+    with pytest.raises(StorageError, match="a PostgreSQL version other than"):
         new_server.launch()
 
 
@@ -407,7 +407,7 @@ def test_a_non_root_user_runs_the_server_as_itself(new_state: Path, uid: int) ->
 @as_root
 def test_a_state_folder_inaccessible_to_the_account(new_state: Path) -> None:
     new_state.parent.chmod(0o700)
-    with StateLock(new_state) as lock, pytest.raises(StorageError, match=r"cannot reach.*private folder"):
+    with StateLock(new_state) as lock, pytest.raises(StorageError, match=r"cannot reach.*private directory"):
         EmbeddedPostgres(new_state, lock=lock).launch()
 
 

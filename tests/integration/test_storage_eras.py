@@ -66,7 +66,7 @@ def test_waiting_for_a_locked_row_has_a_timeout(dsn: str) -> None:
 
 
 def test_a_missing_group_is_an_error(dsn: str) -> None:
-    with pytest.raises(StorageError, match="no row of partition group 7"):
+    with pytest.raises(StorageError, match="no row for partition group 7"):
         archived_group(access(dsn), 7)
     with pytest.raises(StorageError, match="cannot be reached"):
         archived_group(access("host=/nowhere user=x"), 0)

@@ -71,8 +71,9 @@ def objects(access: ArchiveAccess) -> list[int]:
 def test_another_cluster_neither_loads_nor_writes(running: Running, staging: ArchiveAccess) -> None:
     with pytest.raises(ForeignArchive) as refused:
         objects(staging)
-    assert f"belongs to another cluster, {PRODUCTION}, which is connected from a local socket" in str(
-        refused.value
+    assert (
+        f"was written by a cluster with a different id, {PRODUCTION}, which is connected from a local socket"
+        in str(refused.value)
     )
     outcomes: queue.SimpleQueue[Outcome] = queue.SimpleQueue()
     other = Archiver(staging, 0, era=1, view=0, archived_op=0, on_outcome=outcomes.put)
@@ -110,7 +111,7 @@ def test_another_cluster_can_take_over_from_a_stopped_one(
     running: Running, production: ArchiveAccess, staging: ArchiveAccess
 ) -> None:
     running.archiver.stop()
-    with pytest.raises(StorageError, match="changed hands"):
+    with pytest.raises(StorageError, match="owner changed"):
         take_over(staging, "c" * 16, [], watch_s=0)
     take_over(staging, PRODUCTION, [], watch_s=0)
     assert objects(staging) == [1]
@@ -123,7 +124,9 @@ def test_another_cluster_can_take_over_from_a_stopped_one(
 def test_only_the_archive_of_a_stopped_cluster_is_removed(
     running: Running, production: ArchiveAccess
 ) -> None:
-    with pytest.raises(StorageError, match="still runs and is connected from a local socket: stop it there"):
+    with pytest.raises(
+        StorageError, match="still running and is connected from a local socket: stop it there"
+    ):
         drop_archive(production.dsn, PRODUCTION, watch_s=0)
     running.archiver.stop()
     assert not drop_archive(production.dsn, STAGING, watch_s=0)

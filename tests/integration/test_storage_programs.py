@@ -31,7 +31,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root starts it unde
 
 
 class Machine:
-    """A machine without PostgreSQL: an empty Python environment and state folder, and a new home."""
+    """A machine without PostgreSQL: an empty Python environment and state directory, and a new home."""
 
     def __init__(self, folder: Path) -> None:
         self.environment = folder / "environment"

@@ -56,7 +56,7 @@ def test_down_waits_for_exit_and_succeeds_when_nothing_runs(running: Cluster) ->
     assert running.process is not None
     assert running.process.wait(5) == 0
     again = running.cli("down", str(running.file))
-    assert (again.returncode, again.stdout) == (0, "test does not run on this host.\n")
+    assert (again.returncode, again.stdout) == (0, "test is not running on this host.\n")
 
 
 def test_a_second_up_is_refused_and_names_the_first(running: Cluster) -> None:

@@ -21,7 +21,7 @@ def alert(cluster: Cluster) -> str:
 
     def look() -> str:
         done = cluster.cli("status", "--json")
-        if "belongs to another cluster" not in done.stdout:
+        if "a cluster with a different id" not in done.stdout:
             return ""
         alert_coverage.observe(json.loads(done.stdout))
         return done.stdout
@@ -44,7 +44,7 @@ def test_production_survives_a_staging_cluster_with_its_database(postgres: str) 
         production.up()
         created = production.ask("object", "put", "new", '{"gold": 5}', "--kind", "player")["oid"]
 
-        staging.start()  # its state folder is empty
+        staging.start()  # its state directory is empty
         assert "connected from a local socket" in alert(staging)
         refused = staging.cli("recover", "--all", "--yes")
         assert refused.returncode and "which is running" in refused.stderr

@@ -172,7 +172,7 @@ def folder(tmp_path: Path) -> Path:
     config.write_text(f'[cluster]\nname = "t"\n[[nodes]]\nname = "n1"\n[[plugins]]\npath = "{plugin}"\n')
     files = [str(tmp_path / name) for name in ("game.d.ts", "game_types.py", "game.gd", "Game.cs")]
     done = CliRunner().invoke(group, ["--cluster", str(config), "types", *files], catch_exceptions=False)
-    assert done.exit_code == 0 and "kinds of rooms: 2" in done.output, done.output
+    assert done.exit_code == 0 and "room kinds: 2" in done.output, done.output
     return tmp_path
 
 

@@ -123,7 +123,7 @@ def test_items_that_others_have_passed_on_are_kept(postgres: str) -> None:
         counted = total(world)
         plan = undos.plan("ann", since)
         assert [one.reason for one in plan.stays] == [
-            f"player {bob.user} has no 'gem' in bag any more",
+            f"player {bob.user} no longer has 'gem' in bag",
             "player ann has no offers.gem now",
         ]
         done = [(one.user, one.called) for one in plan.others]
@@ -149,7 +149,7 @@ def test_an_undo_can_be_undone_and_repeated(postgres: str) -> None:
         assert not (again.objects or again.undone or again.stays), "it is undone already"
         redo = undos.execute(undos.plan_action(undo))
         assert (has(world, ann), has(world, bob)) == traded
-        with pytest.raises(ClusterError, match="is undone already"):
+        with pytest.raises(ClusterError, match="has already been undone"):
             undos.plan_action(undo)
         undos.execute(undos.plan_action(redo))
         assert has(world, ann) == (GOLD, [])
@@ -170,7 +170,7 @@ def test_nothing_is_undone_if_an_item_was_passed_on_since_planning(postgres: str
 
         def refused() -> None:
             with pytest.raises(
-                ClusterError, match=f"nothing was undone, because player {bob.user} has no 'gem'"
+                ClusterError, match=f"nothing was undone, because player {bob.user} no longer has 'gem'"
             ):
                 undos.execute(plan)
 
@@ -259,7 +259,7 @@ def test_objects_created_on_demand_are_reset_to_their_defaults(postgres: str) ->
         world.advance(1)
         ben.call("world.take", thing="ring")
         plan = undos.plan("ann", since)
-        assert [entry.reason for entry in plan.stays] == ["zone z0 has no 'ring' in ground any more"]
+        assert [entry.reason for entry in plan.stays] == ["zone z0 no longer has 'ring' in ground"]
         undos.execute(plan)
         assert total(world) == (0, ["ring"])
         for user in ("ben", "ann"):

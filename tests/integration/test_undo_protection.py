@@ -199,7 +199,7 @@ def test_spent_cheats_are_not_recovered_from_a_later_payment(shop: Shop) -> None
     for _ in range(2):
         assert shop.undo(*spent) == [
             "is a payment",
-            "player ann has no 'crown' in bag any more, apart from what was paid for later",
+            "player ann no longer has 'crown' in bag, apart from what was paid for later",
             "player ann has only 50 gold, not 500, apart from what was paid for later",
         ]
         assert (shop["gold"], shop["bag"]) == (750, ["crown"])
@@ -244,7 +244,7 @@ def test_an_object_and_its_timers_stay_consistent(shop: Shop) -> None:
     shop.act("craft", item="sword")
     later = shop.act("craft", item="shield"), shop.act("hatch", item="egg")
     assert shop.undo(*later) == [
-        "player ann has another queue now",
+        "player ann has a different queue now",
         "player ann has bag and timer hatch that refer to the same item now",
     ]
 
@@ -252,7 +252,7 @@ def test_an_object_and_its_timers_stay_consistent(shop: Shop) -> None:
 def test_a_timer_is_kept_if_a_later_change_relies_on_it(shop: Shop) -> None:
     shop.act("hatch", item="egg")
     assert shop.undo(shop.act("hold", item="egg")) == [
-        "player ann has another held now, which may depend on its timer"
+        "player ann has a different held now, which may depend on its timer"
     ]
 
 

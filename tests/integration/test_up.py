@@ -167,7 +167,7 @@ def test_a_cluster_stops_if_its_state_folder_is_deleted(single: Cluster) -> None
     def remove() -> bool:  # a process can still write into the folder while it is being deleted
         return subprocess.run(["rm", "-rf", single.folder / "state"]).returncode == 0
 
-    wait_for("the state folder to be gone", remove)
+    wait_for("the state directory to be gone", remove)
     assert single.process.wait(100) == 1
     assert "was deleted while the cluster ran" in single.errors()
     assert not any(mark.alive() for mark in below)
@@ -188,7 +188,7 @@ def test_ports_in_use_are_reported_before_anything_starts(
             done = single.cli("up", str(single.file), *detached)
             assert done.returncode == 1
             assert f"127.0.0.1:{single.ports[0]}: another program uses it" in done.stderr
-            assert f"the process for metrics cannot listen on {metrics}" in done.stderr
+            assert f"the metrics exporter cannot listen on {metrics}" in done.stderr
             assert "`gateways` and `[metrics] listen`" in done.stderr and str(single.file) in done.stderr
 
 

@@ -101,7 +101,7 @@ def an_era_is_opened_once() -> None:
     stage.run(600)
     assert stage.replica("n3").status is Status.NORMAL
     assert stage.sets["n3"].counters["disks_found_lost"] == 1, "its own log has no part in the other's era"
-    assert stage.begin_era("n1", base=None) != "", "it works"
+    assert stage.begin_era("n1", base=None) != "", "it is healthy"
     stage.attach("n1", 1)
     stage.run(30)
     stage.submit("n1", "b")

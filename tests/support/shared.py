@@ -54,7 +54,7 @@ def once(name: str, make: Callable[[Path], object]) -> Path:
 
 
 def give_database(state: Path) -> None:
-    """Copy an empty database into a state folder of `EmbeddedPostgres`, which saves running `initdb`."""
+    """Copy an empty database into a state directory of `EmbeddedPostgres`, which saves running `initdb`."""
     state.mkdir(parents=True, exist_ok=True)
     (data,) = once("postgres", _make_database).glob("pg*")
     subprocess.run(["cp", "-a", data, state], check=True)

@@ -142,7 +142,7 @@ def open_attachments(file: Path) -> Iterator[Attachments | None]:
         return
     try:
         if last + len(MARKER) != file.stat().st_size:
-            raise BadZipFile("it ends too early")
+            raise BadZipFile("it is truncated")
         with ZipFile(file) as archive:
             yield _read(archive)
     except (BadZipFile, EOFError, NotImplementedError, zlib.error) as error:

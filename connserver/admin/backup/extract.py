@@ -93,7 +93,7 @@ def _complete(file: Path, cluster_file: Path, progress: Progress) -> list[Path]:
 
 
 def _mention_other_web_files(file: Path, folder: Path, progress: Progress) -> None:
-    with suppress(ClusterError), open_attachments(file) as attachments:  # the world may be undamaged
+    with suppress(ClusterError), open_attachments(file) as attachments:  # the game data may be undamaged
         if attachments is not None and not attachments.are_in(folder):
             progress.say(
                 f"{folder} differs from the backup's web files, and was kept. To get those, move it away and "
@@ -115,7 +115,7 @@ def _create(file: Path, cluster_file: Path, progress: Progress, *, adapt: bool) 
         plugins = _plugins(file, layout, progress) if layout.plugins else {}
         taken = {*layout.plugins, layout.web}
         by_folder = {}
-        # A plugin that was detached has no code, and the world does not need it.
+        # A plugin that was detached has no code, and the game data does not need it.
         tables = [table for table in document.pop("plugins", ()) if table["path"] in plugins]
         for table in tables:
             plugin = plugins[table["path"]]

@@ -1,6 +1,6 @@
-"""Loads a backup into PostgreSQL, either unchanged or as the world of a new cluster.
+"""Loads a backup into PostgreSQL, either unchanged or as the game data of a new cluster.
 
-Loading is a single transaction, so a partly loaded world is never visible.
+Loading is a single transaction, so partly loaded game data is never visible.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ DAY_MS: Final = 86_400_000
 BOUNDS: Final = Bounds(
     statement_ms=DAY_MS, lock_ms=60_000, idle_in_transaction_ms=DAY_MS, transaction_ms=DAY_MS
 )
-"""Long, because a world can have many objects."""
+"""Long, because a game can have many objects."""
 
 READ_MOMENT: Final = """
 SELECT is_newest OR complete_at >= %s,
@@ -71,7 +71,7 @@ def load_as(
     cluster_id: str,
     on_progress: Callable[[int], None],
 ) -> None:
-    """Load a backup into an empty database, as the world of a new cluster. Idempotent."""
+    """Load a backup into an empty database, as the game data of a new cluster. Idempotent."""
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
         owner = _owner(connection, dsn)
         if owner == cluster_id:
@@ -83,7 +83,7 @@ def load_as(
 
 
 def _owner(connection: BoundedConnection, dsn: str) -> str | None:
-    """Return the id of the cluster that owns the database's world ("" if unowned), or None if it is empty.
+    """Return the id of the cluster that owns the database ("" if unowned), or None if it is empty.
 
     An empty database may have tables from a cluster's first start. They are dropped.
     """
@@ -106,12 +106,12 @@ def _owner(connection: BoundedConnection, dsn: str) -> str | None:
 def _has_world(dsn: str) -> ClusterError:
     return ClusterError(
         f"PostgreSQL ({describe_dsn(dsn)}) already has game data: set an empty database in [storage] dsn, or "
-        "move the state folder away if it is the embedded one"
+        "move the state directory away if it is the embedded one"
     )
 
 
 def _become(connection: BoundedConnection, dsn: str, *, name: str, groups: int, cluster_id: str) -> None:
-    """Assign the loaded world to another cluster, with all groups consistent as of one point in time."""
+    """Assign the loaded game data to another cluster, with all groups consistent as of one point in time."""
     from connserver.protocol.ids import even_groups, split_base_op
     from connserver.storage.schema import enter_groups
     from connserver.storage.world import discard_newer, read_world

@@ -1,4 +1,4 @@
-"""Restores a backup: unchanged (`cs-cluster restore`), or as the world of a new cluster (`up --from`).
+"""Restores a backup: unchanged (`cs-cluster restore`), or as the game data of a new cluster (`up --from`).
 
 `up --from` has four steps:
 
@@ -44,7 +44,7 @@ REPLY_TIMEOUT_S: Final = 2.0
 
 
 class RestoredBackup(AdminRecord):
-    """A backup that was loaded. `fault` says why cluster.toml does not fit its world, or is ""."""
+    """A backup that was loaded. `fault` says why cluster.toml does not fit its game data, or is ""."""
 
     cluster: str
     file: str
@@ -66,7 +66,7 @@ def restore_backup(
     show: Callable[[str], None] = ignore,
     warn: Callable[[str], None] = ignore,
 ) -> RestoredBackup:
-    """Load a backup into the empty database of a stopped cluster, keeping the identity of its world."""
+    """Load a backup into the empty database of a stopped cluster, keeping the identity of its game data."""
     from connserver.admin.backup.loading import load_as_it_is
     from connserver.config import Locations
 
@@ -80,7 +80,7 @@ def restore_backup(
 
 
 def warn_of_unreadable_secrets(config: ClusterConfig, dsn: str, warn: Callable[[str], None]) -> None:
-    """Warn about each plugin secret of a restored world that this machine cannot decrypt."""
+    """Warn about each plugin secret of restored game data that this machine cannot decrypt."""
     from connserver.admin.backup.loading import BOUNDS
     from connserver.plugin.secret_cipher import decrypt, key_file
     from connserver.plugin.secrets import SecretUnavailable
@@ -99,7 +99,7 @@ def warn_of_unreadable_secrets(config: ClusterConfig, dsn: str, warn: Callable[[
 
 
 def warn_of_unkept_history(config: ClusterConfig, dsn: str, warn: Callable[[str], None]) -> None:
-    """Warn if a restored world has a history that these settings delete."""
+    """Warn if restored game data has a history that these settings delete."""
     from connserver.admin.backup.loading import BOUNDS
     from connserver.storage.connection import connect, storage_errors
 
@@ -134,13 +134,13 @@ def load_new_world(
     if _is_placed(folder):
         if marked_file is None:
             raise ClusterError(
-                f"the cluster {name!r} already has game data, in {folder}: start it without --from, or write "
-                f"another `name` in {config.file}"
+                f"the cluster {name!r} already has game data, in {folder}: start it without --from, or set a "
+                f"different `name` in {config.file}"
             )
         if marked_file != file:
             raise ClusterError(
-                f"the cluster {name!r} begins with {marked_file}: continue with `cs-cluster up`, or delete "
-                "it with `cs-cluster reset`"
+                f"the cluster {name!r} is being restored from {marked_file}: continue with `cs-cluster up`, "
+                "or delete it with `cs-cluster reset`"
             )
         return False
     locations = Locations(config)
@@ -166,7 +166,7 @@ def load_new_world(
                 on_progress=report,
             )
         except BaseException:
-            if previous_marker:  # it has the id of a world that may be loaded already
+            if previous_marker:  # it has the id of game data that may be loaded already
                 replace_file(marker, previous_marker)
             else:
                 marker.unlink()

@@ -185,9 +185,9 @@ def refuse_incomplete(config: ClusterConfig, locations: Locations, dsn: str) -> 
             missing.append(str(group))
     if missing:
         raise ClusterError(
-            f"PostgreSQL lacks the last changes of groups {', '.join(missing)}; the logs of the nodes have "
-            "them. Nothing was written: start the cluster, wait until `cs-cluster status` shows 0 operations "
-            "not archived, stop it, and try again"
+            f"PostgreSQL lacks the latest changes of groups {', '.join(missing)}; the nodes' write-ahead "
+            "logs have them. Nothing was written: start the cluster, wait until `cs-cluster status` shows 0 "
+            "operations not archived, stop it, and try again"
         )
 
 
@@ -243,4 +243,4 @@ def dump_database(
             except subprocess.TimeoutExpired:
                 on_progress(os.fstat(stream.fileno()).st_size)
     if process.returncode:
-        raise ClusterError(f"pg_dump has failed: {errors.strip()}")
+        raise ClusterError(f"pg_dump failed: {errors.strip()}")

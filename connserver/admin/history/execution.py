@@ -46,7 +46,7 @@ def execute(admin: Admin, plan: Plan) -> UUID:
         raise ClusterError("there is nothing to undo")
     reversals = [asdict(reversal_of(each)) for each in sorted(plan.objects, key=lambda each: each.image.oid)]
     if len(reversals) > MAX_UNDO_OBJECTS or len(packb(reversals)) > MAX_REQUEST_BYTES:
-        raise ClusterError(f"{len(reversals)} objects are too many for one undo: undo a shorter time first")
+        raise ClusterError(f"{len(reversals)} objects are too many for one undo: undo a shorter period first")
     with open_history(admin) as history:
         _check_still_valid(history, plan)
     now = time.time()

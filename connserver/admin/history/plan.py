@@ -31,7 +31,7 @@ from partition.objects.undoing import Fields, MergeRules, other_differences, rev
 
 CLEANUP_HANDLERS = ("logout", "room.close")
 """The server deletes the objects of guests and rooms in these handlers. That is never undone."""
-UNFINISHED = "is not finished: a call of it is on its way or parked"
+UNFINISHED = "is not finished: one of its calls is in flight or parked"
 
 Cause = Literal["excluded", "payment", "protected", "erased", "conflict"]
 
@@ -199,7 +199,7 @@ class _Planner:
         """Return why an action must be kept regardless of later changes to its objects, or None."""
         action = rows[0].action
         if action in self._options.excluded:
-            return KeptAction(rows, "excluded", "was left out by the operator")
+            return KeptAction(rows, "excluded", "was excluded by the operator")
         if any(row.is_erased or row.user == REDACTED or _removed_erased_data(row) for row in reversible):
             return KeptAction(rows, "erased", "involves data that was erased")
         if any(row.after is None and row.kind in self._declarations.user_kinds for row in rows):
@@ -236,7 +236,7 @@ class _Planner:
     @staticmethod
     def _reverse_timer(row: Change, timer: _Tracked) -> None:
         if timer.state != fields_of(row.after):
-            raise Conflict("has run or was set again")
+            raise Conflict("has fired or was rescheduled")
         timer.state = fields_of(row.before)
 
     def _reverse_object(self, row: Change, tracked: _Tracked, timers: dict[int, int]) -> None:

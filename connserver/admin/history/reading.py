@@ -1,6 +1,6 @@
 """Reads the change history in PostgreSQL, newest change first, and reconstructs the states in between.
 
-Invariant: a `HistoryReader` sees one snapshot of the world, because it reads in one transaction. A row stores
+Invariant: a `HistoryReader` sees one consistent snapshot, because it reads in one transaction. A row stores
 the object's state *before* the change, so each state is computed from the next newer one.
 """
 
@@ -352,8 +352,8 @@ def _state_before(oid: int, at: datetime, after: Image | None, row: StoredState)
         return former_state(oid, after, row)
     except ValueError:
         raise ClusterError(
-            f"the history of object {format_oid(oid)} is damaged: how it was before "
-            f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC is not known"
+            f"the history of object {format_oid(oid)} is damaged: its state before "
+            f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC is unknown"
         ) from None
 
 
@@ -386,8 +386,8 @@ def open_history(admin: Admin, *, consistent: bool = False) -> Iterator[HistoryR
     storage = active_config(admin.config).storage
     if not storage.history_days:
         raise ClusterError(
-            f"no history is kept: set history_days under [storage] in {admin.config.file}, and run "
-            "`cs-cluster apply`"
+            f"the change history is disabled: set history_days under [storage] in {admin.config.file}, and "
+            "run `cs-cluster apply`"
         )
     dsn = storage.dsn or embedded_dsn(admin.locations.storage_dir)
     positions = [admin.call(GetLogPosition(group=group)).op for group in admin.groups]
@@ -407,8 +407,8 @@ def _wait_until_archived(clock: Clock, connection: BoundedConnection, positions:
         if not missing:
             return
     raise ClusterError(
-        f"PostgreSQL lacks the last changes of groups {', '.join(map(str, missing))}; "
-        "`cs-cluster status` says why"
+        f"PostgreSQL lacks the latest changes of groups {', '.join(map(str, missing))}; `cs-cluster status` "
+        "says why"
     )
 
 
@@ -419,4 +419,6 @@ def _wait_for_common_moment(clock: Clock, connection: BoundedConnection) -> None
         row = connection.execute(READ_MOMENT, start).fetchone()
         if row is not None and row[0]:
             return
-    raise ClusterError("PostgreSQL has no common moment of all groups yet; `cs-cluster status` says why")
+    raise ClusterError(
+        "PostgreSQL has no consistent snapshot of all groups yet; `cs-cluster status` says why"
+    )

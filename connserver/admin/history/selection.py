@@ -33,11 +33,13 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
         actions = history.actions_of(oid, max(history_start, since), MAX_UNDO_ACTIONS + 1)
         if len(actions) > MAX_UNDO_ACTIONS:
             raise ClusterError(
-                f"{user} has taken part in more than {MAX_UNDO_ACTIONS} actions since then: undo a "
-                "shorter time first"
+                f"{user} has taken part in more than {MAX_UNDO_ACTIONS} actions since then: undo a shorter "
+                "period first"
             )
         if not actions and find_user(admin, user) is None:
-            notes.append(f"There is no user {user}, and no action of one: check the name.")
+            notes.append(
+                f"There is no user {user}, and the history has no action under that name: check the name."
+            )
         others: list[Change] = []
         changes = history.changes_by(
             (action for action in actions if action not in selection.ignored), others
@@ -52,7 +54,7 @@ def plan_action(admin: Admin, action: UUID, options: Options) -> Plan:
     with open_history(admin, consistent=True) as history:
         selection = _Selection(admin, history, options)
         if action in selection.undone:
-            raise ClusterError(f"the action {action} is undone already")
+            raise ClusterError(f"the action {action} has already been undone")
         history.require_since(history.groups, action_start(action))
         others: list[Change] = []
         changes = history.changes_by([action], others)

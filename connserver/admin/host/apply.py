@@ -99,7 +99,7 @@ def plan_apply(
     first = next(iter(running.values()))
     if undo and not before.settings.former:
         raise ClusterError(
-            "there is nothing to restore: the settings have not changed since the cluster began"
+            "there is nothing to restore: the settings have not changed since the cluster was created"
         )
     config = with_shared(first, before.settings.former) if undo else on_this_host(admin.config, first)
     written = "" if undo else shared_text(config)
@@ -121,8 +121,8 @@ def plan_apply(
     )
     if plugins := [each.setting for each in change.differences if each.change is Change.PLUGINS]:
         notes.append(
-            f"{listed(plugins)}: the partition groups keep the plugins that they have. `cs-cluster plugin "
-            "attach` and `cs-cluster plugin detach` change them."
+            f"{listed(plugins)}: the partition groups keep their current plugins. `cs-cluster plugin attach` "
+            "and `cs-cluster plugin detach` change them."
         )
     active = with_shared(first, before.settings.text or shared_text(first))
     if any(

@@ -54,7 +54,7 @@ def find_blockers(status: Status, local_nodes: Collection[str]) -> StartupBlocke
         return StartupBlockers(foreign, refused)
     if is_served or not down:
         return StartupBlockers(_memory_shortages(status), refused)
-    waits = tuple(reasons) or (f"{', '.join(down)} must run before all groups are served",)
+    waits = tuple(reasons) or (f"{', '.join(down)} must be started before all groups can be served",)
     return StartupBlockers(waits, refused)
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def is_running(config: ClusterConfig) -> bool:
-    """Whether the cluster is running on this host, or a command has locked its state folder."""
+    """Whether the cluster is running on this host, or a command has locked its state directory."""
     from connserver.storage.lock import LOCK_FILE, is_locked
 
     return is_locked(config.local.state_dir / config.cluster.name / LOCK_FILE)

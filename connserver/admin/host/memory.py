@@ -1,4 +1,4 @@
-"""Warns if the stored world does not fit into `worker_memory_mb` or into this machine's memory."""
+"""Warns if the stored game data does not fit into `worker_memory_mb` or into this machine's memory."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ MAX_EXPANSION: Final = 4
 
 
 def memory_warnings(config: ClusterConfig) -> list[str]:
-    """Compare the stored world with the memory that `config` and this machine give it.
+    """Compare the stored game data with the memory that `config` and this machine give it.
 
     There are no warnings if the database is empty or does not answer. `config` must have the DSN.
     """
@@ -70,7 +70,7 @@ def host_warnings(workers: list[GroupSize], total: int, scope: str) -> Iterator[
 
 
 def _is_worth_reading(config: ClusterConfig, total: int) -> bool:
-    """Whether to read the sizes. A stopped embedded PostgreSQL is not started for a small world."""
+    """Whether to read the sizes. A stopped embedded PostgreSQL is not started for a small game."""
     if config.storage.dsn or config.limits.worker_memory_mb or is_running(config):
         return True
     files = (config.local.state_dir / config.cluster.name).glob("storage/pg*/base/*/*")

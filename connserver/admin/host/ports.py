@@ -84,7 +84,7 @@ def _listeners(config: ClusterConfig) -> list[_Listener]:
                 listeners.append(_Listener(f"node {node.name}", Endpoint(node.host, port), "gossip_port"))
     if config.metrics.listen:
         endpoint = Endpoint.parse(config.metrics.listen)
-        listeners.append(_Listener("the process for metrics", endpoint, "[metrics] listen"))
+        listeners.append(_Listener("the metrics exporter", endpoint, "[metrics] listen"))
     return listeners
 
 

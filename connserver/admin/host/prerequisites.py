@@ -20,7 +20,7 @@ from connserver.util.files import replace_file
 SPARE_CONNECTIONS: Final = 4
 """Connections for workers that load their groups, and for operators."""
 LAST_FILE: Final = "started-with"
-"""The file in the state folder that holds the path of the most recently started cluster.toml."""
+"""The file in the state directory that holds the path of the most recently started cluster.toml."""
 
 
 class Finding(NamedTuple):
@@ -118,7 +118,7 @@ def provider_problem(config: ClusterConfig) -> Finding:
 def refuse_renamed_node(config: ClusterConfig, folder: Path) -> None:
     """Raise ClusterError if a node seems to have been renamed since the last start.
 
-    That is the case if the state folder has state of an unlisted node, and none of a node that this host
+    That is the case if the state directory has state of an unlisted node, and none of a node that this host
     runs.
     """
     stored = {path.parent.name for path in folder.glob("*/incarnation")}
@@ -127,15 +127,15 @@ def refuse_renamed_node(config: ClusterConfig, folder: Path) -> None:
     if unlisted and new:
         raise ClusterError(
             f"the state in {folder} belongs to node {', '.join(unlisted)}, which {config.file} does not "
-            f"have, and there is none of node {', '.join(new)}. A node keeps its name: write the old one "
-            f"again. If these are really different nodes, move {folder / unlisted[0]} away"
+            f"list, and there is no state for node {', '.join(new)}. Nodes cannot be renamed: restore the "
+            f"old name. If these are really different nodes, move {folder / unlisted[0]} away"
         )
 
 
 def other_game(config: ClusterConfig) -> str:
-    """Return a warning if two games share a cluster name, and therefore a world; else "".
+    """Return a warning if two games share a cluster name, and therefore their game data; else "".
 
-    The sign is that the world was last started from another directory, which still exists.
+    The sign is that the game data was last started from another directory, which still exists.
     """
     folder = config.local.state_dir / config.cluster.name
     try:
@@ -145,8 +145,8 @@ def other_game(config: ClusterConfig) -> str:
     except (OSError, ValueError):
         return ""
     return (
-        f"This continues the game data of {last}, because both clusters are called {config.cluster.name!r}. "
-        "Another `name` under [cluster] gives this one its own game data."
+        f"This reuses the game data of {last}, because both clusters are called {config.cluster.name!r}. A "
+        "different `name` under [cluster] gives this one its own game data."
     )
 
 
@@ -163,15 +163,15 @@ def full_disks(config: ClusterConfig) -> str:
     disks = {device_of(path): path for path in reversed(written)}  # the first folder of each disk
     full = "; ".join(filter(None, map(disk_full_problem, disks.values())))
     if full and not all((node / "incarnation").exists() for node in nodes):
-        raise ClusterError(f"{full}, or choose another folder with --state-dir")
+        raise ClusterError(f"{full}, or choose another directory with --state-dir")
     return full and (
         f"Warning: {full}. Until then nodes without space serve no groups, an embedded PostgreSQL does not "
-        "start, and log lines are lost. All of them continue by themselves."
+        "start, and log lines are lost. All of them resume automatically."
     )
 
 
 def remember_file(config: ClusterConfig, folder: Path) -> None:
-    """Record which cluster.toml runs the world in this folder, for `other_game`."""
+    """Record which cluster.toml runs the game data in this folder, for `other_game`."""
     with suppress(OSError):  # the disk can be full; this is only for a message
         replace_file(folder / LAST_FILE, str(config.file.absolute()), sync=False)
 
@@ -206,5 +206,5 @@ def storage_problem(config: ClusterConfig) -> Finding:
         return Finding()
     return Finding(
         f"PostgreSQL accepts {allowed} connections, and this cluster needs {needed}: one for each partition "
-        "group and node, and some more; raise its max_connections"
+        "group and node, plus a reserve; raise its max_connections"
     )

@@ -18,7 +18,7 @@ READY_TIMEOUT_S: Final = 300.0
 POLL_INTERVAL_S: Final = 0.2
 REPLY_TIMEOUT_S: Final = 2.0
 """Short, because the gossip process that is asked may be restarting."""
-NO_ANSWER: Final = "no gossip process of this host answers"
+NO_ANSWER: Final = "no gossip process on this host is responding"
 WAITING_ALERTS: Final[tuple[AlertName, ...]] = (
     "settings-differ",
     "settings-wait",
@@ -111,5 +111,5 @@ def _stale_replica(groups: Iterable[GroupStatus], nodes: Collection[str]) -> str
         for replica in group.members:
             if replica.node in nodes and not replica.ready:
                 problem = f": {replica.problem}" if replica.problem else ""
-                return f"the copy of group {group.id} on {replica.node} is not up to date{problem}"
+                return f"the replica of group {group.id} on {replica.node} is not up to date{problem}"
     return ""

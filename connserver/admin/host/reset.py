@@ -1,4 +1,4 @@
-"""Deletes the world, so that the next start creates an empty one."""
+"""Deletes the game data, so that the cluster starts empty."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ WRITTEN_BEFORE_START: Final = frozenset({"storage", "log", "names", "run"})
 
 
 class ResetResult(AdminRecord, omit_defaults=True):
-    """The outcome of `reset`. `deleted` is False if there was no world. `kept` lists the operator's files."""
+    """The outcome of `reset`. `deleted` is False if there was no data. `kept` lists the operator's files."""
 
     cluster: str
     folder: str
@@ -63,7 +63,7 @@ def _refuse_other_folder(config: ClusterConfig, folder: Path, preserved: Collect
 
     if config.file.resolve().is_relative_to(folder.resolve()):
         raise ClusterError(
-            f"the state folder {folder} contains {config.file.name}, so it may contain your game too. "
+            f"the state directory {folder} contains {config.file.name}, so it may contain your game too. "
             "Nothing was deleted: move your own files out of it first"
         )
     if (folder / LOCK_FILE).exists():
@@ -74,12 +74,12 @@ def _refuse_other_folder(config: ClusterConfig, folder: Path, preserved: Collect
         if not is_preserved and path.relative_to(folder).parts[0] not in WRITTEN_BEFORE_START:
             raise ClusterError(
                 f"no cluster has run in {folder}, and it contains {path.relative_to(folder)}. Nothing was "
-                "deleted: check --state-dir, or delete the folder yourself"
+                "deleted: check --state-dir, or delete the directory yourself"
             )
 
 
 def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
-    """Return the plugins, secret files and backups that the operator has put into the state folder."""
+    """Return the plugins, secret files and backups that the operator has put into the state directory."""
     from connserver.storage.backup_file import has_signature
 
     folder = folder.resolve()
@@ -108,7 +108,7 @@ def _files(folder: Path) -> Iterator[Path]:
 def _question(
     config: ClusterConfig, folder: Path, preserved: Collection[Path], show: Callable[[str], None]
 ) -> str:
-    """Build the confirmation question, which says where the world is stored and how large it is."""
+    """Build the confirmation question, which says where the game data is stored and how large it is."""
     from connserver.storage.connection import describe_dsn
     from connserver.storage.counts import count_contents
     from connserver.storage.ownership import is_owned_by

@@ -64,7 +64,7 @@ class RollingRestart:
         if problem := self._wait(poll, PEERS_TIMEOUT_S, lambda text: self._say(f"{node} waits: {text}")):
             raise ClusterError(
                 f"{node} was not restarted, because its groups would stop: {problem}. See `cs-cluster "
-                "status`, and run this command again when that has changed"
+                "status`, and run this command again once that is resolved"
             )
 
     def restart_node(self, node: str, restart: Callable[[], None], version: str) -> None:
@@ -91,7 +91,8 @@ class RollingRestart:
             except ClusterError as error:
                 self._say(f"{node}: {error}. `cs-cluster balance` moves it back later")
         self._say(
-            f"{node}: runs with version {version}, after {self._admin.clock.monotonic() - started_at:.1f} s"
+            f"{node}: restarted with version {version}, after "
+            f"{self._admin.clock.monotonic() - started_at:.1f} s"
         )
 
     def wait_until_recovered(self, before: Status, node: str) -> None:
@@ -104,12 +105,12 @@ class RollingRestart:
             if status is None or problem:
                 return problem
             if failure := new_failure(before, status, node):
-                raise ClusterError(f"{node} is not complete again: {failure}")
+                raise ClusterError(f"{node} did not recover after its restart: {failure}")
             return why_not_recovered(before, status, node)
 
         problem = self._wait(lambda: why_not_restarted(before, self._status(), node), STOP_TIMEOUT_S)
         if problem := problem or self._wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
-            raise ClusterError(f"{node} is not complete again: {problem}")
+            raise ClusterError(f"{node} did not recover after its restart: {problem}")
 
     def wait_until_ready(self, node: str) -> None:
         """Wait until all processes and replicas of a node are ready."""
@@ -119,7 +120,7 @@ class RollingRestart:
             return NO_ANSWER if status is None else why_not_ready(status, node)
 
         if problem := self._wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
-            raise ClusterError(f"{node} is not complete: {problem}")
+            raise ClusterError(f"{node} is not healthy: {problem}")
 
     def _status(self) -> Status | None:
         self._checkpoint()

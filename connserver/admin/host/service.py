@@ -89,7 +89,7 @@ def install(config: ClusterConfig, account: str | None, say: Callable[[str], Non
     say(f"wrote {file}")
     if not BOOTED.exists():
         say(
-            "systemd does not run here, so nothing was started. Start this machine with systemd and run: "
+            "systemd is not running here, so nothing was started. Start this machine with systemd and run: "
             f"systemctl {'--user ' if for_user else ''}enable --now {file.stem}"
         )
         return
@@ -140,8 +140,8 @@ def unit(config: ClusterConfig, account: str | None) -> str:
     name = unit_name(config)
     if set(sys.executable) & set("\"'\\"):
         raise ClusterError(
-            f"{sys.executable}: systemd runs no program whose path contains quotes or backslashes; install "
-            "ConnServer in another folder"
+            f"{sys.executable}: systemd cannot run a program whose path contains quotes or backslashes; "
+            "install ConnServer in another directory"
         )
     words = ["-P", "-m", "connserver.cli", "--cluster", str(config.file)]
     words += ["--state-dir", str(config.local.state_dir)]
@@ -166,7 +166,7 @@ def quoted(word: str) -> str:
     path.
     """
     if "\n" in word:
-        raise ClusterError(f"{word!r}: a path in a unit of systemd cannot contain a line break")
+        raise ClusterError(f"{word!r}: a path in a systemd unit cannot contain a line break")
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
     return f'"{escaped}"' if set(escaped) & set(" \t'\"\\;") else escaped
 
@@ -193,7 +193,7 @@ def unit_file(config: ClusterConfig, *, for_user: bool) -> Path:
     if for_user:
         return user_unit(config)
     if os.geteuid() != 0:
-        raise ClusterError("run this as root, or install a service of your own account with --user")
+        raise ClusterError("run this as root, or install a user service with --user")
     return system_unit(config)
 
 
@@ -203,8 +203,8 @@ def _refuse_variables() -> None:
     unseen = [name for name in VARIABLES if os.environ.get(name) and name not in IN_COMMAND]
     if unseen:
         raise ClusterError(
-            f"{', '.join(unseen)}: the service does not get variables of this shell; write the setting to "
-            "local.toml beside cluster.toml, and unset the variable"
+            f"{', '.join(unseen)}: the service does not inherit this shell's environment variables; write "
+            "the setting to local.toml beside cluster.toml, and unset the variable"
         )
 
 
@@ -254,7 +254,7 @@ def prepare_account(config: ClusterConfig, name: str, say: Callable[[str], None]
 
 
 def give_state(folder: Path, uid: int, gid: int) -> None:
-    """Make an account the owner of a cluster's state folder, which is created if it is missing."""
+    """Make an account the owner of a cluster's state directory, which is created if it is missing."""
     from connserver.storage.lock import StateLock
 
     if folder.exists() and folder.stat().st_uid == uid:
@@ -268,4 +268,4 @@ def give_state(folder: Path, uid: int, gid: int) -> None:
 
 def _run(*command: str) -> None:
     if subprocess.run(command, stdin=subprocess.DEVNULL, check=False).returncode:
-        raise ClusterError(f"`{' '.join(command)}` has failed; see its message above")
+        raise ClusterError(f"`{' '.join(command)}` failed; see its message above")

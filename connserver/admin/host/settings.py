@@ -51,7 +51,9 @@ if TYPE_CHECKING:
 
 STALL_TIMEOUT_S: Final = 60.0
 """How long to wait without progress while no node is restarting, for example because one is down."""
-CONTINUES: Final = "The change stays in force, and the nodes continue by themselves when that is repaired"
+CONTINUES: Final = (
+    "The change remains in effect, and the rolling restart resumes automatically once that is fixed"
+)
 
 
 class Snapshot(NamedTuple):
@@ -92,7 +94,7 @@ def on_this_host(config: ClusterConfig, running: ClusterConfig) -> ClusterConfig
     new, old = config.local, running.local
     if old.open_login:
         raise ClusterError(
-            "`cs-cluster dev` runs this cluster, with settings of its own: stop it, and start it again"
+            "`cs-cluster dev` runs this cluster, with its own settings; restart it to apply changes"
         )
     if new.node not in (None, old.node):
         raise ClusterError(
@@ -106,9 +108,9 @@ def refuse_full_stop(changes: Sequence[Difference]) -> None:
     """Raise ClusterError if a changed setting requires stopping the whole cluster."""
     if fixed := [each.setting for each in changes if each.change is Change.STOPPED]:
         raise ClusterError(
-            f"{listed(fixed)}: this needs a full stop. Nothing was changed, and the cluster runs on. To "
-            "change it, run `cs-cluster down` on all machines, copy cluster.toml to them, and run "
-            "`cs-cluster up` on all"
+            f"{listed(fixed)}: this requires stopping the whole cluster. Nothing was changed, and the "
+            "cluster keeps running. To change it, run `cs-cluster down` on all machines, copy cluster.toml "
+            "to them, and run `cs-cluster up` on all"
         )
 
 
@@ -126,7 +128,8 @@ def plan_change(
         is_single and is_one_machine(first.nodes)
     ):
         raise ClusterError(
-            "nodes.host: a change between one machine and several needs a full stop. Nothing was changed"
+            "nodes.host: a change between one machine and several requires stopping the whole cluster. "
+            "Nothing was changed"
         )
     active_text = active.text or shared_text(first)
     per_node = [differences(with_shared(old, active_text), config) for old in running.values()]
@@ -210,7 +213,7 @@ def _observe_restarts(
     while remaining:
         if change.locally_changed and (refusal := read_refusal(admin.locations.cluster_dir)):
             raise ClusterError(
-                f"the supervisor has refused this host's new settings: {refusal}. Correct that, and run this "
+                f"the supervisor rejected this host's new settings: {refusal}. Correct that, and run this "
                 "command again"
             )
         snapshot, now = _try_snapshot(admin), admin.clock.monotonic()
@@ -228,7 +231,7 @@ def _observe_restarts(
                     reason = _why_waiting(snapshot.settings, node)
                 elif not (reason := _why_not_done(snapshot, node)):
                     remaining.remove(node)
-                    say(f"{node}: runs with the new settings, after {now - restarted_at[node]:.1f} s")
+                    say(f"{node}: restarted with the new settings, after {now - restarted_at[node]:.1f} s")
                 waiting_for = waiting_for or reason
         timeout_s = READY_TIMEOUT_S if restarted_at.keys() & remaining else STALL_TIMEOUT_S
         yield Waiting(waiting_for, timeout_s, progress=(len(restarted_at), len(remaining)))
@@ -246,8 +249,8 @@ def _is_behind(active: ActiveSettings, proposed: tuple[int, str]) -> bool:
     rank = active.number, active.digest
     if rank > proposed:
         raise ClusterError(
-            "another change of the settings came into force at the same time, and counts instead of this "
-            "one. Look at the difference, and run `cs-cluster apply` again"
+            "a concurrent settings change superseded this one. Review the differences, and run `cs-cluster "
+            "apply` again"
         )
     return rank < proposed
 
@@ -264,12 +267,12 @@ def _why_not_done(snapshot: Snapshot, node: str) -> str:
     settings = active.nodes.get(node)
     failures = [f"{each.name} {each.reason}" for each in processes_of(status, node) if each.state == "failed"]
     if settings is not None and settings.turn == "failed":
-        failures = ["it could not start with them, and uses the former ones"]
+        failures = ["it could not start with the new settings, and is using the previous ones"]
     if failures:
         raise ClusterError(
-            f"{node} is not complete again: {failures[0]}. The nodes after it keep their settings. Correct "
-            "cluster.toml and run `cs-cluster apply`, or run `cs-cluster apply --undo`"
+            f"{node} did not recover after its restart: {failures[0]}. The remaining nodes keep their "
+            "settings. Correct cluster.toml and run `cs-cluster apply`, or run `cs-cluster apply --undo`"
         )
     if settings is None or settings.running != active.digest:
         return f"{node} has not restarted yet"
-    return why_not_ready(status, node) or (f"{node} gets its groups back" if settings.turn else "")
+    return why_not_ready(status, node) or (f"{node} is taking its groups back" if settings.turn else "")

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def state_problem(config: ClusterConfig) -> Finding:
-    """Check the configuration against this host's state folder."""
+    """Check the configuration against this host's state directory."""
     folder = config.local.state_dir / config.cluster.name
     if not folder.is_dir():
         return Finding(note=_other_name(config))
@@ -44,7 +44,7 @@ def state_problem(config: ClusterConfig) -> Finding:
     from gossip.placement.placement import misfit
 
     fault = misfit(placement, config.cluster.name, names, config.cluster.partition_groups)
-    return Finding(fault and f"{fault} (state folder: {folder})")
+    return Finding(fault and f"{fault} (state directory: {folder})")
 
 
 def missing_nodes_problem(admin: Admin) -> Finding:
@@ -97,14 +97,17 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
     if stored.get("partition_groups", groups) != groups:
         return Finding(
             f"{where} has game data with partition_groups = {stored['partition_groups']}; cluster.toml has "
-            f"{groups}: write that number, which cannot change after the first start"
+            f"{groups}: restore the original number, which cannot change after the first start"
         )
     placement, owner = _placement(config.local.state_dir / name), stored.get("id")
     if owner is None or (placement and placement.cluster_id == owner):
         return Finding()
-    text = f"{where} belongs to another cluster with this name (id {owner})"
+    text = f"{where} has game data with a different cluster id ({owner})"
     if placement is None:
-        note = f"{text}, or this host has lost its state. A new cluster waits for `cs-cluster recover --all`"
+        note = (
+            f"{text}, as is expected after `cs-cluster restore` or the loss of this host's state directory. "
+            "A new cluster waits for `cs-cluster recover --all`"
+        )
         return Finding(note=note)
     return Finding(f"{text}: use another database, or see `cs-cluster recover --help`")
 
@@ -153,7 +156,7 @@ def _other_name(config: ClusterConfig) -> str:
         try:
             if path.read_text() == file:
                 return (
-                    f"`name` was {path.parent.name!r} at the last start with this file. {name!r} begins a "
+                    f"`name` was {path.parent.name!r} at the last start with this file. {name!r} creates a "
                     f"new cluster; the old game data stays in {path.parent}"
                 )
         except (OSError, ValueError):

@@ -33,7 +33,7 @@ UPDATE_DELAY_S: Final = 0.02
 POLL_INTERVAL_S: Final = 0.5
 """Interval for updating the progress of a start, also without changes."""
 FOLDER_CHECK_INTERVAL_S: Final = 2.0
-"""Interval for checking that the state folder still exists."""
+"""Interval for checking that the state directory still exists."""
 
 
 class Reporter:
@@ -209,7 +209,7 @@ class _Monitor:
             self._supervisor.abort(error)
 
     async def _poll(self, lock: StateLock) -> None:
-        """Update the progress of the start at intervals; after it, check that the state folder exists."""
+        """Update the progress of the start at intervals; after it, check that the state directory exists."""
         blockers, begun = StartupBlockers(), self._loop.time()
         since = begun
         while not self._is_up:

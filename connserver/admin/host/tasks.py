@@ -39,7 +39,7 @@ from connserver.util.files import open_appending, open_file
 LOCK_TIMEOUT_S: Final = 0.5
 """Readers hold the lock for an instant to test it, which must not count as another task."""
 POLL_INTERVAL_S: Final = 0.05
-CANCELLED: Final = "`cs-cluster down` has ended the operation; start this host with `cs-cluster up`"
+CANCELLED: Final = "`cs-cluster down` cancelled the operation; start this host with `cs-cluster up`"
 
 Work: TypeAlias = Callable[[Admin, "HostTask", Sequence[str]], None]
 """A module-level function that performs a task, given its arguments."""

@@ -96,7 +96,7 @@ def follow_running_upgrade(admin: Admin, progress: Progress) -> None:
     """Wait for the upgrade of this host that an earlier command has started, if it is still running."""
     folder = admin.locations.cluster_dir
     if (task := running_task(folder)) is not None and task.kind == "upgrade":
-        progress.say("This host is being upgraded already.")
+        progress.say("This host is already being upgraded.")
         follow_task(folder, progress, admin.clock)
 
 
@@ -197,7 +197,8 @@ def restart_host(admin: Admin, plan: UpgradePlan, task: HostTask) -> None:
         command += ["--state-dir", str(local.state_dir), *(["--node", local.node] if local.node else [])]
         command += ["upgrade"] if is_locked(admin.locations.cluster_dir / LOCK_FILE) else ["up", "--detach"]
         raise ClusterError(
-            f"{error}. See `cs-cluster logs`. To go back to the version before, run `{shlex.join(command)}`"
+            f"{error}. See `cs-cluster logs`. To roll back to the previous version, run "
+            f"`{shlex.join(command)}`"
         ) from None
 
 
@@ -222,11 +223,11 @@ def choose_restart(
         raise ClusterError(
             f"the supervisor of this host (pid {supervisor.pid}) was not started by `up --detach` or as a "
             f"service of `cs-cluster service`, so only you can replace it: start version {release()} in its "
-            "terminal, container or service manager, on one machine after the other. Then run this command "
-            "again: it waits until all is complete, and says what is next"
+            "terminal, container or service manager, on one machine at a time. Then run this command again: "
+            "it waits until the cluster is healthy, and prints the next step"
         )
     if os.geteuid() != supervisor.uids().effective:
-        raise ClusterError(f"run this as {supervisor.username()}, who has started the cluster")
+        raise ClusterError(f"run this as {supervisor.username()}, who started the cluster")
     return partial(_restart_detached, config, supervisor)
 
 

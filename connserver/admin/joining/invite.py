@@ -58,7 +58,7 @@ def invite_machines(
         )
     own = nodes.active.node(nodes.local_nodes[0])
     if host not in ("", own.host):
-        raise ClusterError(f"{own.name} has the address {own.host} already; omit --host")
+        raise ClusterError(f"{own.name} already has the address {own.host}; omit --host")
     endpoint = Endpoint(own.host, port or own.gossip_port - 1)
     invitations, expires_at = Invitations(admin.locations.cluster_dir), int(time.time()) + 60 * minutes
     tokens = [invitations.create(Invitation(expires_at, replaces)) for _ in range(count)]

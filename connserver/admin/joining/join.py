@@ -93,7 +93,9 @@ class _Server:
         if isinstance(reply, Refused):
             raise ClusterError(f"{self._endpoint} refuses: {reply.reason}")
         if not isinstance(reply, expected):
-            raise ClusterError(f"{self._endpoint} runs another version of ConnServer; install that one here")
+            raise ClusterError(
+                f"{self._endpoint} runs a different version of ConnServer; install that one here"
+            )
         return reply
 
     def fetch(self, entry: FileEntry, offset: int) -> bytes:
@@ -114,7 +116,7 @@ def join_cluster(
         with suppress(OSError, msgspec.DecodeError):
             return msgspec.json.decode(result_file.read_bytes(), type=Joined)
         raise ClusterError(
-            f"{file} exists already. If this machine has joined, run `cs-cluster up`; otherwise run this "
+            f"{file} already exists. If this machine has joined, run `cs-cluster up`; otherwise run this "
             "command in an empty directory"
         )
     server_address = _resolve(endpoint)
@@ -156,7 +158,7 @@ def join_cluster(
 def _resolve(endpoint: Endpoint) -> Endpoint:
     addresses = RESOLVER.find(endpoint.host)
     if not addresses:
-        raise ClusterError(f"{endpoint.host} has no address here; {UNKNOWN_HOST}")
+        raise ClusterError(f"{endpoint.host} cannot be resolved; {UNKNOWN_HOST}")
     return Endpoint(addresses[0], endpoint.port)
 
 

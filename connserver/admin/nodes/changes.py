@@ -107,7 +107,7 @@ def propose_node(admin: Admin, name: str, address: str, level: int, load_config:
     if same is not None and name in ("", same.name):
         return same
     if any(node.name == name for node in active.nodes):
-        raise ClusterError(f"there is a node {name} already, with another address: choose another name")
+        raise ClusterError(f"node {name} already exists, with a different address: choose another name")
     numbers = [int(node.name[1:]) for node in active.nodes if re.fullmatch(r"n[0-9]+", node.name)]
     name = name or f"n{max([len(active.nodes), *numbers]) + 1}"
     return new_node(active, name, host, port, len(status.groups))
@@ -160,8 +160,8 @@ class _NodeChange:
 
         if name in self._active:
             if not has_address(node := self._active[name]):
-                detail = "which is being removed" if node.leaving else "with another address"
-                raise ClusterError(f"there is a node {name} already, {detail}: choose another name")
+                detail = "which is being removed" if node.leaving else "with a different address"
+                raise ClusterError(f"node {name} already exists, {detail}: choose another name")
         elif name in self._written and has_address(self._written[name]):
             self._nodes[name] = self._written[name]
         else:
@@ -231,7 +231,7 @@ class _NodeChange:
         self._follow()
         if self._removed:
             self._finish_removal()
-            self._say(f"{self._removed} was removed. If it runs, it stops by itself.")
+            self._say(f"{self._removed} was removed. If it is running, it shuts down automatically.")
             if self._list.active.local.node is not None:  # otherwise it ran on this machine
                 self._say(
                     "Its machine keeps the cluster's secrets and data until you delete the game's directory "

@@ -40,8 +40,8 @@ class Forecast:
         lines = [self._describe_moves(name, final) for name in holders]
         if len(self.holders) >= REPLICAS > len(holders):
             lines.append(
-                f"From then on {final[0][0]} has the only copy of all groups: if its machine fails, nothing "
-                "is served until it is back."
+                f"From then on {final[0][0]} has the only replica of all groups: if its machine fails, "
+                "nothing is served until it is back."
             )
         elif added and len(holders) == REPLICAS - 1:
             lines.append(f"{added} serves clients, and gets groups once there are three nodes.")
@@ -50,7 +50,7 @@ class Forecast:
     def _describe_moves(self, name: str, final: Sequence[tuple[str, ...]]) -> str:
         new = [group for group, nodes in enumerate(final) if name in nodes and name not in self.groups[group]]
         what = f"group {new[0]}" if len(new) == 1 else f"{len(new)} of {len(final)} groups"
-        return f"{name} gets a copy of {what}." if new else ""
+        return f"{name} gets a replica of {what}." if new else ""
 
     def _refuse_without_majority(self, group: int) -> None:
         nodes = self.groups[group]
@@ -58,7 +58,7 @@ class Forecast:
         if 2 * len(lost) >= len(nodes):
             raise ClusterError(
                 f"group {group} has no majority and cannot move: {' and '.join(lost)} of its nodes "
-                f"({', '.join(nodes)}) must run first, or see `cs-cluster recover --help`"
+                f"({', '.join(nodes)}) must be started first, or see `cs-cluster recover --help`"
             )
 
     def _refuse_stuck(

@@ -135,7 +135,7 @@ def parse_groups(admin: Admin, text: str) -> list[int]:
     try:
         groups = sorted({int(part) for part in text.split(",")})
     except ValueError:
-        raise ClusterError(f"--groups {text}: write all, or numbers such as 0,2") from None
+        raise ClusterError(f"--groups {text}: expected all, or group numbers such as 0,2") from None
     if not all(group in existing for group in groups):
         raise ClusterError(f"--groups {text}: the partition groups are 0 to {existing[-1]}")
     return groups

@@ -46,7 +46,9 @@ def plugin_problem(config: ClusterConfig, warn: Callable[[str], None] = lambda t
         return None
     lines = process.stderr.strip().splitlines()
     return (
-        lines[-1] if lines else f"loading the plugins ended the process: {describe_exit(process.returncode)}"
+        lines[-1]
+        if lines
+        else f"loading the plugins terminated the process: {describe_exit(process.returncode)}"
     )
 
 

@@ -52,7 +52,7 @@ def find_folder(path: str, config: ClusterConfig) -> Path:
     beside_config = config.file.parent / "plugins" / path
     if "/" not in path and beside_config.is_dir():
         return beside_config
-    raise ClusterError(f"there is no folder {path}, and no plugins/{path} beside cluster.toml")
+    raise ClusterError(f"there is no directory {path}, and no plugins/{path} beside cluster.toml")
 
 
 def plan_reload(
@@ -79,7 +79,7 @@ def _source_folder(admin: Admin, name: str, groups: str) -> Path:
         )
     if not Path(folders[0]).is_dir():
         raise ClusterError(
-            f"plugin {name} was loaded from {folders[0]}, which is not on this machine; name a folder: "
+            f"plugin {name} was loaded from {folders[0]}, which is not on this machine; name a directory: "
             f"`cs-cluster plugin reload {name} PATH`"
         )
     return Path(folders[0])
@@ -135,8 +135,8 @@ def describe_pending_reloads(admin: Admin, folders: Iterable[Path], reload_comma
             is_source = {plugin.folder for plugin in copies} == {str(folder.resolve())}
             arguments = name if is_source else f"{name} {shlex.quote(str(folder))}"
             lines.append(
-                f"plugin {name}: its files differ from the version that runs; "
-                f"`{reload_command} {arguments}` takes them over"
+                f"plugin {name}: its files differ from the running version; `{reload_command} {arguments}` "
+                "loads them"
             )
             change = Change(action="reload", name=name, package=package, folder=str(folder.resolve()))
             lines += _describe_effects(admin, change, outdated_groups)

@@ -78,14 +78,14 @@ def attach_plugin(
     warn: Callable[[str], None] = ignore,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
-    """Attach the plugin in a folder. `warn` is called if its HTTP routes will not be served."""
+    """Attach the plugin in a directory. `warn` is called if its HTTP routes will not be served."""
     folder = find_folder(path, admin.config)
     change = Change(
         action="attach", package=pack_folder(folder), folder=str(folder.resolve()), timeout_ms=timeout_ms
     )
     rollout = roll_out(admin, change, parse_groups(admin, groups), handlers, show=show)
     if routes := rollout.unreachable_routes:
-        warn(f"{', '.join(routes)}: found only when all groups have the plugin, not just some")
+        warn(f"{', '.join(routes)}: served only when the plugin is attached to all groups")
     return _report("attach", rollout)
 
 
@@ -100,7 +100,7 @@ def reload_plugin(
     handlers: DataLossHandlers | None = None,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
-    """Reload a plugin from `path`, or from its source folder.
+    """Reload a plugin from `path`, or from its source directory.
 
     Without `handlers` to announce them beforehand, deletions are listed in the report.
     """

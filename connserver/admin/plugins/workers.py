@@ -34,8 +34,8 @@ def ready_workers(admin: Admin, group: int) -> list[ProcessStatus]:
         worker = worker_of(status, node, group)
         if worker is None or worker.state != "ready":
             raise Retryable(
-                f"worker w-{node}-{group} is not ready, and a new version could end a second one; try again "
-                f"when `cs-cluster status` shows it as ready, or after stopping {node}"
+                f"worker w-{node}-{group} is not ready, and a new version could crash a second one; try "
+                f"again when `cs-cluster status` shows it as ready, or after stopping {node}"
             )
         workers.append(worker)
     return workers
@@ -53,7 +53,7 @@ def describe_loss(admin: Admin, group: int, worker: ProcessStatus, silent_s: flo
 
     with suppress(ClusterError):  # this host's gossip process may be what was lost
         until(admin.clock, is_back, RESTART_TIMEOUT_S, STATUS_INTERVAL_S)
-    event = "stopped answering while it loaded the new version"
+    event = "stopped responding while it loaded the new version"
     if latest.pid != worker.pid:
         ended = f"hung for {silent_s:.0f} s and ended" if silent_s >= HUNG_S else "ended"
         cause = f" ({latest.last_end})" if latest.last_end else ""

@@ -95,7 +95,9 @@ def recover(
     owner = survey.foreign_owner(groups[0] if groups else 0)
     is_foreign = owner is not None
     if is_foreign and groups:
-        raise ClusterError("the archive belongs to another cluster and is taken over as a whole: use --all")
+        raise ClusterError(
+            "the archive has a different cluster id, and can only be taken over as a whole: use --all"
+        )
     sources = survey.choose_sources(groups, node=node, from_archive=from_archive, is_foreign=is_foreign)
     if not sources:
         return Recovered(groups=[])

@@ -44,7 +44,8 @@ def decide_rewind(
     if not is_foreign and world.groups > group_count:
         raise ClusterError(
             f"nothing was changed: PostgreSQL has {world.groups} groups, and the nodes know only "
-            f"{group_count} yet, because their workers are still starting: repeat the command in some seconds"
+            f"{group_count} so far, because their workers are still starting: repeat the command in a few "
+            "seconds"
         )
     incomplete = [calls for calls in world.cut if archived & {calls.source, calls.target}]
     if not incomplete:
@@ -53,19 +54,21 @@ def decide_rewind(
     if can_rewind and world.complete_at and not newest:
         return RewindDecision(
             True,
-            f"All groups go back to {world.complete_at} UTC, {world.behind_s:.1f} s before the last "
-            "write, so that no call between them is half done. With --newest each continues from the last "
-            "moment that PostgreSQL has of it.",
+            f"All groups are rolled back to {world.complete_at} UTC, {world.behind_s:.1f} s before the last "
+            "write, so that no call between them is half done. With --newest each group resumes from its "
+            "latest archived state.",
         )
-    return RewindDecision(False, f"Calls between groups are cut: {'; '.join(map(_describe, incomplete))}.")
+    return RewindDecision(
+        False, f"Calls between groups are incomplete: {'; '.join(map(_describe, incomplete))}."
+    )
 
 
 def _describe(calls: IncompleteCalls) -> str:
     count = "1 call" if calls.count == 1 else f"{calls.count} calls"
-    remainder = "cause, so what they hand over is lost"
+    remainder = "sender's side is archived, so what they transfer is lost"
     if calls.without == "cause":
-        remainder = "effect, so what they hand over is there twice"
-    return f"of {count} from group {calls.source} to group {calls.target} only the {remainder}"
+        remainder = "receiver's side is archived, so what they transfer is duplicated"
+    return f"for {count} from group {calls.source} to group {calls.target}, only the {remainder}"
 
 
 def _inspect_archive(admin: Admin, source: RecoverySource) -> WorldArchive:

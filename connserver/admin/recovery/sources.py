@@ -174,15 +174,15 @@ def _choose_with_foreign_archive(
     if node is not None:
         best = _state_of(group, states, node)
     if best is not None and (served or (best.is_complete and len(with_log) > len(replicas) // 2)):
-        loss = "it goes on, and is archived again"
+        loss = "it keeps running, and is archived again"
         return RecoverySource(group, best.node, False, best.head, loss, (best.era, best.view), True, True)
     if best is not None and best.is_complete:
         return _from_log(group, best, Archive(), states, unreachable, replaces_archive=True)
     if best is not None and best.head:
         raise ClusterError(
             f"the archive belongs to another cluster, and the log of {best.node} has group {group} only "
-            f"after op {best.base}: restore a backup of PostgreSQL into a database of this cluster's own, or "
-            "continue with what the other cluster has made of the archive, with --archive"
+            f"after op {best.base}: restore a backup of PostgreSQL into a separate database, or continue "
+            "from the other cluster's archive with --archive"
         )
     if unreachable:
         raise ClusterError(
@@ -231,8 +231,8 @@ def _refuse_healthy(
         raise ClusterError(f"group {group} is being formed; `cs-cluster status` shows what it waits for")
     if len(without_log) < majority and with_log:
         raise ClusterError(
-            f"group {group} will continue by itself when {_join(unreachable)} is started; if that machine is "
-            "lost, start a new one with the same node name and an empty disk"
+            f"group {group} will continue automatically when {_join(unreachable)} is started; if that "
+            "machine is lost, start a new one with the same node name and an empty disk"
         )
 
 
@@ -257,7 +257,7 @@ def _from_log(
 ) -> RecoverySource:
     if not state.fits(archive) and not replaces_archive:
         raise ClusterError(
-            f"the archive of group {group} (op {archive.op}, era {archive.era}) does not fit the log of "
+            f"the archive of group {group} (op {archive.op}, era {archive.era}) does not match the log of "
             f"{state.node} (op {state.head}, era {state.era}); continue from the archive with --archive"
         )
     if not archive.error and archive.op < state.base:
@@ -276,7 +276,7 @@ def _from_log(
         loss += f". The archive could not be compared ({archive.error})"
     era, view = _above(archive, states)
     if replaces_archive and archive.era:
-        loss += f"; what the archive has of era {archive.era}, up to op {archive.op}, is LOST"
+        loss += f"; the archived data of era {archive.era}, up to op {archive.op}, is LOST"
         era += 1  # more than that of the log, although a majority may have it
     return RecoverySource(
         group, state.node, False, state.head, loss, (era, view), replaces_archive=replaces_archive

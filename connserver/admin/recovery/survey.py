@@ -57,8 +57,8 @@ class Survey:
         if unreachable := [node.name for node in nodes if node.state == "unreachable"]:
             raise ClusterError(
                 f"this node is isolated: it receives nothing from {' and '.join(unreachable)}, which may be "
-                "well and serve all groups. Repair the network of this host. If those machines are lost, "
-                "start new ones with the same node names first"
+                "healthy and serving all groups. Repair the network of this host. If those machines are "
+                "lost, start new ones with the same node names first"
             )
 
     def foreign_owner(self, group: int) -> ArchiveOwner | None:

@@ -1,4 +1,4 @@
-"""Operations that list and query the SQL views of the world."""
+"""Operations that list and query the SQL views of the game data."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _query_slots = threading.BoundedSemaphore(MAX_QUERIES)
 
 
 class Snapshot(AdminRecord):
-    """The state of the world that the views show, as in the view `cs_snapshot`."""
+    """The state of the game data that the views show, as in the view `cs_snapshot`."""
 
     as_of: str
     calls_in_flight: int
@@ -131,7 +131,7 @@ def export_csv(
 def _session(admin: Admin, timeout_s: int) -> Iterator[tuple[BoundedConnection, ViewSchemas]]:
     """Begin a transaction in a database that has the views. It is never committed."""
     if not _query_slots.acquire(blocking=False):
-        raise ClusterError(f"{MAX_QUERIES} queries are running already; try again when one has finished")
+        raise ClusterError(f"{MAX_QUERIES} queries are already running; try again when one has finished")
     timeout_ms = 1_000 * timeout_s
     bounds = Bounds(timeout_ms, timeout_ms, idle_in_transaction_ms=60_000, transaction_ms=timeout_ms + 60_000)
     try:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from connserver.admin.host.apply import ApplyPlan
     from connserver.config.differences import Difference
 
-UNCHANGED: Final = "Nothing has changed: the cluster uses these settings already."
+UNCHANGED: Final = "Nothing has changed: the cluster already uses these settings."
 
 
 @click.command("apply")
@@ -107,5 +107,5 @@ def _describe_restart(nodes: Sequence[str], *, is_alone: bool) -> str:
         return (
             f"This restarts the processes of {nodes[0]}. Players wait for a few seconds, and stay logged in."
         )
-    one_by_one = ", one after the other" if len(nodes) > 1 else ""
+    one_by_one = ", one at a time" if len(nodes) > 1 else ""
     return f"This restarts {listed(nodes)}{one_by_one}. Players stay logged in."

@@ -35,7 +35,7 @@ def backup_command(
     file is never overwritten. If FILE is a directory, the backup gets a new file in it.
 
     `backup check FILE` verifies a backup by reading every object in it, and summarises its contents.
-    `backup extract FILE` writes its cluster.toml, plugin folders and web files, except those that exist.
+    `backup extract FILE` writes its cluster.toml, plugin directories and web files, except those that exist.
 
     \b
     Examples:
@@ -63,7 +63,7 @@ def backup_command(
         case [file]:
             _back_up(context, file, history=history, web_files=not no_web_files, as_json=as_json)
         case _:
-            raise click.UsageError("write one FILE, `check FILE` or `extract FILE`")
+            raise click.UsageError("specify one FILE, `check FILE` or `extract FILE`")
 
 
 def extract_missing(
@@ -106,10 +106,10 @@ def _verify(file: Path, cluster: str, *, as_json: bool) -> None:
         return
     plugins = ", ".join(f"{name} {version}" for name, version in contents.plugins.items()) or "no plugins"
     kinds = "".join(f"\n  {kind}: {count:,}" for kind, count in contents.objects.items())
-    echo(f"{file} opens. It has the game data of {contents.cluster} with {plugins}:")
+    echo(f"{file} is readable. It has the game data of {contents.cluster} with {plugins}:")
     echo(f"  rooms: {contents.rooms:,}\n  sessions: {contents.sessions:,}{kinds}")
     if contents.damaged:
-        echo(f"  {contents.damaged:,} objects were damaged before, and cannot be read")
+        echo(f"  {contents.damaged:,} objects were already damaged when it was written, and cannot be read")
     if contents.has_settings:
         echo(
             f"It also has the settings, {contents.web_files:,} web files and {contents.history_rows:,} rows "

@@ -36,13 +36,16 @@ def down_command(context: click.Context, file: str | None, as_json: bool) -> Non
         print_json(replace(result, archive_errors=()))
         return
     echo(
-        f"{result.cluster} has stopped." if result.stopped else f"{result.cluster} does not run on this host."
+        f"{result.cluster} has stopped."
+        if result.stopped
+        else f"{result.cluster} is not running on this host."
     )
     if result.not_archived:
         why = "; ".join(result.archive_errors)
         echo(
-            f"Warning: PostgreSQL lacks the last changes of groups {', '.join(map(str, result.not_archived))}"
-            f"{f' ({why})' if why else ''}. The logs of the nodes have them, and write them there after the "
-            "next start. Do not move the game data or delete state folders before.",
+            "Warning: PostgreSQL lacks the latest changes of groups "
+            f"{', '.join(map(str, result.not_archived))}{f' ({why})' if why else ''}. They are in the nodes' "
+            "write-ahead logs, and will be archived after the next start. Do not move the game data or "
+            "delete state directories until then.",
             err=True,
         )

@@ -60,7 +60,7 @@ def move(context: click.Context, dsn: str | None, dsn_file: Path | None, yes: bo
         if follow_running_move(cluster, progress):
             return
         if has_moved_to(cluster, dsn):
-            echo("The archive is in that database already.")
+            echo("The archive is already in that database.")
             return
         echo(f"This copies the archive to {check_move(cluster, dsn)}, and then restarts the nodes.")
         confirm("Players stay logged in. Move it now?", yes=yes)

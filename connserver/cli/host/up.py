@@ -73,7 +73,7 @@ def up_command(
 
     --from needs a new cluster, whose name, nodes and partition groups may differ from the backup's. With
     several machines, use --from on one of them and start the others as usual. If cluster.toml, a plugin's
-    folder or the web files are missing, they are written from the backup.
+    directory or the web files are missing, they are written from the backup.
 
     \b
     Examples:
@@ -146,5 +146,5 @@ def _start_in_background(config: ClusterConfig, *, as_json: bool) -> int:
 
         print_pending_reloads(config, command("plugin reload", config.file))
     if started.blockers.refused:
-        echo("The processes keep running, and connect as soon as that is repaired.")
+        echo("The processes keep running, and connect as soon as that is fixed.")
     return int(started.has_failures)

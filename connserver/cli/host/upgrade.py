@@ -80,16 +80,20 @@ def describe_plan(plan: UpgradePlan) -> str:
     """Explain what upgrading this host does."""
     versions = " and ".join(each or "an earlier version" for each in plan.versions)
     new = f"the installation in {sys.prefix}" if plan.versions == [release()] else release()
-    text = f"This host runs version {versions}, and gets {new}. This restarts {listed(plan.nodes)}"
+    text = (
+        f"This host runs version {versions}, and will be upgraded to {new}. This restarts "
+        f"{listed(plan.nodes)}"
+    )
     if serves_without(plan.status, plan.nodes):
-        text += ", and other machines serve meanwhile. Players stay logged in."
+        text += ", while the other machines keep serving. Players stay logged in."
     else:
-        text += ". Players wait for some seconds, and stay logged in."
+        text += ". Players wait for a few seconds, and stay logged in."
     if is_this_program(plan.supervisor):
         text += (
-            f"\nWarning: {release()} was installed over the running version, in {sys.prefix}. Processes that "
-            "need a further module of that version can fail until they restart, and there is no way back. "
-            "Install the next version into a folder of its own."
+            "\n"
+            f"Warning: {release()} was installed over the running version, in {sys.prefix}. Processes that "
+            "need a further module of that version can fail until they restart, and a rollback is "
+            "impossible. Install the next version into a separate directory."
         )
     return text
 
@@ -99,12 +103,12 @@ def next_step(others: Mapping[str, str], level: int) -> str:
     if others:
         rows = [f"{name} ({version or 'unknown'})" for name, version in others.items()]
         return (
-            f"{listed(rows)} {'has' if len(rows) == 1 else 'have'} another version. Next: run `cs-cluster "
-            f"upgrade` of version {release()} on the machine of {next(iter(others))}."
+            f"{listed(rows)} {'has' if len(rows) == 1 else 'have'} a different version. Next: run "
+            f"`cs-cluster upgrade` of version {release()} on the machine of {next(iter(others))}."
         )
     done = f"All nodes and gateways run version {release()}"
     if level < KNOWN:
         return (
-            f"{done}. You can still go back. To begin what is new in it, run `cs-cluster upgrade --finish`."
+            f"{done}. You can still roll back. To enable its new features, run `cs-cluster upgrade --finish`."
         )
-    return f"{done}, and use all that is new in it."
+    return f"{done}, and its new features are enabled."

@@ -1,4 +1,4 @@
-/* Objects of the world: a list with a search, and a page for each. */
+/* Game objects: a list with a search, and a page for each. */
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";

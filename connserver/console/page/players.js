@@ -77,7 +77,7 @@ const Export = ({ user }) => {
 
 const Delete = ({ user }) => {
   const ask = {
-    title: `Delete ${user} for good?`,
+    title: `Delete ${user} permanently?`,
     text: "This erases the player's account, progress, purchases, messages, scores and history. It cannot be undone.",
     button: `Delete ${user}`,
   };

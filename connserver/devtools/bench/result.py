@@ -126,15 +126,15 @@ def notes(result: Result, job: Job, limits: Mapping[str, Any], request_bytes: in
         lines.append(f"{job.method or job.load}: the method's own rate_hz refused calls")
     if result.generator_cores > BUSY_CORE_SHARE:
         lines.append(
-            f"the load generator was the limit: a process of it used {result.generator_cores:.0%} of a core; "
-            f"use --processes {result.generators + 1} or more, or another machine"
+            f"the load generator was the bottleneck: one of its processes used {result.generator_cores:.0%} "
+            f"of a core; use --processes {result.generators + 1} or more, or another machine"
         )
     elif result.rate and result.late_us / 1000 > LATE_MS:
         lines.append(
             f"the load generator was up to {result.late_us / 1000:.0f} ms late, because this machine is busy"
         )
     if result.skipped:
-        lines.append(f"the cluster could not keep up: {result.skipped} requests were left out")
+        lines.append(f"the cluster could not keep up: {result.skipped} requests were skipped")
     return lines
 
 

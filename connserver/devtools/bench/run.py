@@ -103,7 +103,7 @@ class Generators:
         assert process.stdout is not None
         line = process.stdout.readline()
         if not line:
-            raise ClusterError("a process of the load generator has failed; see its output above")
+            raise ClusterError("a load generator process failed; see its output above")
         report: dict[str, Any] = json.loads(line)
         if "end" in report:
             self._running = [other for other in self._running if other is not process]

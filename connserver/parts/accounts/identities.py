@@ -36,7 +36,7 @@ class Identities(Part):
         """Sign in with a provider's ID token, or link a new identity. Reconnect as the returned `user`."""
         calling_device(ctx)
         if len(token) > MAX_TOKEN_CHARS:
-            raise Refused("bad_token", f"a token has at most {MAX_TOKEN_CHARS} characters")
+            raise Refused("bad_token", f"a token can have at most {MAX_TOKEN_CHARS} characters")
         return ctx.background(self._identify, then=self._start_claim, token=token)
 
     @part.background("identify", queue="identities", threads=4)

@@ -50,7 +50,7 @@ class Activity(Object):
         while size > MAX_EVIDENCE_BYTES and len(lines) > 1:
             oldest = lines.pop(0)
             if (wait_s := oldest["at"] + PROTECTED_S - now) > 0:
-                reason = f"you are writing too much; wait {ceil(wait_s)} s"
+                reason = f"you are sending messages too quickly; wait {ceil(wait_s)} s"
                 raise Refused("too_fast", reason, retry_after_ms=ceil(1000 * wait_s))
             size -= size_of([oldest["text"]])
         self.said = lines

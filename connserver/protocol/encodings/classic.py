@@ -183,7 +183,7 @@ def _unmark(path: str, text: str) -> tuple[str, Value]:
         return path, text
     if text:
         raise ClientError(
-            "bad_message", f"{shown(path)} has a mark for empty or null, so it must have no value"
+            "bad_message", f"{shown(path)} is marked as empty or null, so it must have no value"
         )
     return (path[:-1], None) if null or make is None else (path[:-2], make())
 

@@ -219,7 +219,7 @@ def _value_of(element: _Element, name: str) -> Value:
 
 
 def _mixed(text: str) -> ClientError:
-    return ClientError("bad_message", f"the text {shown(text.strip(_BLANK))} is beside fields")
+    return ClientError("bad_message", f"the text {shown(text.strip(_BLANK))} cannot be mixed with fields")
 
 
 def encode(message: Message) -> bytes:

@@ -89,7 +89,7 @@ class Peer:
             reply = self._requester.ask(pack_record(request), timeout_s)
             return msgspec.msgpack.decode(reply, type=expected)
         except NoReply:
-            raise NoReply(f"node {self.name} does not answer") from None
+            raise NoReply(f"node {self.name} is not responding") from None
         except msgspec.DecodeError as error:
             raise ClusterError(f"the reply of node {self.name} cannot be read: {error}") from None
 

@@ -113,5 +113,5 @@ class PublishedFiles:
         needed = sum(entry.size for entry in manifest.files if not target_of(directory, entry).exists())
         if needed and needed + (0 if self._is_mirror else SPARE_BYTES) > shutil.disk_usage(self._folder).free:
             raise ClusterError(
-                f"the disk of {self._folder} has no room for {megabytes(needed)} of files; free some space"
+                f"the disk of {self._folder} has no space for {megabytes(needed)} of files; free some space"
             )

@@ -103,7 +103,7 @@ def why_not_ready(processes: Iterable[ProcessRecord], answers: Mapping[str, Answ
         if process.role not in SERVING_ROLES:
             continue
         answer = answers.get(process.name)
-        problem = answer.problem if answer else process.reason or "it does not answer"
+        problem = answer.problem if answer else process.reason or "it is not responding"
         if problem:
             reasons.append(f"{process.name}: {problem}")
     return reasons

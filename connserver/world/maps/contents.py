@@ -76,6 +76,6 @@ def check_size(width: int, height: int) -> None:
     """Raise `MapError` unless a map can have this size."""
     if not (1 <= width <= MAX_MAP_TILES and 1 <= height <= MAX_MAP_TILES):
         raise MapError(
-            f"the map has {width} × {height} tiles, but each side must have 1 to {MAX_MAP_TILES}; "
-            "resize it, or divide it into several maps"
+            f"the map has {width} × {height} tiles, but each side must have 1 to {MAX_MAP_TILES}; resize it, "
+            "or split it into several maps"
         )

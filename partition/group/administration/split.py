@@ -73,7 +73,7 @@ class Splitter:
                 f"group {self._group} has partitions {first} to {last}, so none can begin at {at}"
             )
         if not self._outbox.all_confirmed:
-            raise ValueError(f"calls from group {self._group} are on their way")
+            raise ValueError(f"calls from group {self._group} are in flight")
         self._rounds.enter(2)  # A single-group cluster has no rounds; see `partition.archive.sql`.
         self._use(groups)
         self._downtime.record_time()

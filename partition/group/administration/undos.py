@@ -112,7 +112,7 @@ class Undos:
         if undo.phase == TAKE:
             return replace(undo, phase=GIVE)
         if problem:
-            problem = f"this could not be given back: {problem}"
+            problem = f"this could not be restored: {problem}"
         return replace(undo, at=undo.at - 1, problem="; ".join(filter(None, (undo.problem, problem))))
 
     def _reverse(self, undo: Undo, step: Reversal, new_timers: dict[str, Any]) -> str:

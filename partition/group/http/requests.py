@@ -46,7 +46,9 @@ PLUGIN_KEY_RETENTION_S: Final = 30 * DAY_S
 """Retention for a key that a plugin extracts from a request. Payment providers retry for weeks."""
 HEADER_KEY_RETENTION_S: Final = DAY_S
 """Retention for an Idempotency-Key header, which programs use for their own retries."""
-OTHER_CONTENT: Final = "this Idempotency-Key was sent with another request before; each one needs its own"
+OTHER_CONTENT: Final = (
+    "this Idempotency-Key was already used for a different request; use a unique key for each"
+)
 WEBHOOK_CALLER: Final = replace(SYSTEM_CALLER, http=True)
 """The caller of routes that need no token."""
 
@@ -150,8 +152,8 @@ class HttpRequests:
         if route is None:
             others = ", ".join(sorted(method for method, other in https if other == path))
             if not others:
-                raise ClientError("unknown_method", f"no plugin answers {path}")
-            reason = f"{path} takes only {others}\n"
+                raise ClientError("unknown_method", f"no plugin handles {path}")
+            reason = f"{path} accepts only {others}\n"
             return HttpResponse(reason, HTTPStatus.METHOD_NOT_ALLOWED, {"Allow": others})
         return route
 

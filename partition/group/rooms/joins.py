@@ -142,7 +142,9 @@ class Joins:
         if room.kind != kind.name:
             return ClientError("unavailable", f"{room.name}: the plugin of this room is not attached")
         if join.search not in (0, room.search):
-            return ClientError("refused", f"{room.name} is not what the user searches", code="other")
+            return ClientError(
+                "refused", f"{room.name} does not match the user's matchmaking criteria", code="other"
+            )
         if room.closing:
             return ClientError("refused", f"{room.name} is being closed", code=CLOSED)
         declared = kind.declared
@@ -162,7 +164,7 @@ class Joins:
         live = self._outcomes.dispatcher.store.live(room.object) if join.by else None
         for name, value in join.by.items():
             if name in join.fields and getattr(live, name, value) != value:
-                return ClientError("refused", f"{room.name} has another {name}", code=DIFFERENT)
+                return ClientError("refused", f"{room.name} has a different {name}", code=DIFFERENT)
         return None
 
     # --- the answer ---

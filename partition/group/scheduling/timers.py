@@ -133,7 +133,7 @@ class Timers:
         if after is not None:
             present = self._get(oid)
             if present is None or _stored(present) != after:
-                return "has run or was changed"
+                return "has fired or was changed"
             self._remove(present)
         if before is not None:
             timer = Timer(oid, **before)  # type: ignore[arg-type]

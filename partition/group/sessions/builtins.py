@@ -155,7 +155,7 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
     world = group.plugins.worlds.get(room)
     if world is None and not _is_open(group, room) and room not in session.rooms:
         why = UNDECLARED if group.plugins.room_kind(room) is PLAIN else ""
-        raise ClientError("forbidden", f"{room}: only plugins let users into this room{why}")
+        raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")
     if group.plugins.room_kind(room) is PLAIN:
         _refuse_unknown(fields, *(["claim"] if world is not None else []))
     history = _integer(fields, "history", 0, ROOM_HISTORY)
@@ -273,7 +273,7 @@ def _require_open(group: Group, room: str) -> None:
     _refuse_world(group, room)
     kind = group.plugins.room_kind(room)
     if kind is PLAIN and not _is_open(group, room):
-        raise ClientError("forbidden", f"{room}: only plugins speak in this room{UNDECLARED}")
+        raise ClientError("forbidden", f"{room}: only plugins can send to this room{UNDECLARED}")
     if kind is not PLAIN:
         methods = ", ".join(method.name for method, _ in kind.declared.methods) or "it has none"
         raise ClientError(

@@ -66,7 +66,8 @@ class ClientCalls:
         if session.replies.is_expired(key):
             error = ClientError(
                 "id_expired",
-                f"the reply to id {key} is not kept any more, or the request comes too late: it may have run",
+                f"the reply to id {key} is no longer cached, or the request arrived too late: it may have "
+                "run",
             )
             group.turn.output(gateway, [connection], _REPLY, request.pack_error(error), sequence)
             return

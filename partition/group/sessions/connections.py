@@ -20,7 +20,7 @@ from partition.group.sessions.session_registry import SessionRegistry
 from partition.group.sessions.termination import close
 from partition.group.sync.shared_state import SharedState
 
-EVENTS_LOST = "events were lost on the way: resume the session"
+EVENTS_LOST = "events were lost in transit: resume the session"
 
 
 class Connections:

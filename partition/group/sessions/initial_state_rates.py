@@ -71,7 +71,7 @@ class InitialStateRates:
         wait_s = self.wait_s(user, burst)
         if not wait_s:
             return None
-        reason = "this user has just received much by joining rooms and resuming sessions"
+        reason = "this user has exceeded the bandwidth limit for joining rooms and resuming sessions"
         return ClientError("rate_limited", reason, retry_after_ms=max(1, round(wait_s * 1000)))
 
     def add(self, user: int, size: int) -> None:

@@ -83,7 +83,8 @@ class Memberships:
         """
         if room.partition(":")[0] in self._outcomes.plugins.worlds:
             raise ClientError(
-                "forbidden", f"{room} belongs to a world, which only its clients join, by its name"
+                "forbidden",
+                f"{room} belongs to a world, which clients must join themselves, by the world's name",
             )
         kind = self._outcomes.plugins.room_kind(room)
         fields = kind.said(fields)

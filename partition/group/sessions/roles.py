@@ -46,13 +46,13 @@ class UserRoles:
             raise ValueError(f"{_listed(new & gone)}: a role cannot be both added and removed")
         if gone - had:
             raise ValueError(
-                f"no operator gave {name} the role {_listed(gone - had)}, only: {_listed(had) or 'none'}; "
-                "remove a role that comes with the login where logins are checked"
+                f"no operator granted {name} the role {_listed(gone - had)}, only: {_listed(had) or 'none'}; "
+                "a role that comes with the login must be removed at the login provider"
             )
         roles = (had | new) - gone
         if len(roles) > USER_ROLES:
             raise ValueError(
-                f"{name} would have {len(roles)} roles; at most {USER_ROLES} are possible: remove some"
+                f"{name} would have {len(roles)} roles; at most {USER_ROLES} are allowed: remove some"
             )
         if roles != had:
             self._write(user, name, roles)
@@ -93,8 +93,8 @@ def checked_roles(value: Any) -> Sequence[str]:
     for role in value:
         if not isinstance(role, str) or not is_name(role):
             raise ValueError(
-                f"{str(role)[:NAME_CHARS]!r} cannot be a role: write at most {NAME_CHARS} letters, digits, "
-                "'_', '.' and '-', the first a letter or '_'"
+                f"{str(role)[:NAME_CHARS]!r} is not a valid role name: use at most {NAME_CHARS} letters, "
+                "digits, '_', '.' and '-', beginning with a letter or '_'"
             )
         if role in (GUEST_ROLE, BOT_ROLE):
             raise ValueError(f"the role {role} is reserved for the cluster: choose another name")

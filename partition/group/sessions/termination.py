@@ -50,7 +50,7 @@ class SessionTerminator:
             if turn.size > max_size:
                 return False
             if session.binding is not None:
-                close(turn, *session.binding, CloseCode.SESSION_EXPIRED, "the last login is too long ago")
+                close(turn, *session.binding, CloseCode.SESSION_EXPIRED, "the login has expired")
                 self._sessions.disconnect(session)
             self._presence.run_hook("on_expire", session, guard)
             key = key_of("end of session", format_oid(session.oid))

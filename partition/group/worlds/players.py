@@ -73,7 +73,7 @@ class Players:
         `rejoin`: for a rejoin, the number of the client's claim, or 0 if it has none.
         """
         if self._dispatcher.level < FeatureLevel.INPUTS:
-            raise Refused("upgrading", "worlds open when the server's upgrade is finished")
+            raise Refused("upgrading", "worlds are available once the server's upgrade is finished")
         avatar = avatar_id(world.name, session.user)
         claim = self._objects.get(claim_id(avatar), Claim)
         number = claim.number if claim is not None else 0

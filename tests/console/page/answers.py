@@ -182,7 +182,7 @@ PLAN = {
     "skipped": [change(4)],
     "stays": rows(
         "action called reason cause counters",
-        ("a", "world.sell", "player dan has another wood now", "conflict", ["wood"]),
+        ("a", "world.sell", "player dan has a different wood now", "conflict", ["wood"]),
         ("b", "shop.pay", "is a payment", "payment", []),
     ),
     "notes": ["The history begins at 2026-12-21 14:05 UTC. Earlier actions stay."],

@@ -61,7 +61,7 @@ def test_an_operator_is_warned_before_a_certificate_expires(
     end = f"{begin + datetime.timedelta(days=days):%Y-%m-%d} 00:00 UTC"
     assert not after(quiet)
     assert after(warned).endswith(f"chain.pem expires at {end}: renew it")
-    assert after(days).endswith(f"chain.pem expired at {end}, and clients refuse it: renew it")
+    assert after(days).endswith(f"chain.pem expired at {end}, and clients reject it: renew it")
     assert "is not valid before" in after(-1)
 
 
@@ -107,7 +107,7 @@ def test_check_names_a_certificate_that_has_expired_or_will_soon(tmp_path: Path)
     )
     now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
     for start, is_fault, words in (
-        (now - 40 * day, True, "clients refuse it"),
+        (now - 40 * day, True, "clients reject it"),
         (now - 29 * day, False, "renew it"),
     ):
         files(tmp_path, certificate(KEY, 30, start), pem(KEY))
@@ -116,4 +116,4 @@ def test_check_names_a_certificate_that_has_expired_or_will_soon(tmp_path: Path)
             .invoke(group, ["--state-dir", str(tmp_path), "check", str(tmp_path / "cluster.toml")])
             .output
         )
-        assert words in said and is_fault is ("no faults" not in said), said
+        assert words in said and is_fault is ("no errors" not in said), said

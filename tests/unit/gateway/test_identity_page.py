@@ -50,7 +50,7 @@ def test_check_says_what_is_wrong_with_the_keys(tmp_path: Path) -> None:
 
     with IdentityProvider() as provider:
         file.write_text(f'[auth]\nprovider = "jwt"\njwks = "{provider.address}"\n')
-        assert "no faults" in check()[1]
+        assert "no errors" in check()[1]
         provider.answer = (200, {}, b"<html>")
         assert "cannot be used: it is not a JWKS but no JSON" in check()[1]
-    assert "not checked: " in check()[1] and "no faults" in check()[1]
+    assert "not checked: " in check()[1] and "no errors" in check()[1]

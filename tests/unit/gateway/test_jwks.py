@@ -86,11 +86,11 @@ def test_keys_without_names_are_all_tried_and_renewed(
     with IdentityProvider() as stranger:
         forged = stranger.token(header=header)
     for _ in range(10):
-        assert "its signature is wrong" in gateways[0].login(forged)
+        assert "its signature is invalid" in gateways[0].login(forged)
     assert provider.requests == 2
     for gateway in gateways:
         gateway.now += jwks.NEGATIVE_CACHE_S
-        assert "its signature is wrong" in gateway.login(forged)
+        assert "its signature is invalid" in gateway.login(forged)
     assert provider.requests == 3
 
 
@@ -99,7 +99,7 @@ def test_a_provider_can_reuse_the_name_of_a_key(provider: IdentityProvider) -> N
     assert gateway.login(provider.token()) == "ann"
     provider.keys["key-1"] = ec.generate_private_key(ec.SECP256R1())
     token = provider.token(header=header)
-    assert "its signature is wrong" in gateway.login(token)
+    assert "its signature is invalid" in gateway.login(token)
     gateway.now += jwks.NEGATIVE_CACHE_S
     assert gateway.login(token) == "ann"
 

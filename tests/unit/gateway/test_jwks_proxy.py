@@ -123,6 +123,6 @@ def test_a_proxy_that_cannot_be_used_is_reported_without_its_password(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch, form: str
 ) -> None:
     monkeypatch.setenv("HTTPS_PROXY", form.format(proxy.address))
-    with pytest.raises(ValueError, match=r"407|HTTPS_PROXY has another form") as error:
+    with pytest.raises(ValueError, match=r"407|HTTPS_PROXY must have the form") as error:
         jwks.fetch(f"https://{NAME}/keys")
     assert "secret" not in str(error.value) and error.value.__suppress_context__

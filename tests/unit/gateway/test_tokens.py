@@ -127,7 +127,7 @@ def test_a_refusal_names_the_claim(file: Path, claims: dict[str, Any], reason: s
 def test_a_refusal_names_what_is_wrong_with_the_signature(file: Path) -> None:
     who = site(file)
     assert 'signed with "RS256", and HS256 are accepted' in refusal(who, jwt.encode({}, RSA, "RS256"))
-    assert "signature is wrong" in refusal(who, jwt.encode({}, "x" * 32, "HS256"))
+    assert "signature is invalid" in refusal(who, jwt.encode({}, "x" * 32, "HS256"))
     for form in ("opaque", "a.b.c.d.e", "....", ".." + "[" * 9_000):
         assert "not a signed JWT" in refusal(who, form)
 
@@ -150,7 +150,7 @@ def test_a_file_with_a_set_has_keys_of_several_kinds(tmp_path: Path) -> None:
         assert who.identify({"token": token}, NOW).user == "ann"
     assert "not among the keys" in refusal(who, jwt.encode(claims, RSA, "RS256", {"kid": "two"}))
     assert "RS256 and ES256 are accepted" in refusal(who, signed())
-    with pytest.raises(ConfigError, match="none of its keys fits"):
+    with pytest.raises(ConfigError, match="none of its keys matches"):
         site(file, jwt_algorithms=("EdDSA",))
 
 
@@ -163,7 +163,7 @@ def test_two_shared_secrets_are_accepted_while_one_replaces_the_other(tmp_path: 
     claims = {"sub": "ann", "exp": NOW + 60}
     for secret in (SECRET, "n" * 32):
         assert who.identify({"token": jwt.encode(claims, secret, "HS256")}, NOW).user == "ann"
-    assert "signature is wrong" in refusal(who, jwt.encode(claims, "x" * 32, "HS256"))
+    assert "signature is invalid" in refusal(who, jwt.encode(claims, "x" * 32, "HS256"))
     (tmp_path / "keys.json").write_text('{"keys":[{"kty":"oct","k":"c2hvcnQ"}]}')
     with pytest.raises(ConfigError, match="without a usable key"):
         site(tmp_path / "keys.json")

@@ -54,7 +54,7 @@ def test_a_majority_of_new_folders_is_no_new_cluster() -> None:
     """The node that is away may have the only log that is left."""
     machine = bootstrap()
     machine.heartbeat("n2", "")
-    assert "once all its nodes run; start n3" in machine.decide().wait
+    assert "once all its nodes are running; start n3" in machine.decide().wait
     machine.heartbeat("n3", OTHER.digest)
     machine.receive(OTHER)
     assert machine.decide().placement == OTHER

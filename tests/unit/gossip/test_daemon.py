@@ -131,7 +131,7 @@ def test_logs_without_a_placement_may_be_those_of_another_cluster(taken: Process
     folder = NodeFolder(taken.locations.node_dir("n1"))
     (folder.path / PLACEMENT_FILE).unlink()
     try:
-        with pytest.raises(ClusterError, match="no file `placement` that says of which cluster"):
+        with pytest.raises(ClusterError, match="no `placement` file that identifies their cluster"):
             daemon.Daemon(loop, context, folder, taken)
     finally:
         context.destroy()

@@ -59,7 +59,7 @@ def test_a_node_with_another_database_is_refused_and_the_section_is_named() -> N
     for name in ("n1", "n2"):
         assert mesh.states(name)["n3"] == "refused"
         assert (
-            "with another cluster or database in its cluster.toml, and is refused: [storage] differs"
+            "with a different cluster or database in its cluster.toml, and is refused: [storage] differs"
             in mesh.alerts(name)[0]
         )
     assert mesh.states("n3") == {"n1": "refused", "n2": "refused", "n3": "alive"}
@@ -108,7 +108,7 @@ def test_a_new_cluster_starts_only_with_equal_lists_of_nodes() -> None:
     mesh.start()
     mesh.run(5.0)
     assert not any(host.disk.placement for host in mesh.hosts.values())
-    assert any("Those of n2 and n1 differ" in text for text in mesh.alerts("n1"))
+    assert any("The lists of n2 and n1 differ" in text for text in mesh.alerts("n1"))
     mesh.kill("n2")
     mesh.hosts["n2"].names = ()
     mesh.start("n2")
@@ -209,7 +209,7 @@ def test_two_of_three_wait_for_the_third_and_then_place_the_groups() -> None:
     assert mesh.hosts["n1"].disk.placement is None
     assert mesh.role("n2", b"worker:1:20001").grant == 0
     assert mesh.route_states("n2") == ["starting"] * 4
-    assert "once all its nodes run; start n3" in mesh.alerts("n1")[-1]
+    assert "once all its nodes are running; start n3" in mesh.alerts("n1")[-1]
     mesh.start("n3")
     mesh.run(3.0)
     assert mesh.hosts["n1"].disk.placement is not None
@@ -288,7 +288,7 @@ def test_a_node_with_a_different_placement_serves_nothing_and_the_others_continu
     mesh.kill("n2")
     mesh.run(2.0)
     reason = mesh.route("n1", 2).reason
-    assert "node n2 is dead" in reason and "n3 serves nothing: its placement differs" in reason
+    assert "node n2 is dead" in reason and "n3 is not serving: its placement differs" in reason
 
 
 @pytest.mark.slow
@@ -437,4 +437,4 @@ def test_a_failure_message_that_is_too_long_is_refused(mesh: Mesh) -> None:
     host = mesh.hosts["n1"]
     said = replace(heartbeat(mesh, "n3"), failure="x" * 1_001)
     mesh.perform("n1", host.node.receive_published("n3", said, mesh.now))
-    assert any("too long a failure message" in text for text in mesh.alerts("n1"))
+    assert any("an oversized failure message" in text for text in mesh.alerts("n1"))

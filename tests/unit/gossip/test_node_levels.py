@@ -49,7 +49,7 @@ def test_an_upgrade_can_be_finished_once_all_know_the_new_level(mesh: Mesh) -> N
         if upgraded < 3:
             error = mesh.error("n1", "upgrade.finish")
             assert "node n3 runs version 1" in error and "node n1 " not in error
-            assert "can change when the upgrade is finished" in mesh.error("n1", "groups.spread")
+            assert "between nodes when the upgrade is finished" in mesh.error("n1", "groups.spread")
     mesh.local("n2", b"gateway:gw:ab", GatewayReport("gw", 1, "h:1", 0, 0, level=OLD, release="1"))
     mesh.run(1.5)
     assert "gateway gw runs version 1" in mesh.error("n1", "upgrade.finish")

@@ -10,7 +10,7 @@ from tests.unit.gossip.mesh import Mesh, everywhere, serving
 from tests.unit.gossip.mesh_host import Host
 
 TWO = "Two processes use the name n2: the one at n2 is the node, and the one at old is ignored."
-TOLD = "This process is not serving, because the other nodes know another process as n2, at n2."
+TOLD = "This process is not serving, because the other nodes already know a different process as n2, at n2."
 
 
 @pytest.fixture

@@ -70,7 +70,7 @@ def test_a_second_command_must_look_at_the_first_change() -> None:
     mesh = settled()
     propose(mesh, "n1", NEW)
     assert "changed by another command" in mesh.error("n1", "settings.propose", text=OTHER, number=1)
-    assert "no settings of a cluster" in mesh.error("n1", "settings.propose", text="{}", number=2)
+    assert "not valid cluster settings" in mesh.error("n1", "settings.propose", text="{}", number=2)
 
 
 def test_edited_files_count_once_all_nodes_were_restarted_with_them() -> None:
@@ -139,7 +139,7 @@ def test_a_node_that_fails_with_new_settings_halts_the_rollout_and_restarts_firs
     assert mesh.route_states("n2") == ["ready"] * mesh.groups
     (text,) = (text for text in mesh.alerts("n3") if "new settings" in text)
     assert (
-        "The new settings have not been applied on n2 and n3, because node n1 restarts" in text
+        "The new settings have not been applied on n2 and n3, because node n1 is restarting" in text
         and "--undo" in text
     )
     propose(mesh, "n3", mesh.result("n3", "settings")["former"])

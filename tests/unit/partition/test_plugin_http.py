@@ -220,11 +220,11 @@ def test_routes_that_cannot_work_are_refused(tmp_path: Path) -> None:
         return made
 
     for wrong, why in (
-        (lambda: [plugin("one"), plugin("two")], "GET /top is answered by one.top of plugin one already"),
-        (lambda: [plugin("one", "FETCH")], "'FETCH' is not possible here"),
-        (lambda: [plugin("one", path="top")], "cannot be the path"),
-        (lambda: [plugin("one", path="/call/x")], "gateways answer /call/x themselves"),
-        (lambda: [plugin("one", on="till")], "`on` and `create` are about `me`"),
+        (lambda: [plugin("one"), plugin("two")], "GET /top is already handled by one.top of plugin one"),
+        (lambda: [plugin("one", "FETCH")], "'FETCH' is not supported"),
+        (lambda: [plugin("one", path="top")], "is not a valid request path"),
+        (lambda: [plugin("one", path="/call/x")], "/call/x is reserved by the gateway"),
+        (lambda: [plugin("one", on="till")], "`on` and `create` apply to `me`"),
     ):
         with pytest.raises(PluginLoadError, match=why):
             TestWorld(wrong())

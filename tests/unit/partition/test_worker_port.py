@@ -71,7 +71,7 @@ def test_a_worker_waits_for_its_port_and_names_it(tmp_path: Path, reasons: list[
         port = free_port()
         taken = socket.create_server(("127.0.0.1", port))
         with started(tmp_path, "127.0.0.1", port) as worker:
-            assert reasons == [f"another process uses 127.0.0.1:{port}, its address"]
+            assert reasons == [f"another process is using its address 127.0.0.1:{port}"]
             taken.close()
             await listens(worker, port)
 

@@ -26,7 +26,7 @@ def read_file(path: Path, kind: type[Record]) -> Record:
     try:
         if not path.is_file():
             raise MapError(
-                f"there is no such file; keep the {name} inside the plugin's folder, because only that is "
+                f"there is no such file; keep the {name} inside the plugin's directory, because only that is "
                 "copied to the workers, and give its path relative to "
                 + ("the code: Path(__file__).with_name(...)" if kind is Map else "the map")
             )

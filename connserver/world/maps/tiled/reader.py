@@ -187,7 +187,7 @@ def _check_names(placed: Sequence[PlacedLayer], solid_names: Sequence[str], prob
 def _check_count(what: str, count: int, limit: int) -> None:
     if count > limit:
         raise MapError(
-            f"it has {count} {what}, and at most {limit} are allowed; remove some, or divide the map"
+            f"it has {count} {what}, and at most {limit} are allowed; remove some, or split the map"
         )
 
 

@@ -62,5 +62,5 @@ def _decompress(data: bytes, compression: str, size: int) -> bytes:
     stream = zstd.ZstdDecompressor() if compression == "zstd" else zlib.decompressobj(ZLIB_OR_GZIP)
     data = stream.decompress(data, size + 1)
     if not stream.eof or len(data) > size:
-        raise ValueError("the compressed data is cut off, or larger than the layer")
+        raise ValueError("the compressed data is truncated, or larger than the layer")
     return data

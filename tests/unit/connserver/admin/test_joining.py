@@ -249,7 +249,7 @@ def test_an_interrupted_publication_says_that_it_continues(
 
 def test_repeating_a_finished_storage_move_succeeds(cluster: Cluster) -> None:
     done = cluster.run("storage", "move", "--dsn-file", str(cluster.root / "dsn"))
-    assert (done.exit_code, done.output) == (0, "The archive is in that database already.\n")
+    assert (done.exit_code, done.output) == (0, "The archive is already in that database.\n")
     done = cluster.run("storage", "move", "dbname=other")
     assert "does not use the embedded PostgreSQL" in str(done.exception)
 
@@ -296,7 +296,7 @@ def test_the_operators_files_are_never_replaced(cluster: Cluster) -> None:
     cluster.join(token, "second")
     local = tomllib.loads((folder / "local.toml").read_text())
     assert local == {"log_level": "debug", "node": "n2", "secrets": {"dsn_file": "../dsn"}}
-    with pytest.raises(ClusterError, match=r"cluster\.toml exists already"):
+    with pytest.raises(ClusterError, match=r"cluster\.toml already exists"):
         cluster.join(cluster.invite(), "second")
 
 

@@ -18,7 +18,7 @@ def forecast(*holders: str, dead: str = "", groups: int = 4) -> Forecast:
 
 
 def test_a_fourth_node_gets_its_share() -> None:
-    assert forecast(*THREE).after(added="n4") == ["n4 gets a copy of 3 of 4 groups."]
+    assert forecast(*THREE).after(added="n4") == ["n4 gets a replica of 3 of 4 groups."]
 
 
 def test_from_one_node_to_three_and_back() -> None:
@@ -26,17 +26,19 @@ def test_from_one_node_to_three_and_back() -> None:
         "n2 serves clients, and gets groups once there are three nodes."
     ]
     assert forecast("n1", "n2").after(added="n3") == [
-        "n2 gets a copy of 4 of 4 groups.",
-        "n3 gets a copy of 4 of 4 groups.",
+        "n2 gets a replica of 4 of 4 groups.",
+        "n3 gets a replica of 4 of 4 groups.",
     ]
     (line,) = forecast(*THREE).after(removed="n1")
-    assert line.startswith("From then on n2 has the only copy of all groups")
+    assert line.startswith("From then on n2 has the only replica of all groups")
     assert forecast("n1", "n2").after(removed="n2") == []
-    assert forecast("n1", "n2", groups=1).after(removed="n1") == ["n2 gets a copy of group 0."]
+    assert forecast("n1", "n2", groups=1).after(removed="n1") == ["n2 gets a replica of group 0."]
 
 
 def test_a_dead_node_is_replaced() -> None:
-    assert forecast(*THREE, dead="n2").after(added="n5", removed="n2") == ["n5 gets a copy of 4 of 4 groups."]
+    assert forecast(*THREE, dead="n2").after(added="n5", removed="n2") == [
+        "n5 gets a replica of 4 of 4 groups."
+    ]
 
 
 @pytest.mark.parametrize(

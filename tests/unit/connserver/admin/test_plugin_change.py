@@ -342,7 +342,7 @@ def test_backups_check_a_change_with_the_revision_of_the_primary() -> None:
     def lag(command: str, arguments: dict[str, Any]) -> None:
         if arguments.get("node") == "n3" and next(behind, None) is not None:
             assert arguments["revision"] == cluster.revision
-            raise Retryable("this replica has not applied the last change yet")
+            raise Retryable("this replica has not applied the last plugin changeyet")
 
     cluster.on_request = lag
     assert roll_out(cluster, DETACH, BOTH_GROUPS).groups == [0, 1]

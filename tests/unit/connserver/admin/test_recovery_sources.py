@@ -59,7 +59,7 @@ class TestTheLog:
         behind = [replace(with_log(name, "following"), needs_recovery=True) for name in ("n1", "n2")]
         source = chosen(*behind, lost("n3"))
         assert (source.node in ("n1", "n2"), source.archive, source.op) == (True, False, 100)
-        assert "will continue by itself" in refused(with_log("n1"), behind[1], lost("n3"))
+        assert "will continue automatically" in refused(with_log("n1"), behind[1], lost("n3"))
 
     def test_it_is_chosen_although_the_archive_cannot_be_read(self) -> None:
         source = chosen(lost("n1"), with_log("n2"), lost("n3"), archive=Archive(error="no connection"))
@@ -127,11 +127,11 @@ class TestTheArchive:
             False,
             (3, 4),
         )
-        assert "what the archive has of era 2, up to op 200, is LOST" in source.loss
+        assert " the archived data of era 2, up to op 200, is LOST" in source.loss
 
     def test_a_named_log_that_does_not_contain_it_is_refused(self) -> None:
         words = refused(lost("n1"), with_log("n2", head=70, commit=70), lost("n3"), node="n2")
-        assert "does not fit the log of n2" in words and "--archive" in words
+        assert "does not match the log of n2" in words and "--archive" in words
 
     def test_it_is_refused_when_a_log_has_more(self) -> None:
         words = refused(lost("n1"), with_log("n2"), lost("n3"), from_archive=True)
@@ -142,7 +142,7 @@ class TestTheArchive:
         """The other nodes continue without that one, or are only stopped."""
         behind = with_log("n1", head=70, commit=70)
         assert "start n2 and n3 first" in refused(behind)
-        assert "continue by itself when n3 is started" in refused(behind, lost("n2"))
+        assert "continue automatically when n3 is started" in refused(behind, lost("n2"))
 
     def test_without_it_and_without_a_log_recovery_is_impossible(self) -> None:
         down = Archive(error="no connection")
@@ -223,7 +223,7 @@ class TestGroupsThatNeedNoNewEra:
 
     def test_a_lost_disk_with_another_node_down(self) -> None:
         words = refused(with_log("n1"), lost("n2"))
-        assert "continue by itself when n3 is started" in words
+        assert "continue automatically when n3 is started" in words
 
     def test_a_group_that_is_being_formed(self) -> None:
         forming = [lost("n1", status="blank"), lost("n2", status="forming"), lost("n3", status="blank")]

@@ -39,7 +39,7 @@ def test_each_node_hands_off_its_primaries_restarts_and_gets_them_back(host: Hos
 )
 def test_a_node_that_does_not_come_back_is_an_error(host: Host, change: dict[str, Any], reason: str) -> None:
     host.on_restart = lambda node: host.workers[node].update(change) if node == "n2" else None
-    with pytest.raises(ClusterError, match=f"n2 is not complete again: {reason}"):
+    with pytest.raises(ClusterError, match=f"n2 did not recover after its restart: {reason}"):
         restart(host, *NODES)
 
 
@@ -49,7 +49,7 @@ def test_a_new_alert_is_an_error_but_an_old_one_is_not(host: Host) -> None:
     host.on_restart = lambda node: host.alerts.append(
         Alert("", "warning", "too slow", "group:0", "ticks-late")
     )
-    with pytest.raises(ClusterError, match="n2 is not complete again: too slow"):
+    with pytest.raises(ClusterError, match="n2 did not recover after its restart: too slow"):
         restart(host, "n2")
 
 
@@ -85,6 +85,6 @@ def test_the_alert_of_an_operation_that_waits_for_this_node_does_not_count(host:
 
 def test_no_node_restarts_while_another_replica_is_stale(host: Host) -> None:
     host.workers["n3"]["state"] = "failed"
-    with pytest.raises(ClusterError, match="the copy of group 0 on n3 is not up to date"):
+    with pytest.raises(ClusterError, match="the replica of group 0 on n3 is not up to date"):
         restart(host, "n1")
     assert host.steps == []

@@ -109,8 +109,8 @@ def test_shared_settings_are_for_all_nodes_and_those_of_the_host_for_its_own(clu
         [],
         ["rooms.idle_s: 600 → 7"],
     )
-    assert [line.partition(",")[0] for line in lines if "runs" in line] == [
-        f"{name}: runs with the new settings" for name in NODES
+    assert [line.partition(",")[0] for line in lines if "restarted" in line] == [
+        f"{name}: restarted with the new settings" for name in NODES
     ]
     cluster.settings = dict.fromkeys(cluster.settings, NEW)
     planned, _ = change(cluster, DEBUG)
@@ -126,14 +126,18 @@ def test_a_worker_that_was_briefly_not_needed_counts_as_restarted(cluster: FakeC
 
 def test_a_failed_node_ends_the_wait(cluster: FakeCluster) -> None:
     cluster.on_restart = lambda node: cluster.workers[node].update(state="failed", reason="crashed 5 times")
-    with pytest.raises(ClusterError, match=r"n1 is not complete again: w-n1-0 crashed 5 times.*--undo"):
+    with pytest.raises(
+        ClusterError, match=r"n1 did not recover after its restart: w-n1-0 crashed 5 times.*--undo"
+    ):
         change(cluster, NEW)
 
 
 def test_a_node_that_cannot_restart_says_why(cluster: FakeCluster) -> None:
     cluster.workers["n1"]["state"] = "starting"
     cluster.uses["n2"]["waits"] = "node n1 is dead"
-    with pytest.raises(ClusterError, match=r"n2 waits: node n1 is dead.*continue by themselves"):
+    with pytest.raises(
+        ClusterError, match=r"n2 waits: node n1 is dead.*rolling restart resumes automatically once"
+    ):
         change(cluster, NEW)
 
 
@@ -142,7 +146,7 @@ def test_a_superseded_change_is_an_error(cluster: FakeCluster) -> None:
         cluster.number += 1
 
     cluster.on_restart = other_change
-    with pytest.raises(ClusterError, match="another change of the settings came into force"):
+    with pytest.raises(ClusterError, match="a concurrent settings change superseded"):
         change(cluster, NEW)
 
 
@@ -158,10 +162,12 @@ def test_a_refused_change_restores_the_settings_of_the_host(cluster: FakeCluster
 def test_a_full_stop_is_refused_with_the_settings_that_need_it(cluster: FakeCluster) -> None:
     settings.refuse_full_stop(differences(OLD, NEW))
     fixed = replace(NEW, storage=replace(OLD.storage, dsn="host=other"))
-    with pytest.raises(ClusterError, match=r"^storage\.dsn: this needs a full stop"):
+    with pytest.raises(ClusterError, match=r"^storage\.dsn: this requires stopping the whole cluster"):
         settings.refuse_full_stop(differences(OLD, fixed))
     apart = replace(OLD, nodes=tuple(replace(node, host=f"10.0.0.{node.name[1]}") for node in OLD.nodes))
-    with pytest.raises(ClusterError, match="between one machine and several needs a full stop"):
+    with pytest.raises(
+        ClusterError, match="between one machine and several requires stopping the whole cluster"
+    ):
         plan_change(apart, cluster.settings, read_snapshot(cluster).settings)
 
 
@@ -201,5 +207,5 @@ def test_the_command_says_why_the_supervisor_has_refused(cluster: FakeCluster) -
     change = plan_change(DEBUG, cluster.settings, before.settings)
     number = propose_change(cluster, change, before)
     write_settings(cluster.locations.cluster_dir, {}, "database.secret cannot be read")
-    with pytest.raises(ClusterError, match=r"refused .* database\.secret cannot be read"):
+    with pytest.raises(ClusterError, match=r"rejected .* database\.secret cannot be read"):
         follow_change(cluster, change, before, number, print)

@@ -41,7 +41,7 @@ from tests.support.ports import free_ports
 from tests.support.status import cluster_status, group_status, node_status, process_status
 
 FOREIGN = Alert("", "critical", "The archive belongs to another cluster.", "storage", "storage-foreign")
-REFUSED = Alert("", "critical", "Node n3 has another secret.", "node:n3")
+REFUSED = Alert("", "critical", "Node n3 has a different secret.", "node:n3")
 DEAD = Alert("", "critical", "Node n3 is dead.", "node:n3")
 
 
@@ -65,11 +65,11 @@ def status(
         (status("alive", "dead", "dead", refusal="start n2, n3"), StartupBlockers(("start n2, n3",))),
         (
             status("alive", "stopped", "dead", primary=""),
-            StartupBlockers(("n2, n3 must run before all groups are served",)),
+            StartupBlockers(("n2, n3 must be started before all groups can be served",)),
         ),
         (
             status("alive", "dead", "dead", group="unavailable"),
-            StartupBlockers(("n2, n3 must run before all groups are served",)),
+            StartupBlockers(("n2, n3 must be started before all groups can be served",)),
         ),
         (status("alive", "alive", "refused", alerts=(REFUSED,)), StartupBlockers((), (REFUSED.text,))),
         (status("alive", "alive", primary="", alerts=(FOREIGN,)), StartupBlockers((FOREIGN.text,))),
@@ -95,7 +95,7 @@ def test_the_state_of_a_renamed_node_is_named(tmp_path: Path) -> None:
     (tmp_path / "n1").mkdir()
     (tmp_path / "n1" / "incarnation").touch()
     refuse_renamed_node(ClusterConfig(), tmp_path)
-    with pytest.raises(ClusterError, match=r"belongs to node n1, .* there is none of node tokyo"):
+    with pytest.raises(ClusterError, match=r"belongs to node n1, .* there is no state for node tokyo"):
         refuse_renamed_node(ClusterConfig(nodes=(NodeConfig(name="tokyo"),)), tmp_path)
     # a node that has state of its own beside that of one which was removed
     (tmp_path / "tokyo").mkdir()
@@ -109,7 +109,7 @@ def test_a_full_disk_ends_the_first_start_and_later_only_warns(
     config = ClusterConfig(cluster=ClusterSection(name="gems"), local=LocalConfig(state_dir=tmp_path / "new"))
     assert full_disks(config) == ""
     monkeypatch.setattr(free_space, "MIN_FREE_BYTES", 1 << 70)
-    with pytest.raises(ClusterError, match=f"^the disk of {tmp_path} is full: make room there, or choose"):
+    with pytest.raises(ClusterError, match=f"^the disk of {tmp_path} is full: free up space, or choose"):
         full_disks(config)
     for node in config.nodes:
         (tmp_path / "new" / "gems" / node.name).mkdir(parents=True)
@@ -118,7 +118,7 @@ def test_a_full_disk_ends_the_first_start_and_later_only_warns(
 
 
 def test_two_games_with_one_name_are_noticed(tmp_path: Path) -> None:
-    """Both use the same state folder. A game whose folder was moved is no other game."""
+    """Both use the same state directory. A game whose folder was moved is no other game."""
     files = [tmp_path / name / "cluster.toml" for name in ("first", "second")]
     for file in files:
         file.parent.mkdir()

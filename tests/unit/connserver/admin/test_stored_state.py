@@ -87,7 +87,7 @@ def test_plugins_are_loaded_as_workers_do(config: ClusterConfig, tmp_path: Path)
     (folder / "main.py").write_text("import nothing_like_this\n")
     assert f"{folder / 'main.py'}:1: ModuleNotFoundError" in plugin_problem(changed)
     (folder / "main.py").write_text("import os\nos._exit(0)")
-    assert "ended the process: exit status 0" in plugin_problem(changed)
+    assert "terminated the process: exit status 0" in plugin_problem(changed)
 
 
 def test_check_finds_a_running_node_that_the_file_lacks(tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ def work(admin: Admin, task: HostTask, arguments: Sequence[str]) -> None:
             task.step(number, f"part {number}")
             task.say(f"step {number}")
             if pipe.readline() != "continue\n":
-                raise ClusterError("n1 is not complete again")
+                raise ClusterError("n1 did not recover after its restart")
 
 
 @pytest.fixture
@@ -100,10 +100,10 @@ def test_a_failure_that_nobody_watched_is_reported_until_the_next_start(
 ) -> None:
     folder = admin.locations.cluster_dir
     os.write(pipe[0], b"fail\n")
-    with pytest.raises(ClusterError, match=r"^n1 is not complete again$"):
+    with pytest.raises(ClusterError, match=r"^n1 did not recover after its restart$"):
         follow_task(folder, Output())
     with pytest.raises(
-        ClusterError, match=r"does not run .* `upgrade` \(n1\) has failed: n1 is not complete"
+        ClusterError, match=r"is not running .* `upgrade` \(n1\) has failed: n1 did not recover"
     ):
         admin.call(GetStatus())
     forget_ended_task(folder)
@@ -121,7 +121,7 @@ def test_down_ends_an_upgrade_which_would_start_the_host_again(
     folder = admin.locations.cluster_dir
     monkeypatch.setattr(tasks, "is_task_running", continue_task)
     assert stop_host(admin).stopped and not is_task_running(folder)
-    with pytest.raises(ClusterError, match="`cs-cluster down` has ended the operation"):
+    with pytest.raises(ClusterError, match="`cs-cluster down` cancelled the operation"):
         follow_task(folder, output := Output())
     assert output.lines[-1] == "step 1"
     with HostTask(folder, FIRST) as task:

@@ -56,7 +56,7 @@ def test_only_clusters_with_hmac_have_tokens(tmp_path: Path) -> None:
 
 def test_an_invalid_role_is_refused(file: Path) -> None:
     done = CliRunner().invoke(group, ["--cluster", str(file), "user", "token", "ann", "--role", "a b"])
-    assert done.exit_code == 2 and "'a b' is not a valid name" in done.output
+    assert done.exit_code == 2 and "'a b' is not a valid role name" in done.output
 
 
 @pytest.mark.parametrize("name", ["", "a\nb", " ann", "x" * 256])

@@ -31,7 +31,7 @@ def test_the_next_step_is_named() -> None:
     own = release()
     others = upgrade.other_versions(status(own, "1", ""))
     assert others == {"n2": "1", "n3": ""}
-    assert "n2 (1) and n3 (unknown) have another version" in next_step(others, KNOWN)
+    assert "n2 (1) and n3 (unknown) have a different version" in next_step(others, KNOWN)
     assert "on the machine of n2." in next_step(others, KNOWN)
     assert upgrade.other_versions(status(own, own, own, gateway="1")) == {"gw-there": "1"}
     assert upgrade.other_versions(status(own, own, own)) == {}
@@ -47,7 +47,7 @@ def test_a_version_that_was_installed_over_the_running_one_is_noticed() -> None:
 
 
 def test_another_installation_of_the_same_version_is_named() -> None:
-    assert f"gets the installation in {sys.prefix}." in describe_plan(
+    assert f"upgraded to the installation in {sys.prefix}." in describe_plan(
         replace(plan(Supervisor()), versions=[release()])
     )
 
@@ -86,7 +86,7 @@ def test_only_what_was_started_in_the_background_is_restarted(
 
 def test_a_failure_says_how_to_roll_back(tmp_path: Path) -> None:
     def restart() -> None:
-        raise ClusterError("n1 is not complete again")
+        raise ClusterError("n1 did not recover after its restart")
 
     local, storage = LocalConfig(state_dir=tmp_path, node="n1"), StorageConfig(dsn="host=unused")
     admin = FakeAdmin(ClusterConfig(local=local, storage=storage))

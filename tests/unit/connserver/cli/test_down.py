@@ -31,6 +31,6 @@ def test_groups_that_were_not_archived_are_named(tmp_path: Path, monkeypatch: py
     words = ["--cluster", str(tmp_path / "cluster.toml"), "--state-dir", str(tmp_path / "state"), "down"]
     printed = CliRunner().invoke(group, words)
     assert printed.stdout == "demo has stopped.\n"
-    assert "lacks the last changes of groups 1 (disk full)." in printed.stderr
+    assert "lacks the latest changes of groups 1 (disk full)." in printed.stderr
     document = json.loads(CliRunner().invoke(group, [*words, "--json"]).stdout)
     assert document == {"cluster": "demo", "stopped": True, "not_archived": [1]}

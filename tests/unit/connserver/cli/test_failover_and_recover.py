@@ -315,7 +315,7 @@ class TestRecover:
         assert cluster.requests("recover.take") == [request] * 2
         assert "group 2 is in era 1, with its primary on n1" in result.output
         error = run("recover", "--all").exception
-        assert f"belongs to cluster {'b' * 16}, which last wrote at 2026-12-20 21:00:00 UTC" in str(error)
+        assert f"data of cluster {'b' * 16}, which last wrote at 2026-12-20 21:00:00 UTC" in str(error)
 
     def test_the_archive_of_a_running_cluster_is_not_taken(self, cluster: FakeCluster) -> None:
         cluster.archive |= {"is_foreign": True, "living": "it is connected from 10.0.0.7"}
@@ -333,17 +333,22 @@ class TestRecover:
                 ["--all"],
                 "2026-12-20 21:00:00",
                 True,
-                "All groups go back to 2026-12-20 21:00:00 UTC, 1.7 s before",
+                "All groups are rolled back to 2026-12-20 21:00:00 UTC, 1.7 s before",
             ),
             (
                 ["--all", "--newest"],
                 "2026-12-20 21:00:00",
                 False,
-                "of 2 calls from group 0 to group 1 only the effect",
+                "for 2 calls from group 0 to group 1, only the receiver's side",
             ),
-            (["--all"], "", False, "Calls between groups are cut: of 2 calls"),
-            (["1"], "2026-12-20 21:00:00", False, "of 1 call from group 1 to group 2 only the cause"),
-            (["2"], "2026-12-20 21:00:00", False, "Calls between groups are cut: of 1 call from group 1"),
+            (["--all"], "", False, "Calls between groups are incomplete: for 2 calls"),
+            (["1"], "2026-12-20 21:00:00", False, "for 1 call from group 1 to group 2, only the sender's"),
+            (
+                ["2"],
+                "2026-12-20 21:00:00",
+                False,
+                "Calls between groups are incomplete: for 1 call from group 1",
+            ),
         ],
     )
     def test_all_groups_together_go_back_to_one_moment(

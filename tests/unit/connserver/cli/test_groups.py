@@ -123,7 +123,7 @@ def split(*options: str) -> Result:
 def test_the_command_reports_each_step(cluster: Cluster) -> None:
     lines = split("--yes").output.splitlines()
     assert lines[-5:-1] == [f"split group 0, step {step} of 4: working" for step in (1, 2, 3, 4)]
-    assert lines[-1].startswith("Group 0 is divided. Group 1 was served after") and cluster.splits == 1
+    assert lines[-1].startswith("Group 0 was split. Group 1 was served after") and cluster.splits == 1
 
 
 @pytest.mark.parametrize("group", [0, 1])
@@ -144,7 +144,7 @@ def test_a_command_that_was_confirmed_too_late_splits_nothing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(commands, "confirm", lambda question, yes: (cluster.reserve(HALVES), cluster.split()))
-    assert "another command has divided a group meanwhile" in str(split().exception) and cluster.splits == 1
+    assert "another command split a group concurrently" in str(split().exception) and cluster.splits == 1
 
 
 @pytest.mark.parametrize("step", [1, 2, 3, 4])

@@ -9,8 +9,8 @@ from connserver.cli import group
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ("undo --user ann", "write --user NAME --since TIME, or --action ID"),
-        ("undo --user ann --since soon", "'soon' is not a time: write one such as"),
+        ("undo --user ann", "specify --user NAME --since TIME, or --action ID"),
+        ("undo --user ann --since soon", "'soon' is not a valid time; use, for example,"),
         ("undo --user ann --since 2999-01-01", "is in the future"),
         ("undo --action 5", "is not a valid UUID"),
         ("object history nothing", "'nothing' is not an object id"),

@@ -140,7 +140,7 @@ def test_a_new_node_is_written_down_and_the_user_told_how_to_start_it(world: Wor
     assert done.exit_code == 0, done.exception
     assert world.applied[0]["n4"] == {"host": "10.77.0.14", "gateways": ["10.77.0.14:9000"]}
     assert world.written() == world.applied[0] and "differs" not in done.output
-    assert "n4 gets a copy of group 0." in done.output
+    assert "n4 gets a replica of group 0." in done.output
     assert "The nodes restart one at a time with the new node list. Players stay logged in." in done.output
     assert "on 10.77.0.14: run `cs-cluster node invite` here" in done.output and "9400-9403" in done.output
 
@@ -149,7 +149,7 @@ def test_a_living_node_keeps_its_groups_until_others_have_them(world: World) -> 
     world.after_apply = lambda: setattr(world, "replicas", ["n1"])
     done = world.run("remove", "n3", "--yes")
     assert done.exit_code == 0, done.exception
-    assert "n1 has the only copy of all groups" in done.output
+    assert "n1 has the only replica of all groups" in done.output
     first, last = world.applied
     assert first["n3"]["leaving"] and [*last] == ["n1", "n2"]
     assert world.written() == last
@@ -205,7 +205,7 @@ def test_a_dead_node_is_replaced_at_once(world: World) -> None:
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (("add", "n3", "10.77.0.14"), "there is a node n3 already"),
+        (("add", "n3", "10.77.0.14"), "node n3 already exists"),
         (("add", "N4", "10.77.0.14"), "lower-case letters"),
         (("add", "n4", "10.77.0.14:x"), "'x' is not a port"),
         (("add", "n4", "0.0.0.0"), "other nodes cannot connect to 0.0.0.0"),
@@ -306,7 +306,7 @@ def test_a_node_that_only_the_file_has_does_not_join(world: World) -> None:
 
 def test_repeating_a_command_on_another_machine_updates_only_its_file(world: World) -> None:
     world.add_elsewhere()
-    assert "there is a node n4 already" in str(world.run("add", "n4", "10.77.0.19", "--yes").exception)
+    assert "node n4 already exists" in str(world.run("add", "n4", "10.77.0.19", "--yes").exception)
     done = world.run("add", "n4", "10.77.0.14")
     assert "only cluster.toml is updated" in done.output, done.exception
     assert not world.applied and "n4" in world.written()

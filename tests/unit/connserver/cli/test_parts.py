@@ -348,4 +348,4 @@ class TestTheNameOfTheProgram:
             done = subprocess.run(
                 arguments, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
             )
-        assert "already runs" in done.stderr and "`../cs --cluster three.toml down`" in done.stderr
+        assert "already running" in done.stderr and "`../cs --cluster three.toml down`" in done.stderr

@@ -68,7 +68,7 @@ def test_attach_prints_the_versions_and_then_the_unreachable_routes(
     result = CliRunner().invoke(plugins.plugin_command, ["attach", folder, "--groups", "1"])
     summary, warning = result.stdout.splitlines()
     assert summary.startswith("toys: 1.0 → 2.0 in group 1, in ")
-    assert warning.startswith("POST /ring: found only when all groups have the plugin")
+    assert warning.startswith("POST /ring: served only when the plugin is attached to all groups")
     assert cluster.audited == [("plugin.attach", {"path": folder, "groups": "1"}, "")]
 
 

@@ -79,7 +79,7 @@ def test_an_account_gets_the_state_but_not_what_it_links_to(tmp_path: Path) -> N
         (state / "n1").mkdir()
         (state / "n1" / "link").symlink_to(outside / "file")
         (state / "n1" / "placement").touch()
-        with pytest.raises(StorageError, match="already runs"):
+        with pytest.raises(StorageError, match="already running"):
             service.give_state(state, 1234, 1234)
     service.give_state(state, 1234, 1234)
     owned = [state, state / "lock", state / "n1", state / "n1" / "placement"]

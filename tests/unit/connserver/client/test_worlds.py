@@ -285,5 +285,5 @@ def test_the_blocking_client(monkeypatch):
 
 def test_a_binary_frame_is_read_as_json_would_be():
     assert decode_world_frame(msgpack.packb({"set": [b"\xff", 0.1]})) == {"set": ["/w==", 0.1]}
-    with pytest.raises(ClientError, match="invalid frame"):
+    with pytest.raises(ClientError, match="invalid world frame"):
         decode_world_frame(b"\x81\xa1")

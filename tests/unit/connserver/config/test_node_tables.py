@@ -76,5 +76,5 @@ def test_the_default_node_is_written_out_when_another_is_added(text: str) -> Non
 
 
 def test_an_inline_list_of_nodes_is_not_edited() -> None:
-    with pytest.raises(ClusterError, match=r"write a table \[\[nodes\]\] for each node"):
+    with pytest.raises(ClusterError, match=r"write a \[\[nodes\]\] table for each node"):
         with_node('nodes = [{name = "n1"}]\n', N4)

@@ -133,8 +133,8 @@ groups = [0, 9, 0]
         "15: bytes_per_s: true is not an integer",
         "17: durability: \"disk\" is not one of 'process', 'power'",
         "18: heartbeat_ms: 20.5 is not an integer",
-        "20: provider 'jwt' needs the key that tokens are checked with: write jwks or secret_file "
-        "here or auth_secret_file under [secrets] in local.toml, or set CS_AUTH_SECRET_FILE",
+        "20: provider 'jwt' needs the key that verifies tokens: set jwks or secret_file here or "
+        "auth_secret_file under [secrets] in local.toml, or set CS_AUTH_SECRET_FILE",
         '22: allowed_origins: "x" is not a list: write ["x"]',
         "25: groups: 0 is listed twice",
         "26: unknown section 'plugin'; did you mean 'plugins'?",

@@ -74,7 +74,7 @@ def test_a_failed_build_shows_the_compilers_output_and_keeps_the_old_library(tmp
     (where / "libtiny.so").write_bytes(b"the old one")
     status, output = build(str(where))
     assert status == 1
-    assert "tiny.cpp" in output and "error:" in output and "ended with status 1" in output
+    assert "tiny.cpp" in output and "error:" in output and "exited with status 1" in output
     assert (where / "libtiny.so").read_bytes() == b"the old one"
     (where / "src" / "tiny.cpp").write_text(TINY + "int missing();\nint use() { return missing(); }\n")
     status, output = build(str(where))

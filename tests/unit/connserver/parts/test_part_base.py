@@ -111,7 +111,9 @@ def test_a_misused_decorator_is_reported_at_its_line(declare, message):
 
 
 def test_an_invalid_name_is_reported_where_the_game_adds_the_part():
-    with pytest.raises(PluginLoadError, match=r"test_part_base\.py:\d+: 'Best-board' cannot be the name"):
+    with pytest.raises(
+        PluginLoadError, match=r"test_part_base\.py:\d+: 'Best-board' is not a valid kind name"
+    ):
         Leaderboard(Plugin("game", "1.0"), "Best")
 
 

@@ -56,11 +56,11 @@ def test_hidden_and_compiled_files_are_not_packed(tmp_path: Path) -> None:
 
 def test_links_and_pipes_are_refused(tmp_path: Path) -> None:
     (tmp_path / "secret").symlink_to("/etc/passwd")
-    with pytest.raises(PluginLoadError, match="secret: only files and folders"):
+    with pytest.raises(PluginLoadError, match="secret: only files and directories"):
         pack(tmp_path)
     (tmp_path / "secret").unlink()
     os.mkfifo(tmp_path / "pipe")
-    with pytest.raises(PluginLoadError, match="pipe: only files and folders"):
+    with pytest.raises(PluginLoadError, match="pipe: only files and directories"):
         pack(tmp_path)
     with pytest.raises(PluginLoadError, match="No such file"):
         pack(tmp_path / "nowhere")
@@ -98,9 +98,9 @@ def test_names_outside_the_folder_are_refused(name: Any) -> None:
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (b"", "cut off"),
+        (b"", "truncated"),
         (b"nonsense", "cannot be read"),
-        (bundle({})[:-6], "cut off"),
+        (bundle({})[:-6], "truncated"),
         (bundle({"a": b""}), "cannot be read"),
         (bundle([["a", "text"]]), "a name and bytes"),
         (bundle([[5, b""]]), "a name and bytes"),

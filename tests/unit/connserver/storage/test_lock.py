@@ -1,4 +1,4 @@
-"""The lock of a state folder: it has one holder, which the error names; folders of other users are
+"""The lock of a state directory: it has one holder, which the error names; folders of other users are
 refused."""
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def test_a_second_lock_is_refused_and_names_the_holder(tmp_path: Path) -> None:
         assert first.held
         with pytest.raises(StorageError) as refused:
             StateLock(tmp_path / "state").acquire()
-    assert f"a cluster already runs on this state folder (pid {os.getpid()})" in str(refused.value)
+    assert f"a cluster is already running in this state directory (pid {os.getpid()})" in str(refused.value)
     assert str(tmp_path / "state") in str(refused.value)
 
 
@@ -95,4 +95,4 @@ def test_root_stops_only_what_runs_also_in_a_folder_of_another_account(tmp_path:
             os.chown(path, 1, 1)
         assert is_locked(folder / LOCK_FILE)
     done = CliRunner().invoke(group, ["--cluster", str(file), "--state-dir", str(tmp_path), "down"])
-    assert (done.exit_code, done.output) == (0, "demo does not run on this host.\n"), done.exception
+    assert (done.exit_code, done.output) == (0, "demo is not running on this host.\n"), done.exception

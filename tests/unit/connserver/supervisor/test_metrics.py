@@ -161,7 +161,7 @@ def test_health_and_readiness(service: Service) -> None:
 def test_processes_that_do_not_answer_are_not_ready() -> None:
     waiting = replace(GATEWAY, reason="waiting for a worker")
     assert why_not_ready([GOSSIP, waiting, WORKER], {}) == [
-        "g-n1: it does not answer",
+        "g-n1: it is not responding",
         "gw-n1-0: waiting for a worker",
     ]
 

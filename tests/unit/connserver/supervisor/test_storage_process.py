@@ -91,7 +91,7 @@ def test_an_embedded_server_waits_for_space_on_its_disk(monkeypatch: pytest.Monk
     server: Any = Server("initdb failed: No space left on device", "exited, and could not say why")
     assert asyncio.run(watch._start(server)) == "host=/data"
     assert len(reports) == 2
-    assert reports[0].startswith("PostgreSQL cannot start, because the disk of /data is full: make room")
+    assert reports[0].startswith("PostgreSQL cannot start, because the disk of /data is full: free up space")
     server = Server("wrong version")
     with pytest.raises(StorageError, match="wrong version"):
         asyncio.run(watch._start(server))

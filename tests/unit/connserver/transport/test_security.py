@@ -32,9 +32,9 @@ def test_a_file_saved_by_any_editor_is_read(file: Path, encoding: str, ending: s
     [
         (b"", "there is no secret in this file"),
         (b"# only a comment\n", "there is no secret in this file"),
-        (f"{NEW}\nhunter2\n".encode(), ":2: a secret has at least 32 characters"),
-        (b"-----BEGIN PRIVATE KEY-----" + b"x" * 32, ":1: a secret has at least 32 characters"),
-        ("ä".encode() * 32, ":1: a secret has at least 32 characters, all of them ASCII"),
+        (f"{NEW}\nhunter2\n".encode(), ":2: a secret must have at least 32 characters"),
+        (b"-----BEGIN PRIVATE KEY-----" + b"x" * 32, ":1: a secret must have at least 32 characters"),
+        ("ä".encode() * 32, ":1: a secret must have at least 32 characters, all ASCII"),
         (b"\xfe" * 40, "not a text file"),
         (b"x" * 70_000, "larger than 65536 bytes"),
         ("\n".join(letter * 32 for letter in "abcde").encode(), "5 secrets; at most 4"),

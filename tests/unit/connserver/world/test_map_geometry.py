@@ -1,4 +1,4 @@
-"""Collision, sight, pathfinding, movement by keys, areas and chunks of a `TileMap`."""
+"""Collision, sight, pathfinding, keyboard movement, areas and chunks of a `TileMap`."""
 
 from __future__ import annotations
 

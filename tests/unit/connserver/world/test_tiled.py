@@ -226,7 +226,7 @@ INVALID = {
     "more than 32 bits": tmx(layer("a", "1,1,1,1,1,4294967296")),
     "layer 'a' are invalid": tmx(layer("a", "1,1,1,,1,1")),
     "unknown compression 'lzma'": tmx(packed(b"data", "lzma")),
-    "cut off": tmx(packed(zlib.compress(bytes(24))[:-2], "zlib")),
+    "truncated": tmx(packed(zlib.compress(bytes(24))[:-2], "zlib")),
     "layer 'walls' are invalid": tmx(packed(b"not compressed", "zstd")),
     "tileset gone.tsx: there is no such file": tmx('<tileset firstgid="1" source="gone.tsx"/>'),
     "a 'map' instead of a template": tmx('<objectgroup><object template="realm.tmx"/></objectgroup>'),

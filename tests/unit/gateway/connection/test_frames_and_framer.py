@@ -112,8 +112,8 @@ UTF_16 = "this is UTF-16: send UTF-8"
         (b"\xc3\xa9:1", "a message cannot begin with '\\xc3'"),
         (b"\x05\x01\x00", "a message cannot begin with '\\x05'"),
         (b"-", "a message cannot begin with '-'"),
-        (b" " * 17, "more than 16 blanks before the first message"),
-        (b" " * 17 + b"{}\n", "more than 16 blanks before the first message"),
+        (b" " * 17, "more than 16 whitespace characters before the first message"),
+        (b" " * 17 + b"{}\n", "more than 16 whitespace characters before the first message"),
         (msgpack.packb({"msg": "ping"}), "MessagePack needs a WebSocket with the subprotocol"),
         (b"\xff\xfb\x1f\xff\xfb ", "this is UTF-16, or telnet: send UTF-8"),
         ("\ufeff{}\n".encode("utf-16-le"), "this is UTF-16, or telnet: send UTF-8"),
@@ -391,7 +391,7 @@ def test_a_message_cut_off_by_the_end_is_refused() -> None:
     connection.feed(b"msg:pay\namount:10", 0.0)
     (refusal,) = connection.end()
     assert isinstance(refusal, Refuse) and refusal.data == b"msg:pay\namount:10"
-    assert refusal.reason == "this message has no end: send an empty line after a classic message"
+    assert refusal.reason == "this message is not terminated: send an empty line after a classic message"
     assert connection.feed(b"0\n\n", 0.0) == []
     for data in (b"GET / HTTP/1.1\r\n", b"<", b"{"):
         connection = Framer(SETTINGS)

@@ -218,8 +218,8 @@ def test_a_whole_message_in_a_binary_frame_needs_no_end(
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (b"GET / HTTP/1.1\r\n\r\n", "this request is not possible"),
-        (b"<policy-file-request/>\0", "this request is not possible"),
+        (b"GET / HTTP/1.1\r\n\r\n", "this request is not supported over"),
+        (b"<policy-file-request/>\0", "this request is not supported over"),
         (b"\x16\x03\x01", "this port has no TLS"),
         (b"\0", "this is UTF-16"),
         (b"\x81\xa3msg\xa4ping", "MessagePack needs"),

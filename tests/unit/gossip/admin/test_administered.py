@@ -59,7 +59,7 @@ class TestHandoff:
         assert mesh.route_states("n2") == ["ready"]
 
     def test_impossible_handoffs_are_refused(self, mesh: Mesh) -> None:
-        assert "n1 is primary of group 0 already" in mesh.error("n1", "failover", group=GROUP, to="n1")
+        assert "n1 is already the primary of group 0" in mesh.error("n1", "failover", group=GROUP, to="n1")
         assert "n9 is not another replica" in mesh.error("n2", "failover", group=GROUP, to="n9")
         assert "from 0 to 0" in mesh.error("n1", "failover", group=1)
 

@@ -99,7 +99,7 @@ def test_a_handoff_to_any_or_to_a_given_node(story: Story) -> None:
 
 
 def test_an_impossible_handoff_is_refused(story: Story) -> None:
-    with pytest.raises(ClusterError, match="n1 is primary of group 0 already"):
+    with pytest.raises(ClusterError, match="n1 is already the primary of group 0"):
         story.order("failover", to="n1")
     with pytest.raises(ValueError, match="`to` must be a string of 1 to 256"):
         story.order("failover", to=3)
@@ -191,7 +191,7 @@ def test_a_new_era_from_an_archive_that_is_ahead_of_the_log(story: Story) -> Non
 def test_no_number_of_an_era_is_used_twice(story: Story) -> None:
     story.lose(*NAMES)
     story.archive = group_archive(era=4, view=0, op=99)
-    with pytest.raises(ClusterError, match=r"era 4\) does not fit the log of n1"):
+    with pytest.raises(ClusterError, match=r"era 4\) does not match the log of n1"):
         story.order("recover.begin")
     assert story.order("recover.begin", archive=True)["era"] == 5
     story.replica, story.archive = REPLICA, ArchiveFailed("down")
@@ -211,7 +211,7 @@ def test_an_era_continues_with_a_log_only_if_it_contains_the_archive(
     if fits:
         assert story.order("recover.begin")["era"] == 2
     else:
-        with pytest.raises(ClusterError, match="does not fit"):
+        with pytest.raises(ClusterError, match="does not match"):
             story.order("recover.begin")
 
 

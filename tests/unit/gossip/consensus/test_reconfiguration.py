@@ -22,7 +22,7 @@ def status_of(stage: Stage, name: str) -> Status | LearnerStatus:
 
 def test_only_one_node_or_three_can_hold_a_group() -> None:
     stage = serving()
-    with pytest.raises(ValueError, match=r"one node or three different ones can hold it, not \('n1', 'n2'\)"):
+    with pytest.raises(ValueError, match=r"one node or three different ones, not \('n1', 'n2'\)"):
         stage.want("n1", "n2")
     with pytest.raises(ValueError, match="not"):
         stage.want("n1", "n2", "n2")
@@ -78,7 +78,7 @@ def test_no_replica_is_dropped_for_one_without_a_worker(
     stage.run(20)
     stage.want(*target)
     stage.run(int(SLOW_RECONFIG_S * 1000) + 100)
-    assert not any("was put off" in getattr(effect, "text", "") for effect in stage.effects["n1"])
+    assert not any("was postponed" in getattr(effect, "text", "") for effect in stage.effects["n1"])
     assert stage.replica("n1").handoff is None
     assert stage.waits("n1") == "group 0 moves as soon as its worker on n4 is ready"
     attach_all(stage)
@@ -100,7 +100,7 @@ def test_a_worker_that_does_not_drain_resumes_serving() -> None:
     name = draining(stage, "n1", "n2", "n4")
     stage.run(stage.timing.handoff_ms + 100)
     assert stage.replica(name).handoff is None and stage.grant(name)
-    assert any("was put off" in getattr(effect, "text", "") for effect in stage.effects[name])
+    assert any("was postponed" in getattr(effect, "text", "") for effect in stage.effects[name])
     stage.run(stage.timing.handoff_ms)
     moved(stage, "n1", "n2", "n4")
 

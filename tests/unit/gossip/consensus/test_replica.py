@@ -166,11 +166,11 @@ def test_an_era_that_would_lose_committed_entries_is_refused() -> None:
     stage.submit("n1", "a", "b")
     stage.run(60)
     for name in ("n1", "n2"):
-        assert stage.begin_era(name) == "group 0: it works, there is nothing to recover"
+        assert stage.begin_era(name) == "group 0: it is healthy, so there is nothing to recover"
         assert "committed entries up to op 2, above the archive's 1" in stage.begin_era(name, 1)
         assert "committed entries" in stage.begin_era(name, 1, above=(1, 11))
     stage.isolate("n1")
-    assert "works" in stage.begin_era("n1")
+    assert "is healthy" in stage.begin_era("n1")
     stage.run(300)
     assert stage.begin_era("n1", above=(7, 11)) == ""
     assert (stage.replica("n1").era, stage.replica("n1").view) == (8, 12)

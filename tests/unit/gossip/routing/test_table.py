@@ -199,14 +199,14 @@ def test_a_record_of_an_earlier_incarnation_does_not_count() -> None:
 
 def test_a_primary_that_serves_nothing_says_why() -> None:
     entry = at(0, record("n2", worker(1, 44), refusal="its placement differs"))
-    assert entry.state == "starting" and "node n2 serves nothing: its placement differs" in entry.reason
+    assert entry.state == "starting" and "node n2 is not serving: its placement differs" in entry.reason
 
 
 def test_two_nodes_that_serve_nothing_leave_no_quorum() -> None:
     rows = [record(name, refusal=f"{name} is odd") for name in ("n1", "n3")]
     entry = second(record("n2", worker(1, 44)), *rows)
     assert entry.state == "unavailable"
-    assert "n1 serves nothing: n1 is odd" in entry.reason and "n3 serves nothing" in entry.reason
+    assert "n1 is not serving: n1 is odd" in entry.reason and "n3 is not serving" in entry.reason
 
 
 def test_a_problem_is_the_reason_when_too_few_replicas_are_able() -> None:

@@ -284,7 +284,9 @@ def test_an_archive_of_a_later_era_is_an_alert() -> None:
     name = mesh.route("n1", 0).node
     mesh.local(name, b"worker:0:77", Attach(0, 77, "ipc:///run/later", 1, 2, 5, 0))
     mesh.run(0.3)
-    assert any("archive of group 0 is of era 2 and its log of era 1" in text for text in mesh.alerts(name))
+    assert any(
+        "archive of group 0 is in era 2, but its log is in era 1" in text for text in mesh.alerts(name)
+    )
 
 
 def test_positions_are_updated_for_changed_groups_and_for_all_once_a_second(

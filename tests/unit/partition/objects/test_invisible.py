@@ -63,7 +63,7 @@ def game(item: Any = Item, change: Change = lambda me, chest: None, **fields: An
 
 def change_with(world: TestWorld, client: Client, plugin: Plugin) -> None:
     """Let a version of the plugin change the client's object, and go back to the one with all fields."""
-    with pytest.warns(UserWarning, match="not declared any more"):
+    with pytest.warns(UserWarning, match="no longer declared"):
         world.use([plugin])
     assert client.call("p.change")["status"] == 0, world.incidents
     world.check()
@@ -93,7 +93,7 @@ def test_a_field_with_another_type_is_refused_as_for_any_field(world: TestWorld)
     with pytest.warns(UserWarning, match="ships"):
         world.use([game()])
     with pytest.raises(
-        PluginLoadError, match=r"wrong value in 'ships': must be an integer.*raise the schema"
+        PluginLoadError, match=r"an invalid value in 'ships': must be an integer.*raise the schema"
     ):
         world.use([game(ships=1)])
     world.use([game(ships=[])])

@@ -183,7 +183,7 @@ def test_annotations_that_cannot_be_stored_are_refused_with_advice(annotation: A
         (list[int], (1,), "a list of integer"),
         (list[list[int]], [[1], [None]], "item 1: item 0: must be an integer"),
         (dict[str, int], {"a": "b"}, "'a': must be an integer"),
-        (dict[str, int], {5: 1}, "5 cannot be a key of a map"),
+        (dict[str, int], {5: 1}, "5 cannot be a map key"),
         (Spot, {"x": 1.0}, "'owner' is missing"),
         (Spot, {"x": 1.0, "owner": None, "z": 1}, "has no member 'z'"),
         (Literal["a", 1], True, "one of 'a', 1"),

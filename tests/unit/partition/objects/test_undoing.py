@@ -75,18 +75,21 @@ def test_counters_and_inventories_are_merged(histories: Any, expected: Any) -> N
     ("histories", "reason"),
     [
         ({"gold": (20, 50, 3)}, "has only 3 gold, not 30"),
-        ({"bag": (["b"], ["b", "a"], ["b"])}, "has no 'a' in bag any more"),
-        ({"bag": ({}, {"a": 1}, {"a": 2})}, "has another bag.a now"),
+        ({"bag": (["b"], ["b", "a"], ["b"])}, "no longer has 'a' in bag"),
+        ({"bag": ({}, {"a": 1}, {"a": 2})}, "has a different bag.a now"),
         ({"bag": ({}, {"a": 1}, {})}, "has no bag.a now"),
-        ({"owner": ("ann", "bob", "cy")}, "has another owner now"),
-        ({"best": (10, 50, 70)}, "has another best now"),
-        ({"seen_at": (10.0, 50.0, 70.0)}, "has another seen_at now"),
-        ({"stars": ([3], [3, 1], [3, 1, 2])}, "has another stars now"),
-        ({"order": (["a", "c"], ["a", "b", "c"], ["a", "b", "c", "d"])}, "has another order now"),
-        ({"hp": (90, 90, 140), "max_hp": (100, 150, 150)}, "has another hp now, which may depend on max_hp"),
+        ({"owner": ("ann", "bob", "cy")}, "has a different owner now"),
+        ({"best": (10, 50, 70)}, "has a different best now"),
+        ({"seen_at": (10.0, 50.0, 70.0)}, "has a different seen_at now"),
+        ({"stars": ([3], [3, 1], [3, 1, 2])}, "has a different stars now"),
+        ({"order": (["a", "c"], ["a", "b", "c"], ["a", "b", "c", "d"])}, "has a different order now"),
+        (
+            {"hp": (90, 90, 140), "max_hp": (100, 150, 150)},
+            "has a different hp now, which may depend on max_hp",
+        ),
         (
             {"slots": (["a", "-"], ["-", "-"], ["-", "b"])},
-            "has another slots now, which may be a list of fixed",
+            "has a different slots now, which may be a list of fixed",
         ),
         ({"ships": (["a", "b"], ["a"], ["a", "b"])}, "has the same item in ships again"),
         (
@@ -103,7 +106,7 @@ def test_counters_and_inventories_are_merged(histories: Any, expected: Any) -> N
         ),
         (
             {"top": ([{"n": 9}, {"n": 5}], [{"n": 5}], [{"n": 5}, {"n": 2}])},
-            "has another top now, which may be sorted by n",
+            "has a different top now, which may be sorted by n",
         ),
     ],
 )
@@ -115,9 +118,9 @@ def test_anything_else_is_a_conflict(histories: Any, reason: str) -> None:
 @pytest.mark.parametrize(
     ("present", "after", "before", "reason"),
     [
-        (None, {"gold": 1}, {"gold": 2}, "is gone"),
+        (None, {"gold": 1}, {"gold": 2}, "no longer exists"),
         ({"gold": 1}, {"gold": 2}, None, "was changed"),
-        ({"gold": 1}, None, {"gold": 1}, "is there again"),
+        ({"gold": 1}, None, {"gold": 1}, "exists again"),
     ],
 )
 def test_creation_and_deletion_are_never_merged(present: Any, after: Any, before: Any, reason: str) -> None:
@@ -133,7 +136,7 @@ def test_the_operator_can_name_further_counters() -> None:
 
 
 def test_a_conflict_does_not_quote_a_sensitive_field() -> None:
-    with pytest.raises(Conflict, match=r"^has another keys now$"):
+    with pytest.raises(Conflict, match=r"^has a different keys now$"):
         reversed_in(*states(keys=([], ["k1"], ["k2"])), MergeRules(sensitive=frozenset({"keys"})))
 
 
@@ -143,5 +146,5 @@ def test_a_large_field_is_checked_by_its_digest() -> None:
     assert len(context["log"]) == 16
     expectation = Expectation({"phase": "playing"}, {"phase": "lobby"}, context, False, {})
     expectation.check(planned, RULES)
-    with pytest.raises(Conflict, match="has another log now"):
+    with pytest.raises(Conflict, match="has a different log now"):
         expectation.check({**planned, "log": ["move"] * 501}, RULES)

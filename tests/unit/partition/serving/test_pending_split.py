@@ -60,7 +60,7 @@ def test_the_split_is_abandoned_if_a_gateway_is_silent(primary: PrimaryHarness) 
     assert primary.worker.queue.all_committed, "nothing new is executed"
     primary.loop.run(SPLIT_TIMEOUT_S + 0.01)
     (reply,) = primary.log.replies
-    assert "a gateway has not confirmed in time" in reply.error and not ended
+    assert "a gateway did not acknowledge the messages of" in reply.error and not ended
     primary.open(received=primary.worker.queue.commit)
     primary.call("count.new", id=1)
     primary.commit()

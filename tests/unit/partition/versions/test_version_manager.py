@@ -177,7 +177,7 @@ BAD = {
     "abort": ("import os\nos.abort()", r"killed by SIGABRT"),
     "exit": (
         'import os\nprint(\'{"error": ""}\')\nos._exit(0)',
-        r"ended the process in which it was loaded: exit",
+        r"terminated the process in which it was loaded: exit",
     ),
     "memory": ("x = bytearray(1 << 40)", r"MemoryError"),
 }

@@ -55,7 +55,7 @@ def test_an_account_name_cannot_capture_a_login_name(world: TestWorld) -> None:
     "after", ["mira", "-1.", "².", "9" * 5000], ids=["name", "negative", "digit", "long"]
 )
 def test_a_listing_rejects_a_malformed_cursor(world: TestWorld, after: str) -> None:
-    with pytest.raises(ClusterError, match="is not the start of a page: use the `next`"):
+    with pytest.raises(ClusterError, match="is not a valid pagination cursor: use the `next`"):
         list_users(operator(world), after=after)
 
 

@@ -96,7 +96,7 @@ def test_a_split_is_refused_while_messages_are_in_flight() -> None:
     group = bank.mesh.members[0]
     while not group.outbox.unconfirmed():
         bank.mesh.deliver()
-    with pytest.raises(ValueError, match="on their way"):
+    with pytest.raises(ValueError, match="in flight"):
         group.splitter.split(Groups((0, 32_768, 16_384)))
     with pytest.raises(ValueError, match="none can begin at 40000"):
         group.splitter.split(Groups((0, 32_768, 40_000)))

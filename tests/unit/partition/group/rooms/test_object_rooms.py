@@ -471,7 +471,7 @@ def test_a_room_with_another_mode_is_refused_also_to_its_members(world: TestWorl
     assert ann.call("room.join", room="arena:friends", mode="duel")["status"] == 0
     for client in (ann, bob):
         refused = client.call("room.join", room="arena:friends", mode="team")
-        assert (refused["code"], refused["reason"]) == ("different", "arena:friends has another mode")
+        assert (refused["code"], refused["reason"]) == ("different", "arena:friends has a different mode")
     assert ann.call("room.join", room="arena:friends")["status"] == 0
     (arena,) = world.all(Arena).values()
     assert arena["log"] == ["ann"]

@@ -78,14 +78,14 @@ def test_a_guests_roles_are_deleted_with_the_guest(world: Shards) -> None:
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        ({"add": ["two words"]}, "'two words' cannot be a role: write at most 64 letters"),
+        ({"add": ["two words"]}, "'two words' is not a valid role name: use at most 64 letters"),
         ({"add": ["guest"]}, "the role guest is reserved for the cluster"),
         ({"add": "porter"}, "`add` must be a list"),
         ({"add": ["baker"], "remove": ["baker"]}, "baker: a role cannot be both added and removed"),
-        ({"remove": ["baker"]}, f"no operator gave {ALICE} the role baker, only: porter"),
+        ({"remove": ["baker"]}, f"no operator granted {ALICE} the role baker, only: porter"),
         (
             {"add": [f"r{number}" for number in range(USER_ROLES)]},
-            "would have 33 roles; at most 32 are possible",
+            "would have 33 roles; at most 32 are allowed",
         ),
         ({"user": "", "add": ["baker"]}, "must be the name of a user"),
     ],
