@@ -13,7 +13,7 @@ from typing import Final
 
 from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
-from connserver.protocol.ids import MAX_GROUPS, Groups, even_groups, object_id
+from connserver.protocol.ids import MAX_GROUPS, Groups, even_groups, local_of, object_id
 from connserver.protocol.records import replace
 from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE
 from partition.group.administration.plugin_secrets import SECRETS_LOCAL, StoredSecrets
@@ -85,6 +85,10 @@ def regrouped(
             objects.place(suspect)
         if (secrets := store.image(object_id(before.firsts[min(previous)], SECRETS_LOCAL))) is not None:
             objects.place(replace(secrets, oid=object_id(first, SECRETS_LOCAL)))
+        # The latest times that its former groups had reached, for room deadlines and world time.
+        for image, _ in sorted(readable(store.images(StoredTime.KIND)), key=lambda each: each[1]["at"]):
+            if before.of(image.oid) in previous:
+                objects.place(replace(image, oid=object_id(first, local_of(image.oid))))
         plugin_set = None if is_same else _common_plugins(store, before, code, previous)
         if plugin_set is not None:
             write_plugin_set(objects, first, plugin_set, code)

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 
+import msgpack
 import pytest
 
 from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
-from connserver.protocol.ids import Groups, even_groups
+from connserver.protocol.ids import Groups, even_groups, object_id
 from partition.group.faults.suspects import SUSPECT, Suspects, count_crashes
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import Operation
 from partition.group.messaging.receivers import receiver_of
+from partition.group.rooms.downtime import TIME_LOCAL
+from partition.group.worlds.time_floor import WORLD_TIME_LOCAL
 from partition.objects.store import Store
 from partition.regrouping import regrouped
 from partition.versions.plugin_set import PluginSet, Version, read_code, read_plugin_set, write_plugin_set
@@ -125,3 +128,15 @@ def test_a_split_world_with_different_plugins_gets_a_number_of_groups_that_works
     with pytest.raises(ClusterError, match="set `partition_groups = 4`"):
         regrouped(images, split, even_groups(3), 5)
     assert regrouped(images, split, even_groups(4), 5)
+
+
+@pytest.mark.parametrize("local", [TIME_LOCAL, WORLD_TIME_LOCAL])
+@pytest.mark.parametrize("times", [[9.0], [9.0, 5.0], [9.0, 9.0, 5.0, 5.0]])
+def test_groups_keep_the_latest_time_of_their_predecessors(local: int, times: list[float]) -> None:
+    def records(times: list[float]) -> list[Image]:
+        rows = zip(even_groups(len(times)).firsts, times, strict=True)
+        return [Image(object_id(first, local), "cs.time", 1, msgpack.packb({"at": at})) for first, at in rows]
+
+    changes = regrouped(records([9.0, 5.0]), even_groups(2), even_groups(len(times)), 2)
+    kept = [image for image in changes if image.kind == "cs.time" and image.data]
+    assert sorted(kept, key=lambda image: image.oid) == records(times)
