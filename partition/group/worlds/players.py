@@ -44,6 +44,8 @@ class Players:
     """Both sides of the link between a session and an avatar: at home, and in the avatar's zone."""
 
     def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes) -> None:
+        self.gateways: set[int] = set()
+        """The gateways that have connected to this worker."""
         self._zones = zones
         self._homes = homes
         self._dispatcher = core.dispatcher
@@ -80,7 +82,7 @@ class Players:
         reply: Message = {"room": world.name, "seq": 0}
         if rejoin is None:
             number = max(number + 1, int(self._turn.now))  # also above the numbers that a restore has undone
-        elif (rejoin < number) if rejoin else self._has_other_member(session, world.name):
+        elif (rejoin < number) if rejoin else self._is_played_elsewhere(session, world.name):
             # Not an error, which libraries would report as `lost`. Without a `key`, they expect no state.
             self._outcomes.replies.reply(request, reply, durable=True)
             self._sessions.send(session, {"msg": "room.left", "room": world.name, "reason": REPLACED})
@@ -118,6 +120,12 @@ class Players:
         claim = self._objects.get(claim_id(avatar_id(room, session.user)), Claim)
         is_replaced = self._has_other_member(session, room) if claim is None else claim.session != session.oid
         return REPLACED if is_replaced else REMOVED
+
+    def _is_played_elsewhere(self, session: Session, world: str) -> bool:
+        """Whether another client is connected. A restore brings back sessions whose gateways are gone."""
+        other = self._controller_of(world, session.user)
+        gateways = {*self.gateways, *(session.binding or ())[:1]}
+        return other is not None and other.session != session.oid and other.binding[0] in gateways
 
     def _has_other_member(self, session: Session, world: str) -> bool:
         member = self._member(world, session.user)

@@ -73,6 +73,7 @@ class WorldServices:
 
     def gateway_connected(self, gateway: int) -> None:
         """Send full snapshots to a gateway's players, because its former stream may have lost some."""
+        self.players.gateways.add(gateway)
         for zone in self.zones.awake.values():
             for binding, player in zone.by_binding.items():
                 if binding[0] == gateway:

@@ -126,6 +126,12 @@ def test_a_rejoin_without_a_claim_yields_to_another_member(world, level):
     assert (left_reasons(laptop), left_reasons(phone)) == (["replaced"], [])
 
 
+def test_a_rejoin_without_a_claim_does_not_yield_to_a_session_without_a_client(world):
+    restored, _ = join(world)
+    world.drop(restored)
+    assert "key" in join(world, history=ROOM_HISTORY)[1]
+
+
 def test_only_the_newest_claim_rejoins_after_all_sessions_have_ended(world):
     (laptop, older), (phone, newer) = join(world), join(world)
     laptop.call("logout")
