@@ -23,9 +23,6 @@ E = TypeVar("E", bound="Entity")
 MAX_SPEED: Final = 40.0
 """In tiles per second. A faster entity could outrun the neighboring zone's copy of it."""
 
-ROUNDING_TILES: Final = 0.1
-"""A new route continues the previous one if it starts this close to it. Otherwise it is a teleport."""
-
 WANDER_ATTEMPTS: Final = 4
 
 
@@ -311,21 +308,16 @@ class Entity(Object):
     def _remove(self, ctx: Context) -> None:
         self.remove()
 
-    def _cross_areas(self, ctx: Context, time: float, x: float, y: float) -> None:
-        """Run the handlers of the areas that the entity has left and entered to be at a point at a time."""
-        handler = running.get()
+    def _cross_areas(self, ctx: Context, time: float, key: str) -> None:
+        """Enter the area with this key at a time, or leave it if the entity is inside."""
+        handler, keys = running.get(), self.tiles.area_keys
         handler.world_time = max(time, self._final_time(handler.present))
-        place, position = self.place, self.position
-        areas = self.tiles.objects_at(x, y)
-        self._exit_areas(ctx, areas)
-        for area in areas:
-            if self.place != place or self.distance_to(position) > ROUNDING_TILES:
-                return  # a handler has teleported it
-            if area not in (current := self._areas()):
-                self.area_ids = self.tiles.area_keys.pack([*current, area])
-                self.on_enter_area(ctx, area)
-        if self.place == place and self.distance_to(position) <= ROUNDING_TILES:
-            self.area_ids = area_ids(self.tiles, x, y)
+        (area,), current = keys.unpack(key, *self.position), self._areas()
+        if area in current:
+            self._exit_areas(ctx, [other for other in current if other is not area])
+        else:
+            self.area_ids = keys.pack([*current, area])
+            self.on_enter_area(ctx, area)
 
     def _areas(self) -> list[MapObject]:
         """Return the areas that the entity has entered and not left. A removed map has none."""

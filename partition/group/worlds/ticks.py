@@ -18,6 +18,7 @@ from itertools import islice
 from math import floor, inf, isfinite
 from typing import Final
 
+from connserver.world.places import Point
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
 from partition.callbacks.plugin_table import Method
 from partition.group.core import Core
@@ -233,19 +234,40 @@ class WorldTicks:
         is_due = entry.crossings and entry.crossings[0].begin <= now
         if not is_due or (entity := self._zones.read(entry.body)) is None:
             return
-        until, caller = max(entity._own_time(now), min(at_least, now)), self._caller_of(zone, entry)
+        until = max(entity._own_time(now), min(at_least, now))
         for _ in range(MAX_CROSSINGS):
             if not entry.crossings or (crossing := entry.crossings[0]).begin > until:
                 return
             self._zones.set_crossings(zone, entry, entry.crossings[1:])
             # If the entity has gone on since, the handler runs in the past, where it can still stop it.
             time = until if until < crossing.end else crossing.time
-            method, arguments = entry.kind.hooks["areas"], (time, *crossing.point)
-            if not in_request:
-                self._run_hook(zone, entry, method, caller, arguments)
-            elif self._allowed_key(method.name, zone.name):  # the request keeps the blame for a crash
-                outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
-                self._outcomes.apply(outcome, caller)
+            self._cross(entry, crossing.point, partial(self._run_area_hook, zone, entry, time, in_request))
+
+    def _cross(self, entry: Entry, point: Point, run_hook: Callable[[str], None]) -> None:
+        """Leave and enter areas, each in its own transaction, so that a failing handler disables no other."""
+        entity = self._zones.read(entry.body)
+        assert entity is not None
+        keys, route, body = entity.tiles.area_keys, entry.planned, entry.body
+        before, after = keys.unpack(entity.area_ids, *point), entity.tiles.objects_at(*point)
+        inside = before
+        self._store.set_transient(body, "area_ids", keys.pack(inside))  # the map may have been edited
+        for area in [area for area in (*before, *after) if (area in before) != (area in after)]:
+            run_hook(keys.pack([area]))
+            if entry.planned is not route or (changed := self._zones.read(body)) is None:
+                return  # the handler has moved or removed it, and a new route has its own crossings
+            # An area counts as left even if its handler has failed.
+            entered = keys.unpack(changed.area_ids, *point)
+            inside = [each for each in entered if each is not area or area in after]
+            self._store.set_transient(body, "area_ids", keys.pack(inside))
+        self._store.set_transient(body, "area_ids", keys.pack(area for area in after if area in inside))
+
+    def _run_area_hook(self, zone: Zone, entry: Entry, time: float, in_request: bool, key: str) -> None:
+        method, caller = entry.kind.hooks["areas"], self._caller_of(zone, entry)
+        if not in_request:
+            self._run_hook(zone, entry, method, caller, (time, key))
+        elif self._allowed_key(method.name, zone.name):  # the request keeps the blame for a crash
+            outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, (time, key))
+            self._outcomes.apply(outcome, caller)
 
     def _think(self, zone: Zone, entry: Entry) -> None:
         if entry.cell not in zone.watchers:
@@ -266,15 +288,13 @@ class WorldTicks:
                 self._dispatcher.report(f"{method.name} must return a number of seconds or None")
 
     def _run_hook(
-        self, zone: Zone, entry: Entry, method: Method, caller: Caller, arguments: tuple[float, ...] = ()
+        self, zone: Zone, entry: Entry, method: Method, caller: Caller, arguments: tuple[object, ...] = ()
     ) -> Outcome | None:
         """Run a handler under the crash guard, or return None if it has crashed workers in this zone."""
         if not self._enter(method.name, zone.name):
             return None
         outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
-        if (
-            outcome.images or outcome.effects or self._store.changed_entities
-        ):  # most AI updates change nothing
+        if outcome.images or outcome.effects or self._store.changed_entities:  # most change nothing
             self._outcomes.apply(outcome, caller)
             self._router.deliver_local()  # while the crash guard still has its key
         self._guard.enter(0)

@@ -15,7 +15,6 @@ from connserver.errors import PluginLoadError
 from connserver.protocol.ids import partition_of
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
-from connserver.world.entity import ROUNDING_TILES
 from connserver.world.world import avatar_id
 from partition.callbacks.effects import Caller
 from partition.callbacks.world_table import EntityKind, WorldKind
@@ -29,6 +28,9 @@ from partition.objects.stored_form import DamagedObject
 
 FIRST_THINK_S: Final = 1.0
 """The AI updates of a zone that is loaded are spread over this time."""
+
+ROUNDING_TILES: Final = 0.1
+"""A new route continues the previous one if it starts this close to it. Otherwise it is a teleport."""
 
 AWAKE_S: Final = 3.0
 """How long a zone keeps ticking after the last avatar has gone."""

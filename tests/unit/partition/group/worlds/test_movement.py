@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from connserver import Context, Plugin, method
+from connserver import Context, Plugin, Refused, method
 from connserver.protocol.routes import pack_route, read_route, to_units
 from connserver.world import Avatar, Entity, MapObject, TileMap, World
 from connserver.world.maps.areas import AreaIndex
@@ -23,7 +23,9 @@ class Game:
     def __init__(self, speed=5.0, stripes=None, groups=1, on_guard=lambda walker: walker.teleport(START)):
         self.log, self.acts, self.routes, self.speed = [], [], [], speed
         game, plugin, row = self, Plugin("game", "1.0"), [(stripes or {}).get(x, ".") for x in range(64)]
-        tiles = TileMap.from_text("\n".join(["".join(row)] * 40), objects={"g": "guard", "m": "mud"})
+        tiles = TileMap.from_text(
+            "\n".join(["".join(row)] * 40), objects={"g": "guard", "m": "mud", "f": "faulty"}
+        )
         land = World(plugin, "land", tiles, zone_size=32, sight=6)
 
         @land.entity("ogre")
@@ -45,6 +47,8 @@ class Game:
 
             def on_exit_area(self, ctx: Context, area: MapObject) -> None:
                 game.log.append(("exit", area.x))
+                if area.type == "faulty":
+                    raise Refused("no")
 
             @method("land.act", fast=True)
             def act(self, ctx: Context) -> None:
@@ -154,6 +158,13 @@ def test_every_area_on_the_path_is_entered_and_left_once_in_order(speed, outage_
         game.world.restart(seconds=outage_s)
     game.world.advance(10)
     assert game.log == [(event, x) for x in columns for event in ("enter", "exit")]
+
+
+def test_a_failing_area_handler_does_not_disable_the_next_area():
+    game = Game(stripes={29: "f", 30: "g"})
+    game.steer(1)
+    game.world.advance(2)
+    assert game.position == START and game.log.count(("exit", 29)) == 1
 
 
 def test_an_area_can_stop_an_entity_that_crosses_it_within_a_tick():
