@@ -257,11 +257,7 @@ class PluginCommands:
 
     def _log_plugin_set(self, event: str) -> None:
         plugin_set = self._versions.current.plugin_set
-        names = [
-            f"{plugin.name} {plugin.chosen.version} {plugin.chosen.digest[:8]}"
-            for plugin in plugin_set.plugins
-        ]
-        log.info(event, revision=plugin_set.revision, plugins=", ".join(names))
+        log.info(event, revision=plugin_set.revision, plugins=plugin_set.summary)
 
     def _refuse(self, message: AdminRequest, error: ClusterError) -> None:
         log.warning("plugins.refused", command=message.command, error=str(error))

@@ -257,6 +257,10 @@ class Worker:
         """Load the plugins that the state names; PluginLoadError. Called in a thread."""
         since = self._unserved_since
         last_resort = since > 0 and self._loop.time() - since >= PLUGIN_FALLBACK_DELAY_S
+        stored, _ = self._plugins.stored_plugin_set(store)
+        if stored is not None:  # no command can list the plugins of workers that keep crashing
+            newer = [f"{each.name} {each.newer.digest[:8]}" for each in stored.plugins if each.newer]
+            log.info("plugins.stored", plugins=stored.summary, rolled_back=", ".join(newer))
         run_in_main_thread(self._loop, lambda: self._plugins.load_from(store, last_resort=last_resort))
         table = self._plugins.current.table
         table.refuse_unreadable(store)

@@ -45,6 +45,9 @@ def differences(old: ClusterConfig, new: ClusterConfig) -> list[Difference]:
         result.append(
             Difference("secrets.cluster_secret_file", _to_json(secrets[0]), _to_json(secrets[1]), change)
         )
+    blocked = old.local.blocked_plugin, new.local.blocked_plugin
+    if blocked[0] != blocked[1]:
+        result.append(Difference("blocked_plugin", *blocked, Change.ROLLING))
     return result
 
 

@@ -251,6 +251,7 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
         metrics=replace(config.metrics, listen=listen),
         local=LocalConfig(
             node=settings.node,
+            blocked_plugin=settings.blocked_plugin,
             state_dir=state_dir,
             secrets=secrets,
             replaced=tuple((key, shared) for key, shared, own in replaced if own is not None),

@@ -15,7 +15,7 @@ from typing import Annotated, Any, Final, Literal
 from connserver.config.developer import Developer
 from connserver.config.positions import Where
 from connserver.config.reading import Problem, Reader, did_you_mean
-from connserver.config.schema import OPTIONAL_ENDPOINT, SecretFiles
+from connserver.config.schema import DIGEST, OPTIONAL_ENDPOINT, SecretFiles
 from connserver.errors import ConfigError, Fault
 from connserver.util.text_file import unquoted
 
@@ -27,6 +27,7 @@ VARIABLES: Final[Mapping[str, Where]] = {
     "CS_LOG_LEVEL": ("log_level",),
     "CS_LOG_FORMAT": ("log_format",),
     "CS_METRICS_LISTEN": ("metrics_listen",),
+    "CS_BLOCKED_PLUGIN": ("blocked_plugin",),
     "CS_AUTH_SECRET_FILE": ("secrets", "auth_secret_file"),
     "CS_TLS_CERTIFICATE_FILE": ("secrets", "tls_certificate_file"),
     "CS_TLS_KEY_FILE": ("secrets", "tls_key_file"),
@@ -55,6 +56,7 @@ class LocalFile:
     log_level: Literal["debug", "info", "warning", "error"] | None = None
     log_format: Literal["logfmt", "json"] | None = None
     metrics_listen: Annotated[str, OPTIONAL_ENDPOINT] | None = None
+    blocked_plugin: Annotated[str, DIGEST] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

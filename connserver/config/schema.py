@@ -52,6 +52,7 @@ NAME: Final = Form(
     re.compile(r"[a-z][a-z0-9-]{0,31}\Z").match,
     "1 to 32 lower-case letters, digits and '-', beginning with a letter",
 )
+DIGEST: Final = Form(re.compile(r"[0-9a-f]{8,32}\Z").match, 'a plugin\'s digest such as "e91938d7"')
 HOST: Final = Form(is_host, "an IP address or a host name")
 ORIGIN: Final = Form(is_origin, "an origin such as https://play.example.com, or *")
 NETWORK: Final = Form(is_network, "an IP address or a network such as 10.0.0.0/8")
@@ -313,6 +314,8 @@ class LocalConfig:
     debug: bool = stopped(False)
     secrets: SecretFiles = rolling(SecretFiles())
     replaced: tuple[tuple[str, str], ...] = rolling(())
+    blocked_plugin: str | None = rolling(None)
+    """A prefix of the digest of a plugin version that this host's workers must not import."""
 
 
 ONE_NODE: Final = (NodeConfig(name="n1", gateways=(Endpoint("127.0.0.1", 9_000),)),)

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from connserver.cluster.messages import GroupPosition, RouteEntry
 from connserver.cluster.states import ABLE, FORMING, LIVING, GroupStateName
+from connserver.errors import BLOCK_PLUGIN
 from connserver.protocol.ids import (
     PARTITIONS,
     ObjectId,
@@ -160,7 +161,8 @@ def _worker_condition(cluster: ClusterState, group: int, node: str) -> tuple[Gro
         storage = f"; storage: {row.storage_error}" if row.storage_error else ""
         return STARTING, f"{name} is loading the objects of group {group}{storage}"
     if process and process.state == "failed":
-        return UNAVAILABLE, f"{name} is down: {process.reason or 'it failed'}; see its log, then restart it"
+        remedy = f"see its log, then restart it; {BLOCK_PLUGIN}"
+        return UNAVAILABLE, f"{name} is down: {process.reason or 'it failed'}; {remedy}"
     if process and process.reason:
         return STARTING, f"{name} is not attached: {process.reason}"
     if process and process.state in DOWN:

@@ -51,13 +51,19 @@ class PluginLoader:
     """Imports plugins, and caches the versions that are in use.
 
     `configured_ms`: the time limits in cluster.toml, by folder. `needs_login`: one of the plugins must have a
-    `@plugin.login` callback.
+    `@plugin.login` callback. `blocked`: the setting `blocked_plugin`.
     """
 
     def __init__(
-        self, staging_folder: StagingFolder, configured_ms: Mapping[str, int], *, needs_login: bool = False
+        self,
+        staging_folder: StagingFolder,
+        configured_ms: Mapping[str, int],
+        *,
+        needs_login: bool = False,
+        blocked: str | None = None,
     ) -> None:
         self.needs_login = needs_login
+        self._blocked = blocked
         self._staging_folder = staging_folder
         self._configured_ms = configured_ms
         self._plugins: dict[str, tuple[StagedPlugin, Plugin]] = {}
@@ -67,6 +73,10 @@ class PluginLoader:
     def imported_folders(self) -> list[str]:
         """The folders of the copies that are imported."""
         return [str(copy.manifest.folder) for copy, _ in self._plugins.values()]
+
+    def is_blocked(self, version: Version) -> bool:
+        """Whether an operator has forbidden this node to import a version."""
+        return self._blocked is not None and version.digest.startswith(self._blocked)
 
     def stage(self, data: bytes, source: str) -> StagedPlugin:
         """Copy a package to this node. Raises PluginLoadError if it is invalid."""
@@ -88,6 +98,12 @@ class PluginLoader:
         ]
 
     def _copy(self, plugin: AttachedPlugin, version: Version, code: Mapping[str, bytes]) -> StagedPlugin:
+        if self.is_blocked(version):
+            raise PluginLoadError(
+                f"plugin {plugin.name} {version.version} ({version.digest[:8]}) is blocked by the setting "
+                f"`blocked_plugin`; a group that no node can serve loads the files in "
+                f"{plugin.chosen.folder} instead, once they are repaired"
+            )
         existing = self._staging_folder.find(plugin.name, version.digest, version.folder)
         if existing is not None:
             return existing

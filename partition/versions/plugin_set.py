@@ -94,6 +94,13 @@ class PluginSet(Struct, frozen=True):
         """The digests of all stored code."""
         return {version.digest for plugin in self.plugins for version in plugin.versions}
 
+    @property
+    def summary(self) -> str:
+        """The name, version and digest of each plugin, for the log."""
+        return ", ".join(
+            f"{each.name} {each.chosen.version} {each.chosen.digest[:8]}" for each in self.plugins
+        )
+
     # --- changes: each returns a new set, or raises PluginLoadError ---
 
     def attached(self, name: str, version: Version, timeout_ms: int) -> PluginSet:
@@ -135,6 +142,10 @@ class PluginSet(Struct, frozen=True):
             raise PluginLoadError(f"plugin {name} has no previous version, because it was never reloaded")
         new = replace(plugin, chosen=plugin.previous, previous=plugin.chosen, newer=plugin.chosen)
         return self._replaced(new)
+
+    def without_newer(self, name: str) -> PluginSet:
+        """Return the set without the down migrations of the version that a plugin was rolled back from."""
+        return self._replaced(replace(self._attached(name), newer=None))
 
     def _attached(self, name: str) -> AttachedPlugin:
         plugin = self.find(name)

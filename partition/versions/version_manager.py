@@ -250,6 +250,8 @@ class VersionManager:
     def _read_folders(self, plugin_set: PluginSet) -> tuple[PluginSet, dict[str, bytes]]:
         code: dict[str, bytes] = {}
         for plugin in plugin_set.plugins:
+            if plugin.newer is not None and self._loader.is_blocked(plugin.newer):
+                plugin_set = plugin_set.without_newer(plugin.name)
             folder = plugin.chosen.folder
             try:
                 package = pack(Path(folder))
@@ -453,7 +455,12 @@ def new_version_manager(config: ClusterConfig, node_dir: Path, group: int) -> Ve
     # Include all plugins, because a group created by a split inherits the plugins of another group.
     limits_ms = {str(plugin.path.resolve()): plugin.handler_timeout_ms for plugin in config.plugins}
     staging_folder = StagingFolder(node_dir / "plugins" / str(group))
-    loader = PluginLoader(staging_folder, limits_ms, needs_login=config.auth.provider == "plugin")
+    loader = PluginLoader(
+        staging_folder,
+        limits_ms,
+        needs_login=config.auth.provider == "plugin",
+        blocked=config.local.blocked_plugin,
+    )
     return VersionManager(group, config.groups, loader, configured)
 
 

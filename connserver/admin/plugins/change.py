@@ -14,8 +14,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, Literal, TypeAlias, TypeVar
@@ -24,7 +24,7 @@ from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
 from connserver.admin.operations import ignore
-from connserver.admin.plugins.workers import describe_loss, ready_workers, worker_of
+from connserver.admin.plugins.workers import describe_loss, loss_advice, ready_workers, worker_of
 from connserver.admin.polling import attempts, retry, until
 from connserver.admin.status import route_of
 from connserver.cluster.admin_api.plugins import (
@@ -170,7 +170,8 @@ def roll_out(
     plans: dict[int, PluginPlan] = {}
     for group in (group for group in groups if group not in skipped):
         show(f"checking the {change.action} in group {group}")
-        plans[group] = _check(admin, change, group, checked_nodes)
+        with nullcontext() if dry_run else _before_switching(change, groups):
+            plans[group] = _check(admin, change, group, checked_nodes)
     show("")
     _refuse_diverging_rollback(change, plans)
     if shorter := {kind for plan in plans.values() for kind in plan.shorter_kept_s}:
@@ -310,8 +311,8 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
         worker, sent_at = waiting[0], admin.clock.monotonic()
         if any(node == worker.node for node, _ in loaded):  # a thread of the version may have ended it
             raise ClusterError(
-                f"worker {worker.name} was restarted just after it had loaded the new version. See "
-                f"`cs-cluster logs --process {worker.name}`; if the plugin was not the cause, try again"
+                f"worker {worker.name} was restarted just after it had loaded the requested version. "
+                f"{loss_advice(worker)}"
             )
         where += f" on {worker.node}"
         show(f"loading the new version in {where}")
@@ -342,7 +343,8 @@ def _switch_all(
     `group_count` is the number of groups before the check. Newer groups that lack the change join `plans`.
     """
     for group, plan in plans.items():
-        _preload(admin, change, group, plan, show)
+        with _before_switching(change, list(plans)):
+            _preload(admin, change, group, plan, show)
     switched: list[PluginChanged] = []
     while len(switched) < len(plans):
         groups = list(plans)
@@ -425,12 +427,7 @@ def _has_committed(plugin_set: GroupPlugins, plan: PluginPlan) -> bool:
 
 def _partial_failure(change: Change, groups: Sequence[int], count: int, error: ClusterError) -> ClusterError:
     """Return the error for a change that succeeded only in the first `count` groups."""
-    changed, remaining = ", ".join(map(str, groups[:count])), ",".join(map(str, groups[count:]))
-    arguments = shlex.quote(change.folder) if change.action == "attach" else change.name
-    if change.action == "reload":
-        arguments += f" {shlex.quote(change.folder)}"
-    if change.timeout_ms is not None:
-        arguments += f" --handler-timeout-ms {change.timeout_ms}"
+    changed = ", ".join(map(str, groups[:count]))
     outcomes = [f"was done in group {changed}"] if count else []
     if isinstance(error, OutcomeUnknown):
         perhaps = "perhaps" if count else "may have been done"
@@ -438,9 +435,28 @@ def _partial_failure(change: Change, groups: Sequence[int], count: int, error: C
     else:
         outcomes.append("not in the others")
     return ClusterError(
-        f"{error}. The {change.action} {' and '.join(outcomes)}. "
-        f"Continue with `cs-cluster plugin {change.action} {arguments} --groups {remaining}`"
+        f"{error}. The {change.action} {' and '.join(outcomes)}. {_continuation(change, groups[count:])}"
     )
+
+
+@contextmanager
+def _before_switching(change: Change, groups: Sequence[int]) -> Iterator[None]:
+    """Explain an interruption of a step that changes no group."""
+    try:
+        yield
+    except KeyboardInterrupt as interrupt:
+        interrupt.add_note(f"Interrupted{UNCHANGED}. {_continuation(change, groups)}")
+        raise
+
+
+def _continuation(change: Change, groups: Sequence[int]) -> str:
+    arguments = shlex.quote(change.folder) if change.action == "attach" else change.name
+    if change.action == "reload":
+        arguments += f" {shlex.quote(change.folder)}"
+    if change.timeout_ms is not None:
+        arguments += f" --handler-timeout-ms {change.timeout_ms}"
+    remaining = ",".join(map(str, groups))
+    return f"Continue with `cs-cluster plugin {change.action} {arguments} --groups {remaining}`"
 
 
 # --- failovers ---

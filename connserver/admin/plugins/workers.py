@@ -9,7 +9,7 @@ from connserver.admin.client import Admin
 from connserver.admin.polling import until
 from connserver.admin.status import live_nodes, route_of
 from connserver.cluster.admin_api.status import GetStatus, ProcessStatus, Status
-from connserver.errors import ClusterError, Retryable
+from connserver.errors import BLOCK_PLUGIN, ClusterError, Retryable
 
 RESTART_TIMEOUT_S: Final = 10.0
 STATUS_INTERVAL_S: Final = 0.1
@@ -35,7 +35,7 @@ def ready_workers(admin: Admin, group: int) -> list[ProcessStatus]:
         if worker is None or worker.state != "ready":
             raise Retryable(
                 f"worker w-{node}-{group} is not ready, and a new version could crash a second one; try "
-                f"again when `cs-cluster status` shows it as ready, or after stopping {node}"
+                f"again when `cs-cluster status` shows it as ready, or after stopping {node}; {BLOCK_PLUGIN}"
             )
         workers.append(worker)
     return workers
@@ -53,13 +53,18 @@ def describe_loss(admin: Admin, group: int, worker: ProcessStatus, silent_s: flo
 
     with suppress(ClusterError):  # this host's gossip process may be what was lost
         until(admin.clock, is_back, RESTART_TIMEOUT_S, STATUS_INTERVAL_S)
-    event = "stopped responding while it loaded the new version"
+    event = "stopped responding while it loaded the requested version"
     if latest.pid != worker.pid:
         ended = f"hung for {silent_s:.0f} s and ended" if silent_s >= HUNG_S else "ended"
         cause = f" ({latest.last_end})" if latest.last_end else ""
         restart = "is back" if latest.state == "ready" else "restarts"
-        event = f"{ended} while it loaded the new version{cause}, and {restart} on the stored version"
+        event = f"{ended} while it loaded the requested version{cause}, and {restart} on the stored version"
+    return f"worker {worker.name} {event}. No further worker was asked to load it. {loss_advice(worker)}"
+
+
+def loss_advice(worker: ProcessStatus) -> str:
+    """Say what to do about a worker that was lost while it had two versions loaded."""
     return (
-        f"worker {worker.name} {event}. No further worker was asked to load it. See "
-        f"`cs-cluster logs --process {worker.name}`; if the plugin was not the cause, try again"
+        f"The cause can be the requested version or the deployed one: see `cs-cluster logs --process "
+        f"{worker.name}`. If it was neither, try again; {BLOCK_PLUGIN}"
     )

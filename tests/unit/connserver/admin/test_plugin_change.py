@@ -109,7 +109,7 @@ def test_no_second_worker_is_risked_after_one_went_down(
     monkeypatch.setattr("connserver.admin.plugins.change.FAILOVER_TIMEOUT_S", 0)
     cluster = PluginCluster(toys="d")
     cluster.on_request = lambda command, _: command == PRELOAD and cluster.set_worker(0, "n2", **fields)
-    with pytest.raises(ClusterError, match=f"w-n2-0 {reason}.*nothing was changed"):
+    with pytest.raises(ClusterError, match=f"w-n2-0 {reason}.*blocked_plugin.*nothing was changed"):
         roll_out(cluster, ROLLBACK, BOTH_GROUPS)
     assert preloads(cluster) == ["n2-0"]
 
@@ -282,6 +282,20 @@ def test_an_interrupted_change_names_the_next_command(group: int, expected: str)
     with pytest.raises(KeyboardInterrupt, match=expected):
         roll_out(cluster, DETACH, BOTH_GROUPS, show=steps.append)
     assert steps[-1].startswith(f"switching group {group} ({group + 1} of 2)")
+
+
+@pytest.mark.parametrize("step", [CHECK, PRELOAD])
+def test_an_interruption_before_the_switch_says_that_nothing_changed(step: str) -> None:
+    cluster = PluginCluster(toys="d")
+
+    def interrupt(command: str, arguments: dict[str, Any]) -> None:
+        if (command, arguments["group"]) == (step, 1):
+            raise KeyboardInterrupt
+
+    cluster.on_request = interrupt
+    with pytest.raises(KeyboardInterrupt, match=r"nothing was changed.* rollback toys --groups 0,1`"):
+        roll_out(cluster, ROLLBACK, BOTH_GROUPS)
+    assert not cluster.switched_groups
 
 
 def test_groups_that_have_the_change_already_are_skipped(tmp_path: Path) -> None:

@@ -82,6 +82,11 @@ def test_nodes_with_and_without_a_secret_refuse_each_other() -> None:
     assert [each.change for each in differences(secret("/a"), secret("/b"))] == [ROLLING]
 
 
+def test_a_rolling_restart_unblocks_a_plugin() -> None:
+    (found,) = differences(changed("local", blocked_plugin="e91938d7"), PLAIN)
+    assert (found.setting, found.change) == ("blocked_plugin", ROLLING)
+
+
 def test_a_setting_of_a_newer_release_does_not_separate_nodes() -> None:
     newer = make_dataclass(
         "Newer", [("further", str, stopped(""))], bases=(ClusterSection,), frozen=True, kw_only=True

@@ -258,6 +258,7 @@ def test_the_group_of_a_crashed_worker_is_starting_until_the_supervisor_gives_up
     failed = replace(row, state="failed", reason="crashed 5 times in a minute")
     entry = second(record("n2", gone, processes=[failed]))
     assert entry.state == "unavailable" and "crashed 5 times" in entry.reason
+    assert "blocked_plugin" in entry.reason
 
 
 def test_a_worker_that_never_attached() -> None:

@@ -333,6 +333,29 @@ def test_an_unloadable_plugin_set_is_reloaded_from_its_folders(world: World, tmp
     assert world.started().current.table.plugins == {"pets": "1.2"}
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_a_blocked_version_is_replaced_without_being_imported(
+    world: World, tmp_path: Path, is_rolled_back: bool
+) -> None:
+    imported = tmp_path / "imported"
+    code = pets(1, f"open({str(imported)!r}, 'w').close()\n")
+    folder = plugin_folder(tmp_path / "pets", "pets", code, version="1.1")
+    digest = world.change("reload", "pets", folder)["digest"]
+    if is_rolled_back:
+        world.change("rollback", "pets")
+    imported.unlink()
+    (tmp_path / "local.toml").write_text(f'blocked_plugin = "{digest[:8]}"')
+    worker = new_version_manager(load_cluster(tmp_path / "cluster.toml"), tmp_path / "n2", 0)
+    with pytest.raises(PluginLoadError, match=r"pets 1\.1 .* is blocked"):
+        worker.load_from(world.store, last_resort=True)
+    plugin_folder(folder, "pets", pets(1))
+    worker.load_from(world.store, last_resort=True)
+    worker.store_plugin_set(world.store, world.system_objects)
+    assert world.started().current.table.plugins == {"pets": "1.0"}  # without the setting
+    assert not imported.exists()
+
+
 def laps(lowest: bool, schema: int = 1) -> str:
     """A plugin whose kind `pet` has a fixed option."""
     return pets(schema, UP if schema > 1 else "").replace("schema=", f"fixed={{'lowest': {lowest}}}, schema=")
