@@ -124,6 +124,15 @@ class Avatar(Entity):
         super().teleport(to, map=map, instance=instance)
         self.teleported_at = running.get().now
 
+    def _slow_down(self, former_speed: float) -> None:
+        """Apply a lowered `speed` to the rest of the route, or a client could keep a boost by waiting."""
+        route, time = read_route(self.route), running.get().world_time
+        has_former_speed = abs(route.speed - former_speed) < 1 / PRECISION
+        if time < route.end and has_former_speed and 0 <= self.speed < former_speed:
+            start, origin = self._departure(time)
+            rest = [coordinate for end, point in route.corners() if end > time for coordinate in point]
+            self.route = pack_route(start, self.speed, [*origin, *rest])
+
     def _own_time(self, present: float) -> float:
         return max(present - self.cs_input_lag_s, self._final_time(present))
 

@@ -510,6 +510,7 @@ class Dispatcher:
         try:
             targets = () if me is None else (self._target(method, transaction, me, named, values),)
             avatar = targets[0] if targets and isinstance(targets[0], Avatar) else None
+            speed = avatar.speed if avatar is not None else 0.0
             if avatar is not None and avatar.cs_input_lag_s:
                 context.world_time = avatar._own_time(context.present)
             self._context = context
@@ -521,6 +522,8 @@ class Dispatcher:
                 method, caller = context.method, context.caller
             # the time limit must not interrupt the server's own code, which follows
             self._context = None
+            if avatar is not None and avatar.speed != speed:
+                avatar._slow_down(speed)
             result, error, deferred = (
                 (None, None, False) if value is None else read_return_value(value, context, caller.http)
             )

@@ -167,6 +167,20 @@ def test_a_failing_area_handler_does_not_disable_the_next_area():
     assert game.position == START and game.log.count(("exit", 29)) == 1
 
 
+def test_a_lowered_speed_applies_to_a_click_in_progress():
+    game = Game(stripes={29: "g"}, on_guard=lambda walker: setattr(walker, "speed", 1.0))
+    game.send("avatar.walk", x=50, y=START[1])
+    game.world.advance(3)
+    assert game.position[0] == pytest.approx(32, abs=0.5) and game.route.destination == (50, START[1])
+
+
+def test_an_avatar_can_be_slowed_and_removed_by_one_handler():
+    game = Game(stripes={29: "g"}, on_guard=lambda walker: (setattr(walker, "speed", 0.0), walker.remove()))
+    game.steer(1)
+    game.world.advance(1)
+    assert not game.world.all("walker")
+
+
 def test_an_area_can_stop_an_entity_that_crosses_it_within_a_tick():
     game = Game(40.0, {29: "g"}, on_guard=Avatar.stop)
     game.steer(1, age_s=0.3)
