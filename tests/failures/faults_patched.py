@@ -61,10 +61,9 @@ class ClockJumps(Fault):
         self._without_reading = self._not_read_yet(world)
 
     def _not_read_yet(self, world: World) -> set[str]:
-        """The processes that have not read the wrong time yet. Backups' workers are left out: they never read
-        it."""
+        """The processes that have not read the wrong time yet. Workers get theirs from gossip."""
         node = self._node
-        expected = {f"g-{node}", f"gw-{node}-0", *(f"w-{node}-{group}" for group in self.groups)}
+        expected = {f"g-{node}", f"gw-{node}-0"}
         pids, misled = world.nodes[node].pids(), _tampering(world).misled(node)
         return {name for name in expected if pids.get(name) not in misled}
 
