@@ -33,6 +33,7 @@ MANUAL_REFERENCE = re.compile(
 """A page, with an anchor or with quoted headings before or after it; or a heading anywhere in the manual."""
 RENAMING_MODULES = {
     "connserver.util.files",
+    "connserver.client.keeping",  # the client also runs on Windows, without the server
     # These move a directory into place.
     "connserver.admin.backup.extract",
     "connserver.devtools.docs.cache",

@@ -9,9 +9,11 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 MODULES = (
     "__init__.py", "client", "client_constants.py", "errors.py", "limits.py", "model.py", "protocol",
-    "protocol.json", "py.typed", "util",
+    "protocol.json", "py.typed",
 )  # fmt: skip
-"""The part of the `connserver` package that the client imports."""
+"""The part of the `connserver` package that the client imports, besides most of `util`."""
+SERVER_UTILITIES = ("accounts.py", "files.py")
+"""These need a POSIX system."""
 
 
 class ClientModules(BuildHookInterface[Any]):
@@ -22,5 +24,8 @@ class ClientModules(BuildHookInterface[Any]):
         here = Path(self.root)
         source = here if (here / "connserver").is_dir() else here.parents[1]
         files = {source / "connserver" / name: f"connserver/{name}" for name in MODULES}
+        for path in (source / "connserver/util").glob("*.py"):
+            if path.name not in SERVER_UTILITIES:
+                files[path] = f"connserver/util/{path.name}"
         files[source / "LICENSE"] = "LICENSE" if self.target_name == "sdist" else "connserver/client/LICENSE"
         build_data["force_include"].update({str(path): target for path, target in files.items()})

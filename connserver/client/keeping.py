@@ -8,7 +8,6 @@ import secrets
 from pathlib import Path
 
 from connserver.protocol.model import Message
-from connserver.util.files import replace_file
 
 
 def new_key() -> str:
@@ -25,7 +24,7 @@ class Kept:
     def login(self) -> Message:
         """Return the login fields, creating the file if needed. ValueError if it is not a login file."""
         if not self._path.exists():
-            self._create({"token": new_key()})
+            self._write({"token": new_key()}, is_new=True)
         login = json.loads(self._path.read_text("utf-8"))
         if not isinstance(login, dict) or not isinstance(login.get("token"), str):
             raise ValueError(f"{self._path} was not written by `keep`: choose another file")
@@ -35,18 +34,23 @@ class Kept:
         """Store the user name for future logins."""
         login = self.login()
         if user and login.get("user") != user:
-            replace_file(self._path, json.dumps({**login, "user": user}), sync=False)
+            self._write({**login, "user": user})
 
-    def _create(self, login: Message) -> None:
-        """Create the file with a hard link, which fails if it exists.
+    def _write(self, login: Message, *, is_new: bool = False) -> None:
+        """Write the file atomically.
 
-        If two processes start at once, both therefore use the first one's key.
+        A new file is created with a hard link, which fails if it exists. If two processes start at once, both
+        therefore use the first one's key.
         """
         self._path.parent.mkdir(parents=True, exist_ok=True)
         temporary = self._path.with_name(f"{self._path.name}.{secrets.token_hex(4)}")
-        replace_file(temporary, json.dumps(login), sync=False)
+        temporary.touch(0o600, exist_ok=False)
+        temporary.write_text(json.dumps(login), "utf-8")
         try:
-            self._path.hardlink_to(temporary)
+            if is_new:
+                self._path.hardlink_to(temporary)
+            else:
+                temporary.replace(self._path)
         except FileExistsError:
             pass
         finally:

@@ -21,7 +21,6 @@ from msgspec import Struct, field
 
 from connserver.util.addresses import is_host, packed_address
 from connserver.util.backoff import Backoff
-from connserver.util.files import replace_file
 
 CACHED_TIMEOUT_S: Final = 1.0
 """How long a caller waits for a lookup if it can fall back on cached addresses."""
@@ -159,6 +158,8 @@ class Resolver:
     def _write_cache(self, name: str, addresses: Addresses) -> None:
         file = self._file(name)
         if file is not None:
+            from connserver.util.files import replace_file  # the client has no cache, and lacks this module
+
             replace_file(file, "\n".join(addresses), sync=False)
 
 
