@@ -55,7 +55,7 @@ async function onlyChangesAreNew() {
   show(<p><Places /></p>);  // another component takes over the membership
   await until("both places are there again", places);
   for (const x of [1, 2, 3]) {
-    await field.call("world.move", { x, y: 0 });
+    await field.call("park.move", { x, y: 0 });
     await until("bob's place is current", () => page.textContent === `${x}`);
   }
   if (left) throw new Error("ann has left the room between two components");
@@ -64,7 +64,7 @@ async function onlyChangesAreNew() {
 
 let prediction;
 function Predicted({ x }) {
-  prediction = usePrediction(useRoom(ann, "field"), "places", { method: "world.move", step(place) { place.x = x; } });
+  prediction = usePrediction(useRoom(ann, "field"), "places", { method: "park.move", step(place) { place.x = x; } });
 }
 
 async function aPredictionFollowsItsComponent() {
@@ -72,10 +72,10 @@ async function aPredictionFollowsItsComponent() {
   await until("the own place is predicted", () => prediction?.state);
   const first = prediction, field = ann.room("field");
   show(<Predicted x={2} />);
-  field.input("world.move", { x: 2, y: 0 });
+  field.input("park.move", { x: 2, y: 0 });
   if (prediction !== first || first.state.x !== 2) throw new Error("the prediction does not use the latest step");
   show(<Places />);
-  field.input("world.move", { x: 3, y: 0 });
+  field.input("park.move", { x: 3, y: 0 });
   await until("the server has moved ann", () => field.shared.places.ann.x === 3);
   if (first.state.x !== 2) throw new Error("the prediction has outlived its component");
 }
