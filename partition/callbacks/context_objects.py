@@ -13,6 +13,7 @@ from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 from connserver.world import Entity
 from partition.callbacks.plugin_table import PluginTable
+from partition.objects import queries
 from partition.objects.kinds import USER, Kind
 from partition.objects.references import oid_of
 
@@ -79,7 +80,7 @@ class RunObjects(Objects):
 
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:
         self._context.require_open()
-        return cast("list[K]", self._transaction.where(self._kind(kind), fields))
+        return cast("list[K]", queries.where(self._transaction, self._kind(kind), fields))
 
     def named(self, kind: type[K], name: str, /) -> Ref[K]:
         return Ref(self._named_id(self._kind(kind), name), name)

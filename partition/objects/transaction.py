@@ -106,42 +106,20 @@ class Transaction:
             self._deleted[oid] = self._touched[oid]
             del self._touched[oid]
 
-    def where(self, kind: Kind, fields: Mapping[str, Any]) -> list[Object]:
-        """Return the objects of a kind that have these values, by id, including uncommitted changes."""
-        for name in fields:
-            if name not in kind.fields:
-                raise TypeError(f"kind {kind.name} has no field {name!r}")
-        conditions = {
-            name: value.ref if isinstance(value, Object) else value for name, value in fields.items()
-        }
-        candidates = {
-            oid: live
-            for oid in self._candidates(kind, conditions)
-            if (live := self._current(oid)) is not None
-        }
-        matching = []
-        for oid in sorted(candidates):
-            attributes = candidates[oid].__dict__
-            if all(attributes.get(name, REQUIRED) == value for name, value in conditions.items()):
-                live = self.get(oid)
-                assert live is not None
-                matching.append(live)
-        return matching
+    def begin_query(self, kind: Kind) -> tuple[Store, set[int]]:
+        """Return the store, and the partition's objects of a kind whose values may differ from its indexes.
 
-    def _candidates(self, kind: Kind, conditions: Mapping[str, Any]) -> set[int]:
-        index = self._store.index(kind) if kind.index or kind.unique else None
-        lookups = [name for name in conditions if index is not None and name in index.fields]
-        if index is None or not lookups:
-            ids = set(self._store.of_kind(kind, self.partition))
-        else:
-            ids = set.intersection(
-                *(set(index.holders(name, conditions[name], self.partition)) for name in lookups)
-            )
-        ids.update(oid for oid, draft in self._touched.items() if type(draft.live) is kind.cls)
-        ids.update(oid for oid, (created_kind, _) in self._created.items() if created_kind is kind)
-        return ids
+        Every query calls this once, before it reads an object.
+        """
+        used = {
+            oid
+            for oid, draft in self._touched.items()
+            if type(draft.live) is kind.cls and oid >> 48 == self.partition
+        }
+        used.update(oid for oid, (created_kind, _) in self._created.items() if created_kind is kind)
+        return self._store, used
 
-    def _current(self, oid: int) -> Object | None:
+    def peek(self, oid: int) -> Object | None:
         """Return an object with its uncommitted changes, without adding it to the transaction."""
         if oid in self._touched:
             return self._touched[oid].live
@@ -338,7 +316,7 @@ class Transaction:
                 claimed.add((kind.name, name, value))
 
     def _has(self, oid: int, name: str, value: Any) -> bool:
-        other = self._current(oid)
+        other = self.peek(oid)
         return other is not None and bool(other.__dict__.get(name, REQUIRED) == value)
 
 
