@@ -69,8 +69,8 @@ from partition.objects.transaction import Transaction
 K = TypeVar("K", bound=Object)
 
 NOTHING_ELSE = (
-    "a callback that returns the Reply of ctx.background must do nothing else, because it runs again if the "
-    "worker crashes meanwhile; do the rest in `then`"
+    "a callback that returns the Reply of ctx.background must do nothing else, because a crash can lose "
+    "the function; do the rest in `then`"
 )
 
 
@@ -531,6 +531,7 @@ class RunContext(Context):
                 effect = cast("Call | RoomJoin | Background", self.effects[position])
                 if isinstance(effect, Background):
                     self._await_thread()
+                    effect = replace(effect, runs_again=self.runs_again)
                 self.effects[position] = replace(effect, deferred=True)
                 return
         raise ValueError(
@@ -539,12 +540,13 @@ class RunContext(Context):
         )
 
     def _await_thread(self) -> None:
-        """Check that the request is safe to repeat, because a crash loses the thread that would answer it."""
+        """Check that the callback is safe to repeat, because a crash loses the thread that continues it."""
         if not self.runs_again:
-            raise ValueError(
-                "the Reply of ctx.background can only be returned by a method that clients call on the user "
-                "object, by a callback for HTTP requests, or by the `then` of such a ctx.background"
-            )
+            name = self.method.name
+            if name not in self.plugins.internals and name not in self.plugins.methods:
+                raise ValueError(f"{name} cannot wait for ctx.background; do not return its Reply")
+            if self.level < FeatureLevel.CLUSTER_TIME:
+                raise Refused("upgrading", "this is not possible until the server's upgrade is finished")
         if len(self.effects) > 1:
             raise ValueError(f"{NOTHING_ELSE}: this one also sends or calls something")
         self.transaction.refuse_changes(f"{NOTHING_ELSE}: this one also changes objects")

@@ -176,9 +176,11 @@ class SetTimer(Struct, frozen=True, kw_only=True):
 class Background(Struct, frozen=True, kw_only=True):
     """`ctx.background(…)`: runs a function in a thread, and then `then` with the result on object `oid`.
 
-    `deferred`: as in `Call`. `question`: the client's request that waits for it, added by the group.
+    `deferred`: as in `Call`. `question`: the request that waits for it, added by the group.
     `address`: `ctx.address` of the callback that started it. This effect is never stored.
     `call`: if set, this call takes the place of the function, because its `then` has sensitive arguments.
+    `runs_again`: it is deferred, and its request is repeated after a crash. Any other waiting request is
+    stored in the continuation `held`, which the group adds; see `Calls.hold`.
     """
 
     oid: int
@@ -189,6 +191,8 @@ class Background(Struct, frozen=True, kw_only=True):
     question: Any = None
     address: str = ""
     call: Call | None = None
+    runs_again: bool = False
+    held: int = 0
 
 
 class SendToEntity(Struct, frozen=True):

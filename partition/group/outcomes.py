@@ -37,6 +37,7 @@ class Outcomes:
         self._shared: Callable[[], None] = lambda: None
         self._entities: Callable[[], None] = lambda: None
         self._http: Callable[[Outcome, Caller, PendingRequest], None] = self.apply_effects
+        self._call: Callable[[Outcome, Caller, PendingRequest], None] = self.apply_effects
 
     @property
     def plugins(self) -> PluginTable:
@@ -71,6 +72,10 @@ class Outcomes:
         """Register the handler that replies to an HTTP request and then applies the outcome's effects."""
         self._http = handler
 
+    def on_call_outcome(self, handler: Callable[[Outcome, Caller, PendingRequest], None]) -> None:
+        """Register the handler that applies an outcome's effects and then replies to a `ctx.call`."""
+        self._call = handler
+
     def apply(self, outcome: Outcome, caller: Caller, request: PendingRequest | None = None) -> None:
         """Apply an outcome. `request` is the request that caused it, if that has no reply yet."""
         self.apply_images(outcome)
@@ -83,10 +88,12 @@ class Outcomes:
         if request.kept_s:
             # An HTTP request, which has no session to cache its reply.
             self._http(outcome, caller, request)
+        elif request.continuation:
+            self._call(outcome, caller, request)
         else:
             if outcome.deferred:
                 # Work on a thread is lost in a crash, so the request must then be able to run again.
-                waits = any(isinstance(effect, Background) and effect.deferred for effect in outcome.effects)
+                waits = any(isinstance(each, Background) and each.runs_again for each in outcome.effects)
                 self.replies.mark_pending(request, durable=not waits)
             else:
                 fields = outcome.result if isinstance(outcome.result, dict) else {}

@@ -370,10 +370,13 @@ class Cluster:
                     changed = True
                     active.add(number)
                 self._commit(number, turn)
-            background, self._background = self._background, []
+            # A job waits for the commit that starts it, so that a test can crash between the two.
+            uncommitted = {job[0] for job in self._background if self.groups[job[0]].turn.has_changes}
+            background = [job for job in self._background if job[0] not in uncommitted]
+            self._background = [job for job in self._background if job[0] in uncommitted]
             for number, work, caller in background:
                 self._transmit(Stream(number, number, object()), self._run_background, number, work, caller)
-            if not changed and not background:
+            if not (changed or background or uncommitted):
                 break
         else:
             raise RuntimeError("plugins call each other endlessly")

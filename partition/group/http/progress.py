@@ -13,6 +13,7 @@ from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid
 from connserver.protocol.records import Record, field
 from partition.callbacks.effects import VOLATILE, Call, Caller, Outcome, RoomJoin
+from partition.callbacks.http_results import is_error_response
 from partition.group.messaging.operations import Return
 from partition.objects.kinds import Kinds
 from partition.objects.stored_form import read_fields
@@ -71,7 +72,7 @@ class Progress(Record, omit_defaults=True):
     """The state of an unfinished request with an idempotency key.
 
     `footprint` covers all committed steps and their calls. `result` is set if the `awaited` call has
-    succeeded and committed something, so that it must not be sent again. `parked` is the id of the
+    committed something, so that it must not be sent again. `parked` is the id of the
     continuation if its `then` has failed, and otherwise 0.
     """
 
@@ -94,6 +95,17 @@ def footprint_of(outcome: Outcome, kinds: Kinds) -> frozenset[str]:
         if not isinstance(effect, VOLATILE) and not getattr(effect, "deferred", False):
             changed.add(format_oid(effect.target) if isinstance(effect, Call) else IRREVERSIBLE)
     return frozenset(changed)
+
+
+def compensates(outcome: Outcome, footprint: frozenset[str], kinds: Kinds) -> bool:
+    """Whether a failing step has changed something in the footprint of the earlier steps."""
+    return not (footprint - {IRREVERSIBLE}).isdisjoint(footprint_of(outcome, kinds))
+
+
+def has_committed(result: Return) -> bool:
+    """Whether a call has made changes that sending it again would repeat."""
+    has_succeeded = result.error is None and not is_error_response(result.value)
+    return result.is_partial or (has_succeeded and not result.unchanged)
 
 
 def _changed_fields(before: Image, after: Image, kinds: Kinds) -> set[str]:

@@ -21,7 +21,7 @@ from partition.callbacks.effects import Caller, Outcome
 from partition.callbacks.http_results import is_error_response, reply_fields
 from partition.group.http.answers import AnswerSlot, HttpAnswers, StoredAnswer, slot_of_request
 from partition.group.http.budgets import HttpBudgets
-from partition.group.http.progress import IRREVERSIBLE, Awaited, Progress, footprint_of
+from partition.group.http.progress import Awaited, Progress, compensates, footprint_of, has_committed
 from partition.group.http.users import HttpUsers
 from partition.group.messaging.operations import Return
 from partition.group.sessions.pending_requests import PendingRequest
@@ -86,7 +86,7 @@ class HttpSteps:
         if stored is None or (progress := stored.progress) is None:
             return
         progress = replace(progress, parked=result.continuation if is_parked else 0)
-        if result.error is None and not is_error_response(result.value) and not result.unchanged:
+        if has_committed(result):
             footprint = progress.footprint | {format_oid(progress.awaited.target)}
             progress = replace(progress, footprint=footprint, result=result)
         self._answers.write(request, None, progress)
@@ -123,7 +123,7 @@ class HttpSteps:
         self._answers.begin(request)
         awaited = Awaited.of(outcome)
         if awaited is None:
-            return  # only steps that change nothing wait for a thread; after a crash they run again
+            return  # only steps that change nothing wait for a thread
         progress = None
         if request.has_key and (stored is None or stored.progress is not None):
             footprint = footprint_of(outcome, self._group.plugins.kinds)
@@ -142,8 +142,7 @@ class HttpSteps:
             # An earlier release began it without recording its steps, so a retry might repeat one.
             self._answers.write(request, body)
             return False
-        reversible = progress.footprint - {IRREVERSIBLE}
-        is_compensated = not reversible.isdisjoint(footprint_of(outcome, self._group.plugins.kinds))
+        is_compensated = compensates(outcome, progress.footprint, self._group.plugins.kinds)
         if is_compensated or not (progress.footprint or progress.parked):
             self._answers.forget(request)
             return False

@@ -24,15 +24,18 @@ class BackgroundWork:
         core.outcomes.handle(Background, self._start)
 
     def _start(self, work: Background, caller: Caller, request: PendingRequest | None) -> None:
-        if work.deferred:
-            work = replace(work, question=request)
+        if work.deferred and request is not None:
+            held = 0 if work.runs_again else self._core.calls.hold(work.oid, caller, request)
+            work = replace(work, question=request, held=held)
         if work.call is None:
             self._submit(work, caller)
         else:
             self._core.calls.send_from_memory(work.call, caller, partial(self.finish, work, caller))
 
     def finish(self, work: Background, caller: Caller, result: Result) -> None:
-        """Pass the result to the work's `then` callback or, if it has none, to the waiting client."""
+        """Pass the result to the work's `then` callback or, if it has none, to the waiting request."""
+        if work.held and not self._core.calls.release(work.held):
+            return
         dispatcher = self._core.dispatcher
         if work.then:
             with self._people.request_from(work.address):
@@ -43,7 +46,7 @@ class BackgroundWork:
                     caller=caller,
                     now=self._core.turn.now,
                     result=result,
-                    runs_again=work.question is not None,
+                    runs_again=work.runs_again,
                 )
         else:
             outcome = dispatcher.returned(work.function, result, caller)

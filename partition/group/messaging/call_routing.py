@@ -57,6 +57,11 @@ class CallRouter:
             self._hops += 1
             self._local.append(operation)
             return
+        self.send_later(oid, operation)
+
+    def send_later(self, oid: int, operation: Operation) -> None:
+        """Like `send`, but a local operation also goes through the outbox, and runs in a later turn."""
+        target = self.groups.of(oid)
         if target == self._group:
             # Move the queued local operations to the outbox first, to preserve the order.
             while self._local:

@@ -1,32 +1,44 @@
 """Both sides of `ctx.call`: running the called method, and then the caller's `then` callback.
 
-A *continuation* is a stored object that says what to do with the result.
+A *continuation* is a stored object that says what to do with the result. A called method answers
+a `PendingRequest`, as a client's method does, so it can defer its reply in the same ways and to any depth.
 
 Invariant: a continuation runs in the entry that deletes it. If it fails, it is parked for an operator, never
-dropped.
+dropped, and the continuations that depend on its result keep waiting.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from connserver.cluster.admin_api.objects import ParkedCall
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.plugin import Result
 from connserver.plugin.http import Envelope
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.world import Entity
 from partition.callbacks.effects import Call, Caller, Outcome
-from partition.callbacks.http_results import is_body
+from partition.callbacks.http_results import is_body, is_error_response
 from partition.callbacks.missing_objects import name_missing_object
+from partition.group.http.progress import compensates, footprint_of, has_committed
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import CallEntity, CallObject, Refusal, Return, error_of
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.system_objects import Fields, StoredRecord, SystemObjects
+
+CALLED: Final = "called"
+"""In the footprint of a call: the changes of a further call that it has awaited."""
+
+INTERRUPTED: Final = Refusal(
+    "refused", "a restart of the server has interrupted a background function; try again", "interrupted"
+)
+"""Not `unavailable`, which clients repeat by themselves, because earlier steps may have committed."""
 
 
 class Parked(msgspec.Struct):
@@ -37,12 +49,13 @@ class Parked(msgspec.Struct):
     value: Any = None
     error: Refusal | None = None
     is_body: bool = False
+    unchanged: bool = False
 
 
 class Continuation(StoredRecord):
     """The stored callback that awaits a call's result. `parked` is set if it has failed.
 
-    `entity` is the ID of the entity whose body `origin` is, or 0.
+    `entity` is the ID of the entity whose body `origin` is, or 0. For `is_held`, see `Calls.hold`.
     """
 
     KIND: ClassVar[str] = "cs.call"
@@ -54,6 +67,7 @@ class Continuation(StoredRecord):
     question: PendingRequest | None
     parked: Parked | None = None
     entity: int = 0
+    is_held: bool = False
 
 
 class Calls:
@@ -74,10 +88,17 @@ class Calls:
         router.handle(CallObject, self._on_call)
         router.handle(Return, self._on_return)
         outcomes.handle(Call, self.send)
+        outcomes.on_call_outcome(self._answer)
 
     def load(self) -> None:
-        """Count the parked continuations."""
-        self.parked = sum(1 for _, record in self._objects.all(Continuation) if record.parked)
+        """Count the parked continuations, and fail the requests that awaited the former worker's threads."""
+        self.parked = 0
+        for oid, record in list(self._objects.all(Continuation)):
+            if record.parked:
+                self.parked += 1
+            elif record.is_held:
+                # Later, because plugins have no time limit or crash guard while the group loads.
+                self._router.send_later(oid, Return(oid, None, INTERRUPTED))
 
     def send(self, call: Call, caller: Caller, request: PendingRequest | None) -> None:
         """Send a call; if its result is needed, store a continuation first."""
@@ -125,6 +146,22 @@ class Calls:
         self._objects.put(oid, Continuation(origin, then, arguments, caller, question, entity=entity))
         return oid
 
+    def hold(self, origin: int, caller: Caller, request: PendingRequest) -> int:
+        """Store a request that awaits work in memory, and return the ID for `release`.
+
+        Nothing of the work is stored. If it is lost, the next worker fails the request with INTERRUPTED.
+        """
+        oid = self._objects.allocate(partition_of(origin))
+        self._objects.put(oid, Continuation(origin, "", {}, caller, request, is_held=True))
+        return oid
+
+    def release(self, oid: int) -> bool:
+        """Take a held request back to answer it. Returns False if a split has moved it to another worker."""
+        if not self._router.is_local(oid):
+            return False
+        self._objects.delete(oid, Continuation.KIND)
+        return True
+
     def _on_call(self, call: CallObject) -> None:
         if call.target in self._store or not self.forward(call):
             self.run(call, call.target)
@@ -138,16 +175,31 @@ class Calls:
                 call.method, call.arguments, me=me, caller=call.caller, now=self._outcomes.now
             )
             name_missing_object(outcome, self._outcomes.dispatcher, call.target, call.named)
-        self._outcomes.apply(outcome, call.caller)
-        if call.continuation:
-            result = Return(call.continuation, outcome.result, Refusal.of(outcome.error))
-            if call.caller.http:
-                result = msgspec.structs.replace(
-                    result, is_body=is_body(outcome.result), unchanged=not outcome.is_durable
-                )
-            self._router.send(call.continuation, result)
-        elif outcome.error is not None and quarantined is None:
+        request = PendingRequest.of_call(call.continuation) if call.continuation else None
+        if outcome.deferred and self._outcomes.dispatcher.level < FeatureLevel.CLUSTER_TIME:
+            outcome.deferred = False  # like the previous release, whose workers could not answer the request
+        self._outcomes.apply(outcome, call.caller, request)
+        if request is None and outcome.error is not None and quarantined is None:
             self._outcomes.dispatcher.report_unheard(call.method, call.target, call.caller, outcome.error)
+
+    def _answer(self, outcome: Outcome, caller: Caller, request: PendingRequest) -> None:
+        """Apply the effects of a step of a call, and return its result unless the step has deferred it."""
+        footprint, kinds = request.footprint, self._outcomes.plugins.kinds
+        if outcome.deferred:
+            request = replace(request, footprint=footprint | footprint_of(outcome, kinds))
+            self._outcomes.apply_effects(outcome, caller, request)
+            return
+        self._outcomes.apply_effects(outcome, caller)
+        fails_late = bool(footprint) and (outcome.error is not None or is_error_response(outcome.result))
+        result = Return(
+            request.continuation,
+            outcome.result,
+            Refusal.of(outcome.error),
+            is_body=caller.http and is_body(outcome.result),
+            unchanged=not (footprint or outcome.is_durable),
+            is_partial=fails_late and (CALLED in footprint or not compensates(outcome, footprint, kinds)),
+        )
+        self._router.send(request.continuation, result)
 
     def _on_return(self, result: Return) -> None:
         if (on_result := self._in_memory.pop(result.continuation, None)) is not None:
@@ -157,6 +209,9 @@ class Calls:
         continuation = self._objects.get(result.continuation, Continuation)
         if continuation is None:
             return
+        if result.is_parked:
+            self._stall(result.continuation, continuation, result.error)
+            return
         if continuation.entity and continuation.origin not in self._store:
             self._follow_entity(continuation, result)
             return
@@ -164,8 +219,11 @@ class Calls:
         caller, question, value = continuation.caller, continuation.question, result.value
         if caller.http and isinstance(value, dict) and not result.is_body:
             value = Envelope(value)
+        result = replace(result, value=value) if caller.http else result
+        if question is not None and question.continuation and has_committed(result):
+            question = replace(question, footprint=question.footprint | {CALLED})
         if caller.action:
-            caller = msgspec.structs.replace(caller, depth=caller.depth + 1)  # after the call itself
+            caller = replace(caller, depth=caller.depth + 1)  # after the call itself
         if not continuation.then:
             outcome = Outcome(result=value, error=error)
         elif quarantined is not None:
@@ -181,11 +239,13 @@ class Calls:
             )
         failure = outcome.error if outcome.failed or quarantined is not None else None
         if failure is not None:
-            self._park(continuation, result, failure)
+            self._park(replace(continuation, question=question), result, failure)
         else:
             self._objects.delete(result.continuation, Continuation.KIND)
         if question is not None and question.has_key:
-            self.on_http_result(question, msgspec.structs.replace(result, value=value), failure is not None)
+            self.on_http_result(question, result, failure is not None)
+        elif failure is not None:
+            question = None  # `_park` has dealt with it
         self._outcomes.apply(outcome, caller, question)
 
     def _follow_entity(self, continuation: Continuation, result: Return) -> None:
@@ -201,21 +261,31 @@ class Calls:
         parked.
         """
         oid = self.wait(body, then.method, then.arguments, then.caller, question)
-        self._on_return(msgspec.structs.replace(result, continuation=oid))
+        self._on_return(replace(result, continuation=oid))
 
     def _park(self, continuation: Continuation, result: Return, error: ClientError) -> None:
-        """Store a failed continuation with its result and incident, so that an operator can retry it.
-
-        It keeps an HTTP request that has an idempotency key, so that the operator's retry completes the
-        request and the sender's next attempt does not run it a second time.
-        """
+        """Store a failed continuation with its result and incident, so that an operator can retry it."""
         self.parked += 1
-        parked = Parked(error.incident, error.reason, result.value, result.error, result.is_body)
+        parked = Parked(
+            error.incident, error.reason, result.value, result.error, result.is_body, result.unchanged
+        )
+        self._stall(result.continuation, replace(continuation, parked=parked), Refusal.of(error))
+
+    def _stall(self, oid: int, continuation: Continuation, error: Refusal | None) -> None:
+        """Store a continuation that depends on an operator's retry, and send the error to the client.
+
+        A calling `then` must not see the error, or it would refund what the retry delivers. An HTTP request
+        with an idempotency key is kept too, so that the operator's retry completes the request and the
+        sender's next attempt does not run it a second time.
+        """
         question = continuation.question
-        if question is not None and not question.has_key:
-            question = None
-        record = msgspec.structs.replace(continuation, question=question, parked=parked)
-        self._objects.put(result.continuation, record)
+        if question is not None and question.continuation:
+            waiting = question.continuation
+            self._router.send(waiting, Return(waiting, None, error, is_parked=True))
+        elif question is not None and not question.has_key:
+            continuation = replace(continuation, question=None)
+            self._outcomes.apply(Outcome(error=error_of(error)), continuation.caller, question)
+        self._objects.put(oid, continuation)
 
     def discard(self, oid: int) -> None:
         """Delete a parked continuation, because a retry of its HTTP request takes its place."""
@@ -230,7 +300,8 @@ class Calls:
         if record is None or record.parked is None:
             raise ValueError(f"no parked call has the id {format_oid(oid)}")
         self.parked -= 1
-        self._on_return(Return(oid, record.parked.value, record.parked.error, record.parked.is_body))
+        parked = record.parked
+        self._on_return(Return(oid, parked.value, parked.error, parked.is_body, parked.unchanged))
 
     def describe_parked(self) -> list[ParkedCall]:
         """The parked continuations for an operator, in the order of ids."""

@@ -2,7 +2,7 @@
 
 A record is encoded as a MessagePack map with its tag in `op`. Outbox messages are stored until they are
 confirmed and must survive an upgrade, so tags and encoded field names never change, and new fields need
-defaults. A field named `question` is the client request that awaits the operation's reply.
+defaults. A field named `question` is the request that awaits the operation's reply.
 """
 
 from __future__ import annotations
@@ -400,7 +400,10 @@ class CallObject(Operation, tag="call"):
 class Return(Operation, tag="result"):
     """The result of a call for its continuation.
 
-    Only for HTTP requests: `is_body`, as in `http_results`; `unchanged`: the call has committed nothing.
+    * `is_body`: only for HTTP requests, as in `http_results`.
+    * `unchanged`: the call has committed nothing. Earlier releases set it only for HTTP requests.
+    * `is_partial`: the call has failed after steps that remain committed.
+    * `is_parked`: a `then` within the call has failed with `error`. The result follows when it is retried.
     """
 
     continuation: int
@@ -408,6 +411,8 @@ class Return(Operation, tag="result"):
     error: Refusal | None = None
     is_body: bool = False
     unchanged: bool = False
+    is_partial: bool = False
+    is_parked: bool = False
 
 
 class Sweep(Operation, tag="sweep"):

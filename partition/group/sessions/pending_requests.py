@@ -1,4 +1,4 @@
-"""A client request that is waiting for its reply.
+"""A client request or a `ctx.call` that is waiting for its reply.
 
 The record travels with the calls that the request causes, even across groups, so that the last call can
 reply.
@@ -23,13 +23,16 @@ a failover.
 """
 
 
-class PendingRequest(msgspec.Struct, frozen=True, gc=False):
+class PendingRequest(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """A request and the destination of its reply. It is stored in continuations, so its encoding is fixed.
 
     `source` is (gateway boot, connection, sequence). `kept_s` is 0 for a session's request; for an HTTP
     request it is the retention time of the answer, and `session` and `key` then form an `AnswerSlot`.
     `content` is a hash of the HTTP request, or 0 if a retry may differ. `new_user` is set if this HTTP
     request created the user object.
+
+    If `continuation` is set, the request is a `ctx.call`, and the reply is a `Return` to that continuation.
+    `footprint` then names what its steps have committed so far, as in `partition.group.http.progress`.
     """
 
     session: int
@@ -40,6 +43,13 @@ class PendingRequest(msgspec.Struct, frozen=True, gc=False):
     kept_s: int = 0
     content: int = 0
     new_user: bool = False
+    continuation: int = 0
+    footprint: frozenset[str] = frozenset()
+
+    @staticmethod
+    def of_call(continuation: int) -> PendingRequest:
+        """Return the request of a `ctx.call` whose result this continuation awaits."""
+        return PendingRequest(0, 0, (0, 0, 0), "", None, continuation=continuation)
 
     @property
     def has_key(self) -> bool:

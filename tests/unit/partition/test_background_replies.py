@@ -134,7 +134,6 @@ def test_what_would_happen_twice_is_refused(world: TestWorld, method: str) -> No
     assert world.fields(ann)["score"] == 0 and runs == []
 
 
-def test_only_a_request_that_is_retried_can_wait(world: TestWorld) -> None:
+def test_a_called_method_can_wait(world: TestWorld) -> None:
     ann = world.login("ann")
-    assert ann.call("game.far", to=ann)["error"] == "plugin_error"
-    assert "can only be returned by a method that clients call" in next(iter(world.incidents.values()))
+    assert ann.call("game.far", to=ann)["result"] == 1
