@@ -6,7 +6,9 @@ it resumes it reports the last events that it has received.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from copy import copy, deepcopy
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from connserver.client.reading import error_of
@@ -74,16 +76,39 @@ class Client:
         What a gateway rejects, such as NUL, NaN or an oversized message, gets the same error here.
         Raises `TimeoutError` if no reply arrives without advancing the clock.
         """
+        return self._take_reply(msg, self._ask(msg, fields, waits=True))
+
+    def start(self, msg: str, /, **fields: Any) -> Callable[[], Message]:
+        """Send a request without waiting, and return a function that gets its reply as `Client.call` does.
+
+        Use it in `TestWorld.hold`, where a reply may arrive only after the block.
+        """
+        number = self._ask(msg, fields, waits=False)
+
+        @cache
+        def reply() -> Message:
+            self._cluster.wait(lambda: number in self.replies or not self.connected)
+            return self._take_reply(msg, number)
+
+        return reply
+
+    def _ask(self, msg: str, fields: dict[str, Any], *, waits: bool) -> int:
         self._last_id = number = self._last_id + 1
         message = {"msg": msg, "id": number, **as_sent(fields)}
         try:
             check_request(message, self._cluster.limits)
         except ClientError as error:
-            return {"msg": msg, "id": number, **error.fields()}
+            self.replies[number] = {"msg": msg, "id": number, **error.fields()}
+            return number
         self.unanswered[number] = message
-        self._cluster.ask(self, number)
+        self._cluster.ask(self, number, waits=waits)
+        return number
+
+    def _take_reply(self, msg: str, number: int) -> Message:
         if number not in self.replies:
             why = "if it needs time, call advance()"
+            if self._cluster.network.held:
+                why = "messages are held; send it with start(), and get the reply after the block"
             if not self.connected:
                 why = f"the connection was closed: {self.closed}" if self.closed else "the connection is lost"
             raise TimeoutError(f"{msg}: no reply; {why}")

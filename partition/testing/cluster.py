@@ -3,7 +3,8 @@
 The fakes are the log, a gateway, the streams between groups and the background threads. A worker can crash
 after any commit, and is replaced by one that loads only the committed objects from their stored form.
 
-Invariant: nothing is in flight between two statements of a test, except inside the actions of an `Overlap`.
+Invariant: nothing is in flight between two statements of a test, except inside the actions of an `Overlap`
+and towards held groups.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from partition.objects.store import Store
 from partition.testing.client import Client
 from partition.testing.http import HttpClients
 from partition.testing.invariants import TrackingStore
-from partition.testing.network import Network, Stream
+from partition.testing.network import ACKS, Network, Stream
 from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, RecordingDispatcher, Step, secrets_from
 
@@ -201,14 +202,15 @@ class Cluster:
         self.wait(lambda: LOGIN in client.replies)
         return client, client.replies.pop(LOGIN)
 
-    def ask(self, client: Client, number: int) -> None:
+    def ask(self, client: Client, number: int, *, waits: bool = True) -> None:
         """Send an unanswered request of a client, and execute everything that follows from it."""
         message = client.unanswered[number]
         if not client.connected:
             return
         self._send(client, RequestKind.CALL, number + 1, message, str(message["msg"]))
         self.settle()
-        self.wait(lambda: number in client.replies or not client.connected)
+        if waits:
+            self.wait(lambda: number in client.replies or not client.connected)
         waiting = [
             (group, room) for group in self.groups for room in group.rooms.with_objects() if room.inputs
         ]
@@ -351,7 +353,11 @@ class Cluster:
     @property
     def _is_delayed(self) -> bool:
         # A direct delivery must not overtake the messages that an overlap has left in flight.
-        return self.overlap is not None or self.network.delay_s > 0 or self.network.next_due() < inf
+        return self._leaves_in_flight or self.network.delay_s > 0 or self.network.next_due() < inf
+
+    @property
+    def _leaves_in_flight(self) -> bool:
+        return self.overlap is not None or bool(self.network.held)
 
     def _transmit(self, stream: Stream, deliver: Callable[..., None], *arguments: Any) -> None:
         if self._is_delayed:
@@ -400,7 +406,7 @@ class Cluster:
         self._deliver(turn.outputs)
         self._send_outbox(number, turn.outbox_messages)
         for source, upto in turn.confirmations:
-            self._transmit(Stream(number, source, "acks"), self.groups[source].outbox_acked, number, upto)
+            self._transmit(Stream(number, source, ACKS), self.groups[source].outbox_acked, number, upto)
 
     def _send_outbox(self, source: int, messages: list[tuple[int, int, bytes]]) -> None:
         for target, number, body in messages:
@@ -469,7 +475,7 @@ class Cluster:
         for number, group in enumerate(self.groups):
             self._replace(number, list(group.store.images()))
         self._resume_all()
-        if self.overlap is not None:
+        if self._leaves_in_flight:
             self._resend()
         self.settle()
 
@@ -558,6 +564,8 @@ class Cluster:
         for client in list(self.clients.values()):
             if client.token and client.connected and self.group_of(client.oid) in (number, part):
                 self._rebind(client)
+        if self.network.held:
+            self._resend()
         self.settle()
 
     # --- checkpoints ---

@@ -1,4 +1,4 @@
-"""The messages in flight in a `TestWorld` that has delays or overlapping actions.
+"""The messages in flight in a `TestWorld` that has delays, held groups or overlapping actions.
 
 Invariant: a stream delivers in the order of sending, as in a cluster. Only different streams overtake each
 other.
@@ -14,6 +14,9 @@ from typing import NamedTuple
 
 MAX_DELIVERIES = 100_000
 """The limit on deliveries in a row at one time. Exceeding it means that plugins call each other endlessly."""
+
+ACKS = "acks"
+"""The channel on which a group confirms the messages of another."""
 
 
 class Stream(NamedTuple):
@@ -40,6 +43,19 @@ class Network:
         self._streams: dict[Stream, deque[_InFlight]] = {}
         self._deliveries = 0
         self._sent_at = 0.0
+        self.held: list[int] = []
+        """The groups that receive no messages from others and no background results, once for each hold."""
+
+    def _flowing(self) -> dict[Stream, deque[_InFlight]]:
+        if not self.held:
+            return self._streams
+        return {
+            stream: queue
+            for stream, queue in self._streams.items()
+            if stream.target not in self.held
+            or stream.channel == ACKS
+            or stream == Stream(stream.target, stream.target)
+        }
 
     def send(self, stream: Stream, now: float, deliver: Callable[[], None]) -> None:
         """Queue a message, whose arrival calls `deliver`."""
@@ -52,14 +68,14 @@ class Network:
 
     def next_due(self) -> float:
         """Return when the next message arrives, or infinity if none is in flight."""
-        return min(queue[0].due for queue in self._streams.values()) if self._streams else inf
+        return min((queue[0].due for queue in self._flowing().values()), default=inf)
 
     def deliver_next(self, until: float) -> bool:
         """Deliver the next message if it is due by this time. Returns whether there was one."""
-        if not self._streams:
+        if not (streams := self._flowing()):
             self._deliveries = 0
             return False
-        stream, queue = min(self._streams.items(), key=lambda item: item[1][0][:2])
+        stream, queue = min(streams.items(), key=lambda item: item[1][0][:2])
         if queue[0].due > until:
             return False
         self._deliveries += 1

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from hashlib import sha256
 from itertools import count
 from pathlib import Path
@@ -280,6 +281,38 @@ class TestWorld:
             error.add_note(self._describe_seed())
             raise
 
+    @contextmanager
+    def hold(self, *groups: int) -> Iterator[None]:
+        """Delay the messages to these partition groups, or to all, until the `with` block ends.
+
+        A held group still serves its clients and runs its timers. It receives nothing from other groups, and
+        its background functions do not run. Send requests with `Client.start` to make them overlap.
+
+        Example:
+
+            with world.hold():
+                reply = ann.start("room.join", room="lobby")
+                world.advance(2)
+            assert reply()["status"] == 0
+        """
+        existing, held = range(len(self._cluster.groups)), self._cluster.network.held
+        for group in groups:
+            if group not in existing:
+                raise ValueError(
+                    f"hold takes group numbers from 0 to {existing[-1]}, such as client.group, not {group!r}"
+                )
+        held.extend(groups or existing)
+        try:
+            yield
+        finally:
+            for group in groups or existing:
+                held.remove(group)
+            self._cluster.settle()
+
+    def group_of(self, target: Target | Client | WorldView) -> int:
+        """Return the number of the partition group that has an object. For an entity, it is its zone's."""
+        return self._cluster.group_of(self._stored_id(target))
+
     def _refuse_in_action(self, method: str) -> None:
         if self._cluster.overlap is not None:
             raise RuntimeError(f"`{method}` cannot be used in an action of `together`; call it from the test")
@@ -334,6 +367,8 @@ class TestWorld:
         """
         self._refuse_in_action("steps_of")
         cluster = self._cluster
+        if cluster.network.held:
+            raise RuntimeError("`steps_of` cannot be used in `hold`; move the `with` block into its action")
         start = cluster.checkpoint()
         cluster.restore(start)
         action()
