@@ -84,6 +84,8 @@ class Calls:
         """Called before the outcome of a continuation is applied: (request, result, whether it is parked)."""
         self.forward: Callable[[CallObject], bool] = lambda call: False
         """Called for a missing target. Returns whether it has taken the call, because that is an entity."""
+        self.on_other_result: Callable[[Return], None] = lambda result: None
+        """Called with a result that is not addressed to a continuation."""
         self._store = outcomes.dispatcher.store
         router.handle(CallObject, self._on_call)
         router.handle(Return, self._on_return)
@@ -208,6 +210,7 @@ class Calls:
             return
         continuation = self._objects.get(result.continuation, Continuation)
         if continuation is None:
+            self.on_other_result(result)
             return
         if result.is_parked:
             self._stall(result.continuation, continuation, result.error)

@@ -419,6 +419,7 @@ class Sweep(Operation, tag="sweep"):
     """A `ctx.each`: run a method on all objects of a kind, starting at `partition`.
 
     `objects` and `failed` are the counts from earlier partitions. For `continuation`, see `CallObject`.
+    With `by_home`, entities are visited through their homes. The ids through `after` are done.
     """
 
     kind: str
@@ -429,6 +430,8 @@ class Sweep(Operation, tag="sweep"):
     partition: int
     objects: int = 0
     failed: int = 0
+    by_home: bool = False
+    after: int = 0
 
 
 class Reversal(Record, omit_defaults=True):
@@ -555,6 +558,7 @@ class CallEntity(Operation, tag="entity.call"):
 
     `epoch` is the entity's when the call was last forwarded. With `result`, the method is the `then` of a
     call that the entity has made. With `world`, it is a method that the avatar's client has called.
+    With `kind`, it is part of a `Sweep`, and returns NOT_VISITED unless the entity exists and has that kind.
     """
 
     call: CallObject
@@ -563,6 +567,10 @@ class CallEntity(Operation, tag="entity.call"):
     result: Return | None = None
     world: str = ""
     question: PendingRequest | None = None
+    kind: str = ""
+
+
+NOT_VISITED = Refusal("not_found", "the entity was removed, or has another kind", "cs.not_visited")
 
 
 class SyncAvatar(Operation, tag="avatar.sync"):

@@ -14,7 +14,7 @@ from connserver.protocol.ids import format_oid
 from connserver.protocol.records import replace
 from partition.callbacks.effects import Outcome
 from partition.group.core import Core
-from partition.group.messaging.operations import CallEntity, CallObject
+from partition.group.messaging.operations import NOT_VISITED, CallEntity, CallObject, Return
 from partition.group.worlds.records import Locator, locator_id
 from partition.group.worlds.zones import ZoneRegistry
 
@@ -68,6 +68,8 @@ class EntityCalls:
             self._calls.resume(body, call, routed.result, routed.question)
         elif routed.world:
             self._outcomes.apply(self._run_request(routed, body), call.caller, routed.question)
+        elif routed.kind and ((image := self._store.image(body)) is None or image.kind != routed.kind):
+            self._router.send(call.continuation, Return(call.continuation, None, NOT_VISITED))
         else:
             self._calls.run(call, body)
 
