@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from connserver import Context, Object, Plugin, Refused, Result
+from connserver import Context, Object, Plugin, Refused, Reply, Result
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.world import Avatar, Entity, TileMap, World
 from partition.group.scheduling import sweeps
@@ -42,6 +42,17 @@ class Wolf(Animal):
     pass
 
 
+@plugin.method("farm.breed")
+def breed(ctx: Context, me: Player, mother: str, number: int) -> Reply:
+    return ctx.call(mother, give_birth, number=number)
+
+
+@plugin.internal
+def give_birth(ctx: Context, me: Wolf, number: int) -> str:
+    """Unlike `TestWorld.spawn`, this makes the current zone the new entity's home."""
+    return me.spawn(Sheep if number < 6 else Wolf, is_sick=number == 0).entity_id
+
+
 @plugin.method("farm.feed")
 def feed_all(ctx: Context, me: Player) -> None:
     ctx.each(Sheep, feed, then=fed)
@@ -61,16 +72,17 @@ def fed(ctx: Context, me: Player, result: Result) -> None:
 
 
 class Farm:
-    """Six sheep, of which one is sick, and three wolves. Most are away from home."""
+    """Six sheep, of which one is sick, and some wolves. Most are away from home."""
 
     def __init__(self, groups: int, seed: int = 0) -> None:
         self.world = TestWorld([plugin], groups)
         self.farmer = self.world.login("ann")
         self.random = Random(seed)
-        self.animals = [
-            self.world.spawn(kind, at=ZONES[number % len(ZONES)], is_sick=number == 0)
-            for number, kind in enumerate([Sheep] * 6 + [Wolf] * 3)
-        ]
+        self.animals = []
+        mother = self.world.spawn(Wolf, at=ZONES[0])
+        for number in range(9):
+            self.world.place(mother, at=ZONES[number % len(ZONES)])
+            self.animals.append(self.farmer.call("farm.breed", mother=mother, number=number)["result"])
         self.scatter()
 
     def scatter(self) -> None:
@@ -107,6 +119,7 @@ def test_a_crash_at_each_step() -> None:
         farm.check()
 
 
+@pytest.mark.slow
 def test_a_split_while_calls_are_pending(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sweeps, "MAX_PENDING_CALLS", 6)
     farm, results = Farm(1), []
@@ -114,12 +127,24 @@ def test_a_split_while_calls_are_pending(monkeypatch: pytest.MonkeyPatch) -> Non
     cluster.groups[0].calls.on_other_result = results.append
     farm.feed()
     assert len(results) == 6
-    cluster.split(0)
-    cluster.split(0)
+    while any(cluster.group_of(animal) == 0 for animal in farm.animals):
+        cluster.split(0)
     for result in results:
         with cluster.groups[0].event():
             cluster.groups[0].router.send(result.continuation, result)
     farm.world.advance(1)
+    farm.check()
+
+
+def test_entities_come_home_after_their_ids_were_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
+    run = sweeps.Sweeps.run
+    monkeypatch.setattr(sweeps.Sweeps, "run", lambda self, guard, _: run(self, guard, lambda: False))
+    farm = Farm(1)
+    farm.farmer.call("farm.feed")
+    farm.world.advance(0.05)
+    for number, animal in enumerate(farm.animals):
+        farm.world.place(animal, at=ZONES[number % len(ZONES)])
+    farm.world.advance(2)
     farm.check()
 
 
