@@ -374,7 +374,30 @@ class Objects(ABC):
         """Return the objects of a kind in this partition whose fields equal these values, ordered by ID.
 
         The query sees changes made earlier in this handler. It is fast on indexed fields; other fields are
-        compared by scanning the objects.
+        compared by scanning the objects. For ranges, another order or a limit, use `query`.
+        """
+
+    @abstractmethod
+    def query(
+        self,
+        kind: type[K],
+        /,
+        *,
+        where: Mapping[str, Any] | None = None,
+        order_by: str,
+        limit: int | None = None,
+        after: tuple[Any, Target] | None = None,
+    ) -> list[K]:
+        """Return the objects of a kind in this partition, ordered by a field and then by ID.
+
+        * `where`: conditions that must all hold, such as `{"item": "axe", "price <=": 100}`. A field's name
+          alone tests equality; add `<`, `<=`, `>` or `>=` for a range.
+        * `order_by`: a field, such as `"price"`, or `"-price"` for descending order.
+        * `limit`: the maximum number of objects.
+        * `after`: for the next page, the last object's value and ID: `(last.price, last.ref)`.
+
+        The query sees changes made earlier in this handler. It is fast if `order_by` and the fields that are
+        tested for equality are indexed. See the [queries reference](queries.md).
         """
 
     @abstractmethod

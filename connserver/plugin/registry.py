@@ -107,7 +107,7 @@ class Plugin:
 
         * `schema`: the schema version. Increment it when the fields change, and declare a migration with
           `@plugin.migrate`.
-        * `index`: fields to index, which makes `ctx.objects.where` queries on them fast.
+        * `index`: fields to index, which makes `ctx.objects.where` and `query` on them fast.
         * `unique`: fields whose values must be unique among the objects of this kind within one partition.
           Duplicates that were stored before the field became unique stay until they are changed.
           None is exempt. A duplicate is rejected with the error `conflict`.

@@ -13,8 +13,8 @@ from connserver.protocol.objects import Object
 from connserver.protocol.references import Ref
 from connserver.world import Entity
 from partition.callbacks.plugin_table import PluginTable
-from partition.objects import queries
 from partition.objects.kinds import USER, Kind
+from partition.objects.queries import Query, require_field
 from partition.objects.references import oid_of
 
 if TYPE_CHECKING:
@@ -80,7 +80,24 @@ class RunObjects(Objects):
 
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:
         self._context.require_open()
-        return cast("list[K]", queries.where(self._transaction, self._kind(kind), fields))
+        declared = self._kind(kind)
+        for name in fields:
+            require_field(declared, name)  # a name that comes from a client must not turn into a range
+        return cast("list[K]", Query(self._transaction, declared, fields).by_id())
+
+    def query(
+        self,
+        kind: type[K],
+        /,
+        *,
+        where: Mapping[str, Any] | None = None,
+        order_by: str,
+        limit: int | None = None,
+        after: tuple[Any, Target] | None = None,
+    ) -> list[K]:
+        self._context.require_open()
+        query = Query(self._transaction, self._kind(kind), where or {})
+        return cast("list[K]", query.page(order_by, limit, after))
 
     def named(self, kind: type[K], name: str, /) -> Ref[K]:
         return Ref(self._named_id(self._kind(kind), name), name)

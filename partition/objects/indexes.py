@@ -7,13 +7,16 @@ remaining marked objects; if the callback's time limit interrupts it, the next l
 
 To save memory, an index does not remember under which values it lists each object. It reads them from the
 former image when the object changes.
+
+An `Order` sorts the objects that have equal values in some fields by another field. It is built by the first
+query that needs it, so that backups and games without such queries have none.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection
-from functools import lru_cache
+from collections.abc import Callable, Collection, Mapping, Set
+from functools import lru_cache, partial
 from itertools import groupby
 from typing import Any
 
@@ -27,6 +30,7 @@ from connserver.protocol.ids import PARTITIONS, format_oid, partition_of
 from connserver.protocol.objects import Object
 from partition.objects.image_tables import ImageTables
 from partition.objects.kinds import Kind
+from partition.objects.orders import EVERYTHING, Key, Order, key_of
 
 Values = tuple[Any, ...] | None
 """The values of an object's indexed fields; None if it does not exist or cannot be read."""
@@ -34,6 +38,10 @@ Ids = int | tuple[int, ...] | set[int]
 """One id, a few, or many. Most values have few ids, and a set takes as much memory as an object."""
 Holders = dict[Any, int | tuple[int, ...] | dict[int, Ids]]
 """Value → its ids if they are few, or else partition → ids."""
+Columns = tuple[int, ...]
+"""Positions in `Values`: of the field by which an order is sorted, and then of those that are equal in it."""
+Scope = tuple[Any, ...]
+"""The partition of an order, and the values of its equal fields."""
 
 FEW_IDS = 32
 
@@ -70,6 +78,7 @@ class KindIndex:
         self._values: dict[int, Values] = {}
         """The values under which marked and large objects are listed."""
         self._holders: dict[str, Holders] = {name: {} for name in self.fields}
+        self._orders: dict[Columns, dict[Scope, Order]] = {}
         self._partitions = range(PARTITIONS)
         self._untrimmed: dict[str, list[Any] | None] = {}
         """Field → its values that may list objects outside `_partitions`; None means all."""
@@ -130,11 +139,8 @@ class KindIndex:
 
     def _list_batch(self, oids: list[int]) -> None:
         """Add objects of one partition to a new index. No object is marked."""
-        try:
-            data = self._images.data_of(oids, self.kind.name, self.kind.schema)
-            rows = list(map(astuple, map(self._decode, data)))
-            hash(tuple(rows))
-        except (KeyError, *_UNREADABLE):
+        rows = self._read_batch(oids)
+        if rows is None:
             for oid in oids:
                 self._list(oid, self._read(self._images.get(oid)))
             return
@@ -144,6 +150,16 @@ class KindIndex:
                 by_value[value].append(oid)
             for value, equal in by_value.items():
                 _add(holders, value, equal)
+
+    def _read_batch(self, oids: list[int]) -> list[tuple[Any, ...]] | None:
+        """Return the indexed values of objects of one partition, or None if any needs the slower `_read`."""
+        try:
+            data = self._images.data_of(oids, self.kind.name, self.kind.schema)
+            rows = list(map(astuple, map(self._decode, data)))
+            hash(tuple(rows))
+        except (KeyError, *_UNREADABLE):
+            return None
+        return rows
 
     def _read(self, image: Image | None) -> Values:
         """Return the indexed values, or None for an unreadable object, which must not fail lookups."""
@@ -168,10 +184,22 @@ class KindIndex:
     def _list(self, oid: int, values: Values) -> None:
         for holders, value in zip(self._holders.values(), values or (), strict=False):
             _add(holders, value, [oid])
+        if self._orders and values:
+            self._update_orders(oid, values, is_listed=True)
 
     def _unlist(self, oid: int, values: Values) -> None:
         for holders, value in zip(self._holders.values(), values or (), strict=False):
             _remove(holders, value, oid)
+        if self._orders and values:
+            self._update_orders(oid, values, is_listed=False)
+
+    def _update_orders(self, oid: int, values: tuple[Any, ...], *, is_listed: bool) -> None:
+        for columns, orders in self._orders.items():
+            scope = _scope(columns, oid, values)
+            if (order := orders.get(scope)) is not None:
+                order.set(key_of(values[columns[0]], oid), is_listed=is_listed)
+                if not order:
+                    del orders[scope]
 
     # --- splits ---
 
@@ -182,6 +210,9 @@ class KindIndex:
         for oid in [oid for oid in self._values if partition_of(oid) not in self._partitions]:
             self._marked.pop(oid, None)
             del self._values[oid]
+        for orders in self._orders.values():
+            for scope in [scope for scope in orders if scope[0] not in self._partitions]:
+                del orders[scope]
 
     def trim(self, count: int) -> bool:
         """Remove the ignored objects from the entries of up to `count` values. Returns whether any remain."""
@@ -205,6 +236,34 @@ class KindIndex:
             ids = entry.get(partition, ())
             return ids if isinstance(ids, set) else set(_members(ids))
         return {oid for oid in _members(entry) if oid >> 48 == partition}
+
+    def holders_of_all(self, equal: Mapping[str, Any], partition: int) -> Set[int]:
+        """The ids of the objects in a partition whose fields have all these values."""
+        if not equal:
+            return self._images.ids_in(self.stored_as, partition)
+        return set.intersection(*[self.holders(name, value, partition) for name, value in equal.items()])
+
+    def order(self, name: str, equal: Mapping[str, Any], partition: int) -> Order:
+        """The objects of `holders_of_all`, sorted by a field."""
+        while self.read(MARKED_OBJECTS):
+            pass
+        names = sorted(equal)
+        columns, scope = tuple(map(self.fields.index, (name, *names))), (partition, *map(equal.get, names))
+        order = self._orders.get(columns, {}).get(scope)
+        if order is None:
+            order = Order(self.holders_of_all(equal, partition))
+            if len(order) > FEW_IDS:  # or clients could fill the memory by asking for values that nothing has
+                self._orders.setdefault(columns, {})[scope] = order
+        order.complete(partial(self._keys, columns, scope))
+        return order
+
+    def _keys(self, columns: Columns, scope: Scope, oids: list[int]) -> list[Key]:
+        rows = self._read_batch(oids) or map(self._read, map(self._images.get, oids))
+        return [
+            key_of(values[columns[0]], oid)
+            for oid, values in zip(oids, rows, strict=True)
+            if values and (len(columns) == 1 or _scope(columns, oid, values) == scope)
+        ]
 
     def partitions(self, name: str, value: Any) -> list[int]:
         """The partitions with an object whose field has this value."""
@@ -232,6 +291,12 @@ class KindIndex:
                 for partition in partitions:
                     ids = self.holders(name, value, partition)
                     assert ids == fresh.holders(name, value, partition) != set()
+        for columns, orders in self._orders.items():
+            name, *names = (self.fields[column] for column in columns)
+            for partition, *equal in orders:
+                arguments = name, dict(zip(names, equal, strict=True)), partition
+                own, rebuilt = (list(index.order(*arguments).between(*EVERYTHING)) for index in (self, fresh))
+                assert own == rebuilt, (self.kind.name, arguments)
 
     def check_object(self, oid: int, former: Image | None) -> None:
         """Assert that an object is listed under its values, and no longer under those of a former image."""
@@ -251,6 +316,10 @@ def _decoder(fields: tuple[str, ...], *defaults: Any) -> Callable[[bytes], msgsp
 
     members = [(f"field{number}", Any, declared(name)) for number, name in enumerate(fields)]
     return msgspec.msgpack.Decoder(msgspec.defstruct("Indexed", members, gc=False)).decode
+
+
+def _scope(columns: Columns, oid: int, values: tuple[Any, ...]) -> Scope:
+    return (oid >> 48, *map(values.__getitem__, columns[1:]))
 
 
 def _is_large(image: Image | None) -> bool:
