@@ -225,6 +225,16 @@ CALLBACK_SENDS_BYTES = 8 << 20
 entry, and messages to users are in it twice."""
 CALLBACK_EFFECTS = 4_096
 """Messages, calls, timers and background jobs that one callback may create."""
+BORROWED_OBJECTS = 16
+"""Objects that one transaction can borrow, besides `me`."""
+BORROWED_BYTES = 1 << 20
+"""Packed size of the objects that one transaction borrows: they travel in one message."""
+STALLED_LOAN_S = 2.0
+"""How long an object can be lent, or a group silent, before clients get `busy` instead of waiting for it."""
+WAITING_TRANSACTIONS = 64
+"""Transactions of one user that can wait for one object while a client awaits their results."""
+DEFERRED_HANDLERS = 256
+"""Inputs, messages and area handlers that can wait for one lent entity. Further ones are dropped."""
 STEP_CREDIT_S = 0.5
 """A member can make up for this many seconds of missed inputs to a method with `step_hz`."""
 METHOD_BURST_S = 0.25

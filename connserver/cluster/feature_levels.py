@@ -45,7 +45,8 @@ class FeatureLevel(IntEnum):
     INPUTS = 6
     """The input stream, compact updates made by workers, and snapshots of large transient fields."""
     CLUSTER_TIME = 7
-    """The preloading of plugin versions, plugins above 32 MiB, claims on avatars, and paced, partial
+    """Transactions over several objects,
+    the preloading of plugin versions, plugins above 32 MiB, claims on avatars, and paced, partial
     heartbeats. Sweeps visit entities through their homes.
     The cluster's clock came with this level, but its readings are sent at any level."""
 

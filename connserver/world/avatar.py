@@ -25,6 +25,7 @@ from connserver.world.entity import Entity
 from connserver.world.places import Point, Position
 
 STEER: Final = "avatar.steer"
+MOVES: Final = (STEER, "avatar.walk")
 
 STEER_S: Final = 2.0
 """How long one `avatar.steer` keeps an avatar walking. Clients repeat it while a key is held."""

@@ -42,6 +42,9 @@ class EntityActions(Protocol):
     def wake(self, entity: Entity) -> None:
         """See `Entity.wake`."""
 
+    def require_own(self, entity: Entity, what: str) -> None:
+        """Raise TypeError unless the entity is the handler's own, or one that it has spawned."""
+
     def clear_instance(self, world: str, place: str) -> None:
         """See `World.clear_instance`."""
 

@@ -206,6 +206,7 @@ class Entity(Object):
 
     def spawn(self, kind: type[E], /, *, at: Position | None = None, **fields: Any) -> E:
         """Create an entity on the same map, at this one's position or `at` another, and return it."""
+        running.get().entities.require_own(self, "spawn others")
         x, y = self.position if at is None else _point_of(at)
         # It starts in this zone, which hands it over at once if the position belongs to another.
         return create_entity(kind, self.place, (x, y), fields, zone=self.zone)
@@ -318,6 +319,12 @@ class Entity(Object):
         else:
             self.area_ids = keys.pack([*current, area])
             self.on_enter_area(ctx, area)
+
+    def _crossed_earlier(self, ctx: Context, map: str, key: str, at: Point, has_entered: bool) -> None:
+        """Run the handler of an area whose border the entity crossed while it was lent to a transaction."""
+        tiles = self.DECLARATION.world.maps.get(map)
+        for area in tiles.area_keys.unpack(key, *at) if tiles is not None else ():
+            (self.on_enter_area if has_entered else self.on_exit_area)(ctx, area)
 
     def _areas(self) -> list[MapObject]:
         """Return the areas that the entity has entered and not left. A removed map has none."""

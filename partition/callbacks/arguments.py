@@ -8,12 +8,14 @@ Invariant: a callback receives only values of the annotated types.
 
 from __future__ import annotations
 
+import builtins
 import inspect
 import typing
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from connserver.errors import ClientError
 from connserver.limits import NAME_CHARS
@@ -24,6 +26,7 @@ from connserver.protocol.conversion import converter, type_name
 from connserver.protocol.ids import ObjectId, format_oid
 from connserver.protocol.model import RESERVED, Message, Value, is_name
 from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
+from partition.callbacks.borrowing import WHO_BORROWS, as_references
 
 RESULT = "result"
 """The parameter of a `then` callback that receives the result of the call."""
@@ -35,7 +38,10 @@ _MISSING: Any = object()
 
 
 class Parameter(Struct, frozen=True):
-    """One argument of a callback. `default` is `_MISSING` if the argument is required."""
+    """One argument of a callback. `default` is `_MISSING` if the argument is required.
+
+    `borrowed`: the class of the objects that the callback receives in place of the argument's references.
+    """
 
     name: str
     type: str
@@ -43,6 +49,7 @@ class Parameter(Struct, frozen=True):
     default: Any
     keyword: bool
     annotation: Any
+    borrowed: builtins.type[Object] | None = None
 
     @property
     def required(self) -> bool:
@@ -81,6 +88,7 @@ class Signature(Struct, frozen=True):
     * `takes_result`: whether it can be a `then`.
     * `leading`: the names of the parameters for `ctx` and `me`.
     * `also`: further arguments that are consumed before the callback runs; only for error messages.
+    * `borrows`: the parameters that borrow objects.
     """
 
     label: str
@@ -90,6 +98,7 @@ class Signature(Struct, frozen=True):
     takes_result: bool
     leading: frozenset[str]
     also: tuple[str, ...] = ()
+    borrows: tuple[Parameter, ...] = ()
 
     def bind(self, fields: Mapping[str, Value]) -> tuple[list[Any], dict[str, Any]]:
         """Convert a client's fields to (positional, keyword) arguments; ClientError `bad_argument`."""
@@ -138,6 +147,16 @@ class Signature(Struct, frozen=True):
             else:
                 positional.append(value)
         return positional, keywords, used
+
+    def convert(self, parameter: Parameter, fields: Mapping[str, Value]) -> Any:
+        """Convert one argument; ClientError `bad_argument`."""
+        return replace(self, parameters=(replace(parameter, keyword=False),))._bind_declared(fields)[0][0]
+
+    def unbind(self, positional: Iterable[Any], keywords: Mapping[str, Any]) -> Message:
+        """Return the fields that `bind` converts to these arguments."""
+        names = (parameter.name for parameter in self.parameters if not parameter.keyword)
+        arguments = dict(zip(names, positional, strict=False), **keywords)
+        return {name: outgoing_argument(name, value) for name, value in arguments.items()}
 
     def _missing(self, parameter: Parameter) -> str:
         return f"{self.label}: missing argument `{parameter.name}` ({parameter.type})"
@@ -270,7 +289,10 @@ def _signature(
             # `result` is passed by name, so Python requires the same for the parameters after it
             parameters.append(_parameter(parameter, hints, label, source, takes_result))
     names = frozenset(parameter.name for parameter in declared[:leading])
-    return Signature(label, cls, tuple(parameters), rest, takes_result, names)
+    borrows = tuple(parameter for parameter in parameters if parameter.borrowed)
+    if borrows and takes_result:
+        source.refuse(f"{label}: `{borrows[0].name}` is annotated with a kind, but {WHO_BORROWS}")
+    return Signature(label, cls, tuple(parameters), rest, takes_result, names, borrows=borrows)
 
 
 def type_hints(
@@ -317,7 +339,8 @@ def _parameter(
     keyword = after_result or parameter.kind is parameter.KEYWORD_ONLY
     default = _MISSING if parameter.default is parameter.empty else parameter.default
     try:
-        return argument(parameter.name, hints.get(parameter.name, Any), default, keyword)
+        borrowed, annotation = as_references(hints.get(parameter.name, Any))
+        return replace(argument(parameter.name, annotation, default, keyword), borrowed=borrowed)
     except TypeError as error:
         source.refuse(f"{label}: argument `{parameter.name}`: {error}")
 

@@ -26,6 +26,7 @@ from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.objects import Object
 from connserver.world import Entity
 from partition.callbacks.arguments import read_signature
+from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
 from partition.callbacks.kind_assembly import add_kind, add_migrations_down, require_defaults
@@ -70,6 +71,8 @@ def assemble(
     add_export_methods(table)
     _choose_user_kind(table, kinds)
     _check_visible(table, kinds)
+    check_borrowing(table)
+    table.name_calls()
     for plugin in listed:
         for tick in plugin.periodic_tasks:
             _add_every(tick, plugin, table)

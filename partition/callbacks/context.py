@@ -32,6 +32,7 @@ from connserver.protocol.objects import Object, Sensitive, copied
 from connserver.protocol.references import Ref
 from connserver.world import Entity
 from partition.callbacks.arguments import NAME_ARGUMENT, outgoing_argument
+from partition.callbacks.borrowing import cannot_borrow
 from partition.callbacks.context_entities import RunEntities
 from partition.callbacks.context_objects import RunObjects
 from partition.callbacks.context_rooms import RunBot, RunRoom, checked_room_name
@@ -176,6 +177,7 @@ class RunContext(Context):
         return self._environment.level
 
     def check(self, topic: str, user: Object, /, **arguments: Any) -> None:
+        self.refuse_borrowed(user, "ctx.check")
         packed = {name: outgoing_argument(name, value) for name, value in arguments.items()}
         for guard in self.plugins.guards.get(topic, ()):
             guard.signature.check_call(packed)
@@ -199,6 +201,20 @@ class RunContext(Context):
         oid = oid_of(target)
         me = self.transaction.get(self.me) if self.me is not None and self.plugins.worlds else None
         return me._oid if me is not None and me.oid == oid else oid
+
+    def refuse_borrowed(self, target: Target, what: str) -> None:
+        """Raise WrongPartition for a borrowed object, of which a transaction has only the fields."""
+        if self.transaction.borrowed and oid_of(target) in self.transaction.borrowed:
+            raise WrongPartition(
+                f"{what} does not work on a borrowed object; make that object `me`, or use ctx.call"
+            )
+
+    def plain_method(self, callback: Callback) -> Method:
+        """Return the method for a timer, a sweep or a message. Raises TypeError if it borrows objects."""
+        method = self.plugins.internal_of(callback)
+        if method.signature.borrows:
+            raise TypeError(cannot_borrow(method))
+        return method
 
     # --- effects ---
 
@@ -389,7 +405,7 @@ class RunContext(Context):
     def each(
         self, kind: type[Object], callback: Callback, /, *, then: Callback | None = None, **arguments: Any
     ) -> None:
-        callee = self.plugins.internal_of(callback)
+        callee = self.plain_method(callback)
         if callee.signature.takes_result:
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
         continuation = self.continuation(then)
@@ -413,6 +429,7 @@ class RunContext(Context):
                 f"timer {name!r}: this callback has no `me`; name the object of the timer with on=…"
             )
         oid = cast(int, self.me) if on is None else self.stored_id(on)
+        self.refuse_borrowed(oid, "ctx.timer")
         if RunObjects(self).get(oid) is None:
             raise ValueError(f"timer {name!r}: there is no object {oid:016x}")
         return RunTimer(self, oid, name)
@@ -576,7 +593,7 @@ class RunTimer(Timer):
         due = self._context.now + max(0.0, float(after_s)) if after_s is not None else float(cast(float, at))
         if not isfinite(due):
             raise ValueError(f"timer {self._name!r}: the time must be finite, not {due!r}")
-        method = self._context.plugins.internal_of(callback)
+        method = self._context.plain_method(callback)
         packed = {name: outgoing_argument(name, value) for name, value in arguments.items()}
         for name in packed:
             if not method.signature.takes(name):

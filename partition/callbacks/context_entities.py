@@ -42,12 +42,12 @@ class RunEntities:
         sight = entity.DECLARATION.world.sight
         if not 0 <= radius <= sight:
             raise ValueError(f"the radius must be from 0 to the world's `sight`, {sight:g}, not {radius!r}")
-        self._require_own(entity, "query its surroundings")
+        self.require_own(entity, "query its surroundings")
         return cast("list[E]", self._zones.neighbors(entity, kind, radius, limit, self._context.world_time))
 
     def find(self, entity: Entity, target: Target) -> Entity | None:
         """Return a read-only copy of a target that the entity's zone knows."""
-        self._require_own(entity, "query its surroundings")
+        self.require_own(entity, "query its surroundings")
         return self._zones.find(entity, _id_of(target), self._context.world_time)
 
     def create(self, kind: type[E], fields: Mapping[str, Any]) -> E:
@@ -66,12 +66,16 @@ class RunEntities:
 
     def remove(self, entity: Entity) -> None:
         """See `Entity.remove`."""
-        self._require_own(entity, "be removed")
-        self._context.transaction.delete(entity._oid)
+        transaction = self._context.transaction
+        if entity.oid in transaction.borrowed:
+            transaction.delete_borrowed(entity.oid)
+        else:
+            self.require_own(entity, "be removed")
+            transaction.delete(entity._oid)
 
     def emit(self, entity: Entity, event: str, radius: float, fields: Mapping[str, Any]) -> None:
         """See `Entity.emit`."""
-        self._require_own(entity, "emit events")
+        self.require_own(entity, "emit events")
         if not (isinstance(event, str) and is_name(event)):
             raise ValueError(
                 f"{event!r} is not a valid event name: use ASCII letters, digits, '_', '.' and '-'"
@@ -88,8 +92,8 @@ class RunEntities:
     def send(self, entity: Entity, target: Target, method: Callback, arguments: Mapping[str, Any]) -> None:
         """See `Entity.send`."""
         context = self._context
-        self._require_own(entity, "send messages")
-        callee = context.plugins.internal_of(method)
+        self.require_own(entity, "send messages")
+        callee = context.plain_method(method)
         if callee.signature.takes_result:
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
         packed = context.checked_arguments(callee, None, arguments)
@@ -97,7 +101,7 @@ class RunEntities:
 
     def wake(self, entity: Entity) -> None:
         """See `Entity.wake`."""
-        self._require_own(entity, "be woken")
+        self.require_own(entity, "be woken")
         self._context.add(WakeEntity(entity.zone, str(entity.entity_id)))
 
     def clear_instance(self, world: str, place: str) -> None:
@@ -118,10 +122,12 @@ class RunEntities:
         """Return the ID of a user's avatar if it has one, or 0."""
         return self._zones.avatar_of(world, oid_of(user))
 
-    def _require_own(self, entity: Entity, what: str) -> None:
+    def require_own(self, entity: Entity, what: str) -> None:
+        """Raise TypeError for a read-only copy or a borrowed entity, whose zone can be in another group."""
         context = self._context
         context.require_open()
-        if type(entity) not in context.plugins.entities:
+        borrowed = context.transaction.borrowed
+        if type(entity) not in context.plugins.entities or (borrowed and entity.oid in borrowed):
             raise TypeError(
                 f"another entity cannot {what} here; run one of its methods with self.send or ctx.call"
             )

@@ -44,6 +44,9 @@ class RunObjects(Objects):
     def get(self, target: Target, kind: type[Any] | None = None) -> Any:
         self._context.require_open()
         oid, me = self._context.stored_id(target), self._context.me
+        if oid in self._transaction.borrowed:
+            live = self._transaction.get_borrowed(oid)
+            return live if kind is None or isinstance(live, kind) else None
         if (
             partition_of(oid) != self._transaction.partition
             and me
@@ -75,7 +78,9 @@ class RunObjects(Objects):
 
     def delete(self, target: Target, /) -> None:
         live = self.get(target)
-        if live is not None:
+        if live is not None and live.oid in self._transaction.borrowed:
+            self._transaction.delete_borrowed(live.oid)
+        elif live is not None:
             self._transaction.delete(live._oid)
 
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:

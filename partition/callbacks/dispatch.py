@@ -1,9 +1,12 @@
 """Executes one callback and returns its `Outcome`.
 
-A call is one transaction over one partition. If the callback raises, the transaction is rolled back and
+A call is one transaction. If the callback raises, the transaction is rolled back and
 nothing is sent; no plugin exception escapes this module. Clients can reach only methods that are declared for
 clients, and only with the required role. The objects that an Outcome lists as changed are already in the
 store.
+
+A callback that uses a lent object is rolled back, and its outcome `waits_for` that object. The exception is a
+*stale read*: inputs, ticks and the like see the values from before the loan, if they have no durable result.
 """
 
 from __future__ import annotations
@@ -32,22 +35,23 @@ from connserver.protocol.names import new_user_problem
 from connserver.protocol.objects import Object
 from connserver.runtime.metrics import Histogram
 from connserver.world import Avatar
-from connserver.world.avatar import STEER
+from connserver.world.avatar import MOVES, STEER
 from connserver.world.context import running
 from partition.callbacks import object_administration
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.batches import Batch
+from partition.callbacks.borrowing import Borrowed, with_objects
 from partition.callbacks.causes import Causes, is_payment, is_reward, new_payment
 from partition.callbacks.context import RunContext
 from partition.callbacks.context_objects import NOBODY, id_of_named
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
-from partition.callbacks.effects import OPERATOR, SYSTEM_CALLER, Caller, Outcome
+from partition.callbacks.effects import OPERATOR, SYSTEM_CALLER, Call, Caller, Outcome, any_durable
 from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People, Zones
 from partition.callbacks.hang_guard import HangGuard
 from partition.callbacks.http_results import is_error_response, without_envelope
 from partition.callbacks.incidents import Incidents
 from partition.callbacks.input_arguments import NO_KEYWORDS
-from partition.callbacks.plugin_table import HttpRoute, Method, PluginTable
+from partition.callbacks.plugin_table import HttpRoute, Method, PluginTable, is_client_call
 from partition.callbacks.rate_limits import MethodRates
 from partition.callbacks.return_values import read_return_value, reply_fields_of
 from partition.callbacks.task_schedule import TaskSchedule
@@ -57,7 +61,7 @@ from partition.objects.memory import MemoryLimit, MemoryLimitReached
 from partition.objects.store import Store
 from partition.objects.stored_form import DamagedObject
 from partition.objects.text_search import TextSearch
-from partition.objects.transaction import Transaction
+from partition.objects.transaction import ObjectLent, Transaction
 
 MAX_MEASURED_METHODS = 256
 OTHER_METHODS = "other"
@@ -172,7 +176,16 @@ class Dispatcher:
             positional, keywords = callback.signature.bind(fields)
         except ClientError as error:
             return Outcome(error=error)
+        if callback.signature.borrows:
+            return self._as_call(callback, me, fields)
         return self._run(callback, partition_of(me), me, caller, now, positional, keywords, runs_again=True)
+
+    def _as_call(self, method: Method, me: int, arguments: Message) -> Outcome:
+        """Return the outcome that runs a borrowing method as a call, which can fetch its objects."""
+        entity = self._zones.read(me) if self._zones is not None and self.plugins.worlds else None
+        target, name = me if entity is None else entity.oid, self.plugins.call_name(method)
+        call = Call(target=target, origin=me, method=name, arguments=arguments, then="", deferred=True)
+        return Outcome(deferred=True, effects=[call], partition=partition_of(me))
 
     def refusal(self, method: Method, caller: Caller, now: float) -> ClientError | None:
         """Why a client may not call a method now: a missing role, its rate limit, or a guard."""
@@ -192,7 +205,7 @@ class Dispatcher:
         """Run the guards of a topic on the caller's user object, and return the first objection."""
         for guard in self.plugins.guards.get(topic, ()):
             read_only = replace(guard, function=partial(_run_read_only, guard))
-            if (error := self.hook(read_only, caller.user, caller, now).error) is not None:
+            if (error := self.hook(read_only, caller.user, caller, now, stale_reads=True).error) is not None:
                 return error
         return None
 
@@ -221,16 +234,27 @@ class Dispatcher:
             positional, keywords = method.signature.bind(arguments)
         except ClientError as error:
             return Outcome(error=error)
+        if method.signature.borrows:
+            return self._as_call(method, me, arguments)
         if member is not None:
             positional.insert(0, member)
         return self._run(
-            method, partition_of(me), me, caller, now, positional, keywords, named=create, values=values
+            method,
+            partition_of(me),
+            me,
+            caller,
+            now,
+            positional,
+            keywords,
+            named=create,
+            values=values,
+            stale_reads=method.fast,
         )
 
     def run_batch(self, batch: Batch, me: int, now: float) -> Outcome:
         """Execute steps of a room in one transaction. The outcome is that of step `batch.last`."""
         step = batch.steps[batch.first]
-        return self._run(step.method, me >> 48, me, step.caller, now, [], {}, batch=batch)
+        return self._run(step.method, me >> 48, me, step.caller, now, [], {}, batch=batch, stale_reads=True)
 
     def on_entity(
         self,
@@ -247,7 +271,16 @@ class Dispatcher:
         Its zone must be awake.
         """
         return self._run(
-            method, body >> 48, body, caller, now, positional, keywords, input_time=input_time, is_awake=True
+            method,
+            body >> 48,
+            body,
+            caller,
+            now,
+            positional,
+            keywords,
+            input_time=input_time,
+            is_awake=True,
+            stale_reads=True,
         )
 
     def run_for_world(
@@ -294,21 +327,29 @@ class Dispatcher:
         now: float,
         result: Result | None = None,
         runs_again: bool = False,
+        stale_reads: bool = False,
+        borrowed: Borrowed | None = None,
     ) -> Outcome:
-        """Execute an internal method: for `ctx.call`, a `then` (with its `result`) or a timer.
+        """Execute a stored call: for `ctx.call`, a `then` (with its `result`) or a timer.
 
         `runs_again`: see RunContext.
         """
-        callback = self.plugins.internals.get(method)
+        callback = self.plugins.called(method)
         if callback is None:
             reason = f"no attached plugin has the internal method {method}"
             return Outcome(error=ClientError("unknown_method", reason), failed=True)
         if result is not None and isinstance(result.value, Envelope):
             callback, result = without_envelope(callback, result.value)
+        is_clients = is_client_call(method)
         try:
-            positional, keywords = callback.signature.bind_internal(arguments, result)
+            if is_clients:
+                positional, keywords = self._bind_clients(callback, arguments, me, caller)
+            else:
+                positional, keywords = callback.signature.bind_internal(arguments, result)
         except ClientError as error:
             return Outcome(error=error, failed=True)
+        if callback.signature.borrows and borrowed is None:
+            return self._as_call(callback, me, arguments)
         named = arguments.get(NAME_ARGUMENT) if callback.create else None
         outcome = self._run(
             callback,
@@ -319,10 +360,24 @@ class Dispatcher:
             positional,
             keywords,
             named=str(named or ""),
-            begun=True,
+            begun=not is_clients,
             runs_again=runs_again,
+            stale_reads=stale_reads,
+            borrowed=borrowed,
         )
         return _with_stored_cause(outcome)
+
+    def _bind_clients(
+        self, method: Method, fields: Message, me: int, caller: Caller
+    ) -> tuple[list[Any], dict[str, Any]]:
+        """Convert the arguments of a client's call that has waited. Its user may have left a room since."""
+        positional, keywords = method.signature.bind(fields)
+        if method.room in self.plugins.rooms:
+            member = self._people.member_at(me, caller.session)
+            if member is None:
+                raise ClientError("forbidden", f"{method.name}: no longer a member of the room")
+            positional.insert(0, member)
+        return positional, keywords
 
     def returned(self, function: str, result: Result, caller: Caller) -> Outcome:
         """Return the outcome that sends a background function's result to a client."""
@@ -353,14 +408,27 @@ class Dispatcher:
         """Report a problem with a plugin as an incident that no caller receives."""
         self._incidents.report_unheard(text)
 
-    def hook(self, method: Method, me: int, caller: Caller, now: float, **offered: Value) -> Outcome:
+    def hook(
+        self,
+        method: Method,
+        me: int,
+        caller: Caller,
+        now: float,
+        offered: Mapping[str, Value] = NO_KEYWORDS,
+        *,
+        stale_reads: bool = False,
+    ) -> Outcome:
         """Execute a hook on a user object. It receives those `offered` arguments that it declares."""
         try:
             positional, keywords = method.signature.bind_internal(offered, None)
         except ClientError as error:
             self.report(error.reason)
             return Outcome(error=error, failed=True)
-        return _with_stored_cause(self._run(method, partition_of(me), me, caller, now, positional, keywords))
+        return _with_stored_cause(
+            self._run(
+                method, partition_of(me), me, caller, now, positional, keywords, stale_reads=stale_reads
+            )
+        )
 
     def about_user(
         self, method: Method, name: str, now: float, caller: Caller = SYSTEM_CALLER, **offered: Value
@@ -368,7 +436,9 @@ class Dispatcher:
         """Execute a callback that gets a user's name instead of the object, in the partition of the user."""
         positional, keywords = method.signature.bind_internal({"user": name, **offered}, None)
         partition = partition_of(named_id(USER, name))
-        return _with_stored_cause(self._run(method, partition, None, caller, now, positional, keywords))
+        return _with_stored_cause(
+            self._run(method, partition, None, caller, now, positional, keywords, stale_reads=True)
+        )
 
     def login(self, oid: int, fields: Message, now: float) -> Outcome:
         """Execute the `@plugin.login` callback: the result is `{"roles": […]}`, or the client's error.
@@ -397,7 +467,7 @@ class Dispatcher:
         if has_timed_out and schedule.is_paused((name, partition, me), now):
             return Outcome()
         method = self.plugins.periodic_tasks[name].method
-        outcome = self._run(method, partition, me, SYSTEM_CALLER, now, [], {}, dt=dt)
+        outcome = self._run(method, partition, me, SYSTEM_CALLER, now, [], {}, dt=dt, stale_reads=True)
         if outcome.error is not None and outcome.error.error == "timeout":
             schedule.pause((name, partition, me), now)
         elif has_timed_out:
@@ -426,7 +496,7 @@ class Dispatcher:
         outcome = object_administration.create(
             self.store, self.plugins, self.plugins.kind_of_user(), oid, name, {}
         )
-        return self._record_cause(outcome, caller, "login")
+        return self.record_cause(outcome, caller, "login")
 
     def user_name(self, oid: int) -> str | None:
         """The name of a user object or another named object; None if there is no such object."""
@@ -454,17 +524,17 @@ class Dispatcher:
         `caller`, `called`: the cause, for the history.
         """
         outcome = object_administration.put(self.store, self.plugins, oid, kind, fields, near)
-        return self._record_cause(outcome, caller, called)
+        return self.record_cause(outcome, caller, called)
 
     def admin_delete(self, oid: int, caller: Caller = OPERATOR, called: str = "object.delete") -> Outcome:
         """Delete a plugin's object; system objects are refused. `caller` and `called` are for the history."""
         outcome = object_administration.delete(self.store, self.plugins, oid)
-        return self._record_cause(outcome, caller, called)
+        return self.record_cause(outcome, caller, called)
 
     def admin_reverse(self, oid: int, *change: Any, caller: Caller) -> Outcome:
         """Undo a change to an object; see `object_administration.reverse`."""
         outcome = object_administration.reverse(self.store, self.plugins, oid, *change)
-        return self._record_cause(outcome, caller, "undo")
+        return self.record_cause(outcome, caller, "undo")
 
     # --- execution ---
 
@@ -486,6 +556,8 @@ class Dispatcher:
         begun: bool = False,
         runs_again: bool = False,
         batch: Batch | None = None,
+        stale_reads: bool = False,
+        borrowed: Borrowed | None = None,
     ) -> Outcome:
         """Run a callback, or a `batch` of them, in one transaction.
 
@@ -493,6 +565,10 @@ class Dispatcher:
         `Transaction.finish`; for `runs_again`, see `RunContext`. `is_awake`: `me` is in a zone that ticks.
         """
         assert self._context is None, "callbacks run one at a time"
+        lent = self.store.lent
+        # Once a handler of an entity has been deferred, only moves may overtake it.
+        if me in lent and (not stale_reads or (lent[me] and method.name not in MOVES)):
+            return Outcome(error=ObjectLent(me))
         if (quarantined := self.hang_guard.enter_callback(method, caller)) is not None:
             return Outcome(error=quarantined, failed=True)
         self.runs += 1
@@ -509,6 +585,10 @@ class Dispatcher:
         context.started = self.clock()
         try:
             targets = () if me is None else (self._target(method, transaction, me, named, values),)
+            if borrowed is not None and targets:
+                positional, keywords = with_objects(
+                    method.signature, transaction, targets[0], borrowed, positional, keywords
+                )
             avatar = targets[0] if targets and isinstance(targets[0], Avatar) else None
             speed = avatar.speed if avatar is not None else 0.0
             if avatar is not None and avatar.cs_input_lag_s:
@@ -528,10 +608,19 @@ class Dispatcher:
                 (None, None, False) if value is None else read_return_value(value, context, caller.http)
             )
             context.check_size()
+            if (
+                lent
+                and (not stale_reads or any_durable(context.effects))
+                and (used := transaction.conflict())
+            ):
+                raise used
             before = (self.store.image(me) or Image(me, "", 0, None)) if caller.http and me else None
             images = transaction.finish(self.memory, begun=begun)
             if avatar is not None and (
-                images or context.effects or (me in self.store.changed_entities and method.name != STEER)
+                images
+                or context.effects
+                or borrowed
+                or (me in self.store.changed_entities and method.name != STEER)
             ):
                 self.store.set_transient(avatar._oid, "cs_route_final_at", context.world_time)
             outcome = Outcome(
@@ -542,10 +631,13 @@ class Dispatcher:
                 effects=context.effects,
                 before=before,
                 partition=partition,
+                edits=transaction.edits() if borrowed else None,
             )
             if caller.action and is_payment(caller.action):
-                _mark_payment(outcome, caller, targets)
-            return outcome if self.causes is None else self._record_cause(outcome, caller, method.name)
+                _mark_payment(
+                    outcome, caller, [*targets, *(each.live for each in transaction.borrowed.values())]
+                )
+            return outcome if self.causes is None else self.record_cause(outcome, caller, method.name)
         except BaseException as error:
             self._context = None
             if transaction.is_applied:
@@ -556,6 +648,8 @@ class Dispatcher:
             transaction.roll_back()
             if isinstance(error, KeyboardInterrupt):
                 raise
+            if lent and not stale_reads and (used := transaction.conflict()):
+                return Outcome(error=used)  # it may have failed because of the old values
             return self._failure(context, error, caller, batch)
         finally:
             context.closed = True
@@ -583,9 +677,9 @@ class Dispatcher:
         refusal = self._client_error(context.method, error, context.started)
         return Outcome(error=refusal, failed=failed, partition=context.partition)
 
-    def _record_cause(self, outcome: Outcome, caller: Caller, called: str) -> Outcome:
+    def record_cause(self, outcome: Outcome, caller: Caller, called: str) -> Outcome:
         """Add the cause of an outcome to the history, if one is kept."""
-        if self.causes is not None and (outcome.images or outcome.effects):
+        if self.causes is not None and (outcome.images or outcome.effects or outcome.edits):
             outcome.caller = self.causes.add(caller, called)
         return outcome
 
@@ -656,7 +750,7 @@ def _mark_payment(outcome: Outcome, caller: Caller, targets: Iterable[Object]) -
     for target in targets:
         is_user = target.oid == named_id(USER, target.named)
         if is_user and not is_reward(caller.action) and _delivers(outcome):
-            outcome.payer = target.oid
+            outcome.payers += (target.oid,)
 
 
 def _delivers(outcome: Outcome) -> bool:
@@ -664,7 +758,9 @@ def _delivers(outcome: Outcome) -> bool:
     if outcome.error is not None or is_error_response(outcome.result):
         return False
     awaited = (effect for effect in outcome.effects if getattr(effect, "deferred", False))
-    return all(bool(outcome.images) and not getattr(effect, "then", "") for effect in awaited)
+    return all(
+        bool(outcome.images or outcome.edits) and not getattr(effect, "then", "") for effect in awaited
+    )
 
 
 def _run_read_only(guard: Method, context: RunContext, *positional: Any, **keywords: Any) -> None:

@@ -14,6 +14,8 @@ from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from connserver.protocol.model import Message, Value, pack
 from connserver.protocol.records import Record, replace
+from partition.objects.edits import Edit
+from partition.objects.transaction import ObjectLent
 
 
 class RoomSend(Struct, frozen=True, kw_only=True):
@@ -279,6 +281,11 @@ VOLATILE = (RoomUpdate, BotUpdate, SetView, SendToEntity, EmitEvent, WakeEntity)
 """Effects that may be lost in a crash; a callback with no others has nothing to commit."""
 
 
+def any_durable(effects: list[CallEffect]) -> bool:
+    """Whether one of these effects must be committed."""
+    return bool(effects) and any(not isinstance(effect, VOLATILE) for effect in effects)
+
+
 class Caller(Record, kw_only=True, omit_defaults=True):
     """The session that caused a callback, with its user's ID, name and roles.
 
@@ -320,13 +327,14 @@ class Outcome(Struct, kw_only=True):
       is
       an ordinary reply, not a failure.
     * `caller`: the cause of the effects, if a history is kept or they belong to a payment.
-    * `payer`: the user object that a payment has reached, or 0.
+    * `payers`: the user objects that a payment has reached.
     * `is_temporary_user`: the change is the deletion of a guest whose last session has ended.
     * `before`: for HTTP requests, the image of `me` before the callback. It has no data if `me` is new.
     * `partition`: where the callback ran, or -1.
     * `has_stored_cause`: the log records that the callback has run, for example because it consumed a call or
       a
       timer. Its transient changes must then be saved too.
+    * `edits`: the changes of the borrowed objects that are in other groups.
     """
 
     result: Value = None
@@ -336,13 +344,19 @@ class Outcome(Struct, kw_only=True):
     effects: list[CallEffect] = field(default_factory=list)
     failed: bool = False
     caller: Caller | None = None
-    payer: int = 0
+    payers: tuple[int, ...] = ()
     is_temporary_user: bool = False
     before: Image | None = None
     partition: int = -1
     has_stored_cause: bool = False
+    edits: dict[int, dict[str, Edit] | None] | None = None
+
+    @property
+    def waits_for(self) -> int:
+        """The lent object that has kept the callback from running, or 0."""
+        return self.error.oid if isinstance(self.error, ObjectLent) else 0
 
     @property
     def is_durable(self) -> bool:
         """Whether there is something to commit. Volatile effects may be lost, so they need no commit."""
-        return bool(self.images) or any(not isinstance(effect, VOLATILE) for effect in self.effects)
+        return bool(self.images or self.edits) or any_durable(self.effects)

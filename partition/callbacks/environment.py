@@ -36,6 +36,9 @@ class People(Protocol):
     def member(self, room: str, user: int) -> Member | None:
         """A user's membership in a room that has an object, or None if the user is not a member."""
 
+    def member_at(self, room: int, session: int) -> Member | None:
+        """A session's membership in the room with this object, or None."""
+
     def spectators(self, room: str) -> list[Member]:
         """The spectators of a room that has an object, sorted by name."""
 
@@ -54,6 +57,9 @@ class People(Protocol):
 
 class Zones(Protocol):
     """The zones of the dispatcher's group, as callbacks see them."""
+
+    def read(self, body: int) -> Entity | None:
+        """Return the entity that is stored under an ID, if any."""
 
     def prepare(self, body: int) -> None:
         """Load the zone of a callback's target, if that is an entity."""
@@ -82,6 +88,10 @@ class Nobody:
         return []
 
     def member(self, room: str, user: int) -> Member | None:
+        """Always None."""
+        return None
+
+    def member_at(self, room: int, session: int) -> Member | None:
         """Always None."""
         return None
 

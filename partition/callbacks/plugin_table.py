@@ -74,6 +74,11 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
         return described
 
 
+def is_client_call(name: str) -> bool:
+    """Whether a stored call with this name runs a client's method; see `PluginTable.call_name`."""
+    return name.startswith("client/")
+
+
 class Every(Struct, frozen=True, kw_only=True, eq=False):
     """A periodic task, which runs in each partition that has objects of `kinds` matching `where`.
 
@@ -253,6 +258,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     guards: dict[str, list[Method]] = field(default_factory=dict)
     admissions: list[Method] = field(default_factory=list)
     https: dict[tuple[str, str], HttpRoute] = field(default_factory=dict)
+    _call_names: dict[Method, str] = field(default_factory=dict)
+    _called: dict[str, Method] = field(default_factory=dict)
 
     @property
     def user_kind(self) -> str:
@@ -286,6 +293,23 @@ class PluginTable(Struct, kw_only=True, eq=False):
             for method in self.client_methods()
             if not method.roles or not method.roles.isdisjoint(roles)
         ]
+
+    def name_calls(self) -> None:
+        """Name the client methods and hooks, which become stored calls if they borrow or have to wait."""
+        names = {method: f"client/{method.room}/{method.name}" for method in self.client_methods()}
+        for hook, methods in (*self.hooks.items(), ("on_profile", self.profile_changes)):
+            for at, method in enumerate(methods):
+                namesakes = sum(other.name == method.name for other in methods[:at])
+                names[method] = f"{hook}/{namesakes}/{method.name}"
+        self._call_names, self._called = names, {name: method for method, name in names.items()}
+
+    def call_name(self, method: Method) -> str:
+        """Return a method's name in stored calls. Plugins can call only the internal ones."""
+        return self._call_names.get(method, method.name)
+
+    def called(self, name: str) -> Method | None:
+        """Return the method with this `call_name`."""
+        return self.internals.get(name) or self._called.get(name)
 
     def internal_of(self, callback: Callable[..., Any] | str) -> Method:
         """The internal method with this function or full name; TypeError if there is none."""

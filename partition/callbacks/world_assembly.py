@@ -84,7 +84,7 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
     handlers = _add_internal_methods(cls, kind, plugin, table)
     hooks = {name: handlers[name] for name in HOOKS if _overrides(cls, base, name)}
     if any(_overrides(cls, base, name) for name in AREA_HOOKS):
-        hooks["areas"] = handlers["_cross_areas"]
+        hooks |= {"areas": handlers["_cross_areas"], "earlier areas": handlers["_crossed_earlier"]}
     public = visible_fields(cls, public=True)
     return EntityKind(
         declared=cls.DECLARATION,

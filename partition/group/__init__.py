@@ -4,6 +4,7 @@ Start with `group` and `turn`. `core` holds the services that all subpackages sh
 
 * `sessions`, `rooms`: the built-in objects.
 * `messaging`: operations between groups, including `ctx.call`.
+* `transactions`: handlers that borrow objects of other partitions.
 * `inputs`, `sync`: the real-time path, from a player's input to state updates.
 * `worlds`: zones and entities.
 * `scheduling`: timers and periodic tasks.

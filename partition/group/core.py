@@ -17,6 +17,7 @@ from partition.group.scheduling.timers import Timers
 from partition.group.sessions.replies import ReplySender
 from partition.group.sessions.session_registry import SessionRegistry
 from partition.group.system_objects import SystemObjects
+from partition.group.transactions.loans import Loans
 from partition.group.transients import Transients
 from partition.group.turn import TurnBuilder
 from partition.objects.store import Store
@@ -56,5 +57,8 @@ class Core:
         self.outbox = Outbox(objects, self.first_partition)
         self.router = CallRouter(number, groups, self.outbox, turn)
         self.reply_sender = ReplySender(self.sessions, self.router, turn)
-        self.outcomes = Outcomes(dispatcher, self.reply_sender, self.transients, turn)
+        self.loans = Loans(objects, self.router, dispatcher, turn)
+        self.outcomes = Outcomes(
+            dispatcher, self.reply_sender, self.transients, self.loans, self.router, turn
+        )
         self.calls = Calls(objects, self.router, self.outcomes)

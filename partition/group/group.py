@@ -43,6 +43,7 @@ from partition.group.sessions.missed_outputs import ALL_OUTPUTS
 from partition.group.sessions.people import People
 from partition.group.sessions.services import SessionServices
 from partition.group.sync.state_sync import StateSync
+from partition.group.transactions.borrowers import Borrowers
 from partition.group.turn import TURN_BYTES, Turn
 from partition.group.worlds.services import WorldServices
 from partition.objects.store import Store
@@ -106,7 +107,8 @@ class Group:
         self.sessions, self.rooms, self.timers = core.sessions, core.rooms, core.timers
         self.transients, self.rounds, self.outbox = core.transients, core.rounds, core.outbox
         self.router, self.outcomes, self.calls = core.router, core.outcomes, core.calls
-        self.reply_sender = core.reply_sender
+        self.reply_sender, self.loans = core.reply_sender, core.loans
+        self._borrowers = Borrowers(core)
 
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
         self.held = HeldCalls(core.turn, self.request)
@@ -143,7 +145,7 @@ class Group:
 
         self._registries = (
             self.session_services.missed_outputs, core.sessions, self.session_services.roles, core.rooms,
-            self.room_services.search, core.rounds, core.outbox, core.transients, self.splitter,
+            self.room_services.search, core.rounds, core.outbox, core.loans, core.transients, self.splitter,
             self.sync.followed_fields,
         )  # fmt: skip
         """The objects that index stored state. They load first, because the other objects consult them."""
@@ -241,6 +243,11 @@ class Group:
         self.set_time(now)
         self.scheduler.ticks.run()
         self.router.deliver_local()
+
+    def resume_waiters(self) -> None:
+        """Continue the work that has waited for lent objects, ahead of the next tick."""
+        if self.loans.next_due() <= self.turn.now:
+            self.scheduler.ticks.run_one(self.loans)
 
     def use(self, plugins: PluginTable) -> None:
         """Switch to these plugins from the next call on. Raises PluginLoadError if they are unusable."""

@@ -6,13 +6,17 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from connserver.protocol.ids import partition_of
+from connserver.protocol.model import Value
 from connserver.protocol.records import replace
 from partition.callbacks.causes import new_payment
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER, Background, CallEffect, Caller, Outcome
-from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.plugin_table import Method, PluginTable
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import CallObject
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.replies import ReplySender
+from partition.group.transactions.loans import Loans
 from partition.group.transients import Transients
 from partition.group.turn import TurnBuilder
 
@@ -26,10 +30,18 @@ class Outcomes:
     """Applies the results and effects of callbacks. Each effect type has exactly one handler per group."""
 
     def __init__(
-        self, dispatcher: Dispatcher, replies: ReplySender, transients: Transients, turn: TurnBuilder
+        self,
+        dispatcher: Dispatcher,
+        replies: ReplySender,
+        transients: Transients,
+        loans: Loans,
+        router: CallRouter,
+        turn: TurnBuilder,
     ) -> None:
         self.dispatcher = dispatcher
         self.replies = replies
+        self.loans = loans
+        self._router = router
         self._transients = transients
         self._turn = turn
         self._handlers: dict[type[Any], EffectHandler[Any]] = {}
@@ -79,8 +91,8 @@ class Outcomes:
     def apply(self, outcome: Outcome, caller: Caller, request: PendingRequest | None = None) -> None:
         """Apply an outcome. `request` is the request that caused it, if that has no reply yet."""
         self.apply_images(outcome)
-        if outcome.payer:
-            self._notify_payment(outcome.payer)
+        for payer in outcome.payers:
+            self._notify_payment(payer)
         if request is None:
             self.apply_effects(outcome, caller)
             return
@@ -107,7 +119,17 @@ class Outcomes:
         for method in self.plugins.hooks.get("on_payment", ()):
             action = new_payment(self.now, self.dispatcher.random, is_reward=True)
             caller = replace(SYSTEM_CALLER, action=action)
-            self.apply(self.dispatcher.hook(method, user, caller, self.now), caller)
+            self.run_hook(method, user, caller)
+
+    def run_hook(self, method: Method, user: int, caller: Caller, **offered: Value) -> None:
+        """Run a hook on a user object. It becomes a call if that is lent or in another group."""
+        call = CallObject(user, self.plugins.call_name(method), offered, caller, 0, is_quiet=True)
+        if not self._router.is_local(user):
+            self._router.send(user, call)
+        elif (outcome := self.dispatcher.hook(method, user, caller, self.now, offered)).waits_for:
+            self.loans.wait(outcome.waits_for, call)
+        else:
+            self.apply(outcome, caller)
 
     def apply_images(self, outcome: Outcome) -> None:
         """Add the changed objects to the turn, and publish their shared fields.

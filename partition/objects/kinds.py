@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
+from zlib import crc32
 
 import msgpack
 import msgspec
@@ -133,6 +134,8 @@ class Kind(Struct, eq=False):
     """The `rewind_s` of the fast fields that have one."""
     public: tuple[str, ...] = ()
     """The fields of an entity that everyone nearby sees."""
+    declaration: dict[int, int] = msgspec.field(default_factory=dict)
+    """A checksum of each field's declaration, by that of its name, with which groups compare versions."""
     differs: bool = False
     """Whether the stored form of a shared field can differ from what clients see. It is set once an object
     has invisible keys, or lacks keys that have a default.
@@ -149,9 +152,14 @@ class Kind(Struct, eq=False):
         self.fast = tuple(field for field in fields if field.shared and field.transient)
         self.deadlines = tuple(field.name for field in self.shared if field.shared and field.shared.deadline)
         self.public = visible_fields(self.cls, public=True) if issubclass(self.cls, Entity) else ()
+        self.declaration = {crc32(field.name.encode()): self._checksum(field) for field in fields}
         self.rewinds = {
             fast.name: fast.shared.rewind_s for fast in self.fast if fast.shared and fast.shared.rewind_s
         }
+
+    def _checksum(self, field: Field) -> int:
+        declared = field.type.name, field.type.members, field.transient, field.name in self.unique
+        return crc32(repr(declared).encode())
 
     # --- new objects ---
 
@@ -396,6 +404,7 @@ class Kinds(Struct, eq=False):
     once_sensitive: frozenset[tuple[str, str]] = frozenset()
     """The kinds and names of fields that earlier plugins of the group declared sensitive."""
     has_entities: bool = False
+    _names: dict[type[Object], tuple[str, ...]] = msgspec.field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.has_entities = any(issubclass(cls, Entity) for cls in self.by_class)
@@ -425,6 +434,12 @@ class Kinds(Struct, eq=False):
         if kind is None:
             raise TypeError(f"{getattr(cls, '__name__', cls)} is not declared with @plugin.kind")
         return kind
+
+    def names_of(self, cls: type[Object]) -> tuple[str, ...]:
+        """The names of the kinds whose objects are instances of a class."""
+        if cls not in self._names:
+            self._names[cls] = tuple(kind.name for kind in self.by_name.values() if issubclass(kind.cls, cls))
+        return self._names[cls]
 
     def of_image(self, image: Image) -> Kind | None:
         """The kind as which an image is read; a plain user object is read as the plugins' kind for users.

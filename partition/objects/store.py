@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Set
+from contextlib import contextmanager
 from itertools import islice
 from typing import Any
 
@@ -81,6 +82,8 @@ class Store:
         """Objects whose fast fields may have changed since they were last sent, with the affected entries."""
         self.changed_entities: dict[int, Entity] = {}
         """The entities that transactions have changed, created or deleted since their zones were updated."""
+        self.lent: dict[int, bool] = {}
+        """The objects that are lent to transactions → whether handlers of that entity have been deferred."""
         self.deleted_users: list[str] = []
         """The login names of deleted users whose deletion handlers have not run yet."""
         self.shared_changes: list[SharedChange] = []
@@ -244,6 +247,23 @@ class Store:
         self.update(image)
         if image.kind == COUNTER:
             self._id_ranges.pop(partition_of(image.oid), None)
+
+    def overwrite(self, image: Image) -> Object | None:
+        """Like `put`, but keep the object's transient fields. Returns its former live object, if any."""
+        live, state = self._live.get(image.oid), self.transients_of(image.oid)
+        self.put(image)
+        if state is not None:
+            self.restore_transients(image.oid, state[1])
+        return live
+
+    @contextmanager
+    def unlocked(self, oids: Iterable[int]) -> Iterator[None]:
+        """Let the block change these lent objects, on behalf of their borrower."""
+        lent = {oid: self.lent.pop(oid) for oid in oids}
+        try:
+            yield
+        finally:
+            self.lent |= lent
 
     def update(self, image: Image, live: Object | None = None) -> None:
         """Set an object's image without dropping its live object. `live` is the source of the image."""

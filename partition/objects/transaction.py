@@ -1,8 +1,8 @@
-"""A callback's transaction over one partition: the objects that it has read, created and deleted.
+"""A callback's transaction: the objects that it has read, created and deleted.
 
 A callback is atomic: the store changes only after `finish` has checked everything, and `roll_back` restores
-every object, including its transient fields. Objects of other partitions raise WrongPartition even if they
-are in the same group, so that plugins cannot depend on how partitions are grouped.
+every object, including its transient fields. Unless they are borrowed, objects of other partitions raise
+WrongPartition even if they are in the same group, so that plugins cannot depend on the grouping.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ from typing import Any
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, WrongPartition
 from connserver.limits import CALLBACK_BYTES, OBJECT_BYTES
-from connserver.protocol.ids import format_oid, object_id
+from connserver.protocol.ids import format_oid, named_id, object_id
 from connserver.protocol.objects import Object
 from connserver.world import Entity
 from partition.objects import storing
+from partition.objects.copies import Copy, CopyDraft, check_writable
 from partition.objects.drafts import Draft
+from partition.objects.edits import Edit
 from partition.objects.invisible import Parts, parts_of
 from partition.objects.kinds import REQUIRED, USER, Kind, Kinds
 from partition.objects.memory import MemoryLimit
@@ -27,7 +29,17 @@ from partition.objects.storing import Change
 
 _NONE_CREATED: dict[int, tuple[Kind, Object]] = {}
 _NONE_DELETED: dict[int, Draft] = {}
+_NONE_BORROWED: dict[int, Draft | CopyDraft] = {}
 """Always empty. Most transactions create and delete nothing, and share these to save allocations."""
+
+
+class ObjectLent(ClientError):
+    """A callback has used the object `oid`, which is lent. It is rolled back, and can run again later."""
+
+    def __init__(self, oid: int) -> None:
+        reason = f"object {format_oid(oid)} is in use by a transaction; try again later"
+        super().__init__("overloaded", reason, code="busy", retry_after_ms=1000)
+        self.oid = oid
 
 
 class Transaction:
@@ -42,6 +54,7 @@ class Transaction:
         "_read_only_reason",
         "_store",
         "_touched",
+        "borrowed",
         "is_applied",
         "partition",
     )
@@ -55,6 +68,8 @@ class Transaction:
         self._touched: dict[int, Draft] = {}
         self._created: dict[int, tuple[Kind, Object]] = _NONE_CREATED
         self._deleted: dict[int, Draft] = _NONE_DELETED
+        self.borrowed: dict[int, Draft | CopyDraft] = _NONE_BORROWED
+        """By the IDs that callbacks know."""
         self._id_images: list[Image] = []
         self._id_mark: IdRange | None = None
         self._read_only_reason = ""
@@ -77,6 +92,34 @@ class Transaction:
         if live is not None:
             self._touched[oid] = live._draft = Draft(live, live.__dict__.copy(), {})
         return live
+
+    def borrow(self, source: int | Copy) -> Object:
+        """Add an object of any partition: one that this group stores under an ID, or a copy."""
+        draft: Draft | CopyDraft
+        if isinstance(source, Copy):
+            draft = CopyDraft(self._kinds.by_name[source.image.kind], source)
+        else:
+            live = self._store.live(source)
+            assert live is not None
+            draft = self._touched[source] = live._draft = Draft(live, live.__dict__.copy(), {})
+        self.borrowed = {**self.borrowed, draft.live.oid: draft}
+        return draft.live
+
+    def get_borrowed(self, oid: int) -> Object | None:
+        """Return one of the `borrowed` objects, or None if it has been deleted."""
+        draft = self.borrowed[oid]
+        is_deleted = draft.edits is None if isinstance(draft, CopyDraft) else draft.live._oid in self._deleted
+        return None if is_deleted else draft.live
+
+    def delete_borrowed(self, oid: int) -> None:
+        """Delete one of the `borrowed` objects."""
+        draft = self.borrowed[oid]
+        if oid == named_id(USER, draft.live.named):
+            raise ValueError("a borrowed user cannot be deleted; use ctx.erase_user")
+        if isinstance(draft, CopyDraft):
+            draft.edits = None
+        elif draft.live._oid in self._touched:
+            self.delete(draft.live._oid)
 
     def create(
         self, kind: Kind, values: Mapping[str, Any], oid: int | None = None, named: str = ""
@@ -111,6 +154,9 @@ class Transaction:
 
         Every query calls this once, before it reads an object.
         """
+        if self._store.lent:  # the result depends even on those that do not match now
+            for oid in self._store.lent.keys() & self._store.of_kind(kind, self.partition):
+                self.get(oid)
         used = {
             oid
             for oid, draft in self._touched.items()
@@ -156,6 +202,11 @@ class Transaction:
                 return draft.has_stored_changes(self._kind_of(draft.live))
         return False
 
+    def conflict(self) -> ObjectLent | None:
+        """Return the error for a callback that has used a lent object."""
+        used = (*self._touched, *self._deleted, *self._created)
+        return next((ObjectLent(oid) for oid in used if oid in self._store.lent), None)
+
     # --- commit and rollback ---
 
     def refuse_changes(self, reason: str) -> None:
@@ -172,7 +223,7 @@ class Transaction:
         changes: list[Change] = []
         touched = self._touched
         changed = bool(self._created or self._deleted)
-        known: Parts | None = self._invisible_parts() if self._deleted else None
+        known: Parts | None = self._invisible_parts() if self._deleted or self.borrowed else None
         for draft in touched.values():
             if draft.live._invisible is not None:
                 known = self._invisible_parts()
@@ -190,6 +241,10 @@ class Transaction:
                 changed = True
         for kind, live in self._created.values():
             changes.append(storing.store_new(kind, live, known))
+        if self.borrowed:
+            changed |= self._check_borrowed(known)
+        if self._store.lent and (changes or self._deleted) and (conflict := self.conflict()):
+            raise conflict
         if changed and self._read_only_reason:
             raise ValueError(self._read_only_reason)
         if changed and self._kinds.has_entities:
@@ -209,6 +264,23 @@ class Transaction:
         if changed and self._kinds.has_entities:
             self._report_entities()
         return self._apply(changes) if changes or self._deleted else self._id_images
+
+    def _check_borrowed(self, known: Parts | None) -> bool:
+        """Check the changes of the borrowed objects, and return whether a copy has any."""
+        is_edited = False
+        for draft in self.borrowed.values():
+            if isinstance(draft, CopyDraft):
+                is_edited |= draft.check(known)
+            elif draft.transients is not None:
+                kind, attributes = self._kind_of(draft.live), draft.live.__dict__
+                unique = [name for name in kind.unique if attributes[name] != draft.before[name]]
+                check_writable(kind, [*unique, *draft.transients])
+        return is_edited
+
+    def edits(self) -> dict[int, dict[str, Edit] | None]:
+        """After `finish`, return the changes of the copies."""
+        drafts = self.borrowed.items()
+        return {oid: each.edits for oid, each in drafts if isinstance(each, CopyDraft) and each.edits != {}}
 
     def _report_transients(self, kind: Kind, oid: int, entries: Entries) -> None:
         self._store.transients_changed(oid, entries)
@@ -248,7 +320,7 @@ class Transaction:
 
     def _invisible_parts(self) -> Parts:
         """Return the invisible parts of all used objects, because maps can move between them."""
-        used = (*self._touched.values(), *self._deleted.values())
+        used = (*self._touched.values(), *self._deleted.values(), *self.borrowed.values())
         return parts_of(draft.live._invisible for draft in used)
 
     def _check_memory(self, changes: list[Change], memory: MemoryLimit, begun: bool) -> None:

@@ -158,6 +158,8 @@ class Intake:
                 if time.monotonic() >= until:
                     self._budgets.fall_behind(self._group.dispatcher.clock())
                     return False
+            self._note.enter(0, 0, 0)
+            self._group.resume_waiters()
         return True
 
     def _check_descriptors(self) -> None:

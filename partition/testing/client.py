@@ -243,6 +243,8 @@ def as_sent(fields: dict[str, Any]) -> Message:
 def _as_sent(value: Any) -> Any:
     if isinstance(value, Object):
         return f"{value.oid:016x}"
+    if type(value) is list and any(isinstance(item, Object | Client | WorldView) for item in value):
+        return list(map(_as_sent, value))
     if isinstance(value, Client):
         return value.oid
     if isinstance(value, WorldView):

@@ -371,6 +371,7 @@ class Cluster:
             changed = False
             self._send_inputs()
             for number in range(len(self.groups)):
+                self.groups[number].resume_waiters()
                 turn = self.groups[number].end_turn()
                 if not turn.empty:
                     changed = True

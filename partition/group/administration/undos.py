@@ -91,6 +91,9 @@ class Undos:
             if not self._router.is_local(step.oid):
                 self._router.send(step.oid, undo)
                 return
+            if step.oid in self._outcomes.dispatcher.store.lent:
+                self._outcomes.loans.wait(step.oid, undo)
+                return
             undo = self._next(undo, self._reverse(undo, step, new_timers.get(step.oid, {})))
         self._router.send(undo.record, Undone(undo.record, undo.phase == RETURN, undo.problem))
 

@@ -85,7 +85,7 @@ class Progress(Record, omit_defaults=True):
 
 def footprint_of(outcome: Outcome, kinds: Kinds) -> frozenset[str]:
     """Return what a step has changed: fields of `me`, other objects, and the targets of unawaited calls."""
-    changed: set[str] = set()
+    changed = set(map(format_oid, outcome.edits or ()))
     for image in outcome.images:
         if outcome.before is not None and image.oid == outcome.before.oid and image.data is not None:
             changed |= _changed_fields(outcome.before, image, kinds) or {IRREVERSIBLE}

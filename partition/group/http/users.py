@@ -82,7 +82,8 @@ class HttpUsers:
             return
         self._new.pop(caller.user, None)
         is_untouched = new is not None and group.store.image(caller.user) == new.image
-        if is_untouched and not is_resumable and not group.sessions.of_user(caller.user):
+        is_needed = is_resumable or caller.user in group.store.lent or group.sessions.of_user(caller.user)
+        if is_untouched and not is_needed:
             deleted = group.dispatcher.admin_delete(caller.user, SYSTEM_CALLER, "logout")
             deleted.is_temporary_user = True
             group.outcomes.apply(deleted, SYSTEM_CALLER)
@@ -94,4 +95,4 @@ class HttpUsers:
         caller = replace(caller, action=b"", depth=0)  # the hooks are not part of a payment
         for method in group.plugins.hooks.get("on_http", ()):
             if group.dispatcher.user_name(caller.user) is not None:  # the request may have deleted its user
-                group.outcomes.apply(group.dispatcher.hook(method, caller.user, caller, group.now), caller)
+                group.outcomes.run_hook(method, caller.user, caller)

@@ -34,8 +34,8 @@ class BackgroundWork:
 
     def finish(self, work: Background, caller: Caller, result: Result) -> None:
         """Pass the result to the work's `then` callback or, if it has none, to the waiting request."""
-        if work.held and not self._core.calls.release(work.held):
-            return
+        if work.held and not self._core.router.is_local(work.held):
+            return  # a split has moved the request to another worker
         dispatcher = self._core.dispatcher
         if work.then:
             with self._people.request_from(work.address):
@@ -50,4 +50,9 @@ class BackgroundWork:
                 )
         else:
             outcome = dispatcher.returned(work.function, result, caller)
+        if outcome.waits_for:
+            self._core.loans.retry(outcome.waits_for, object(), lambda _: self.finish(work, caller, result))
+            return
+        if work.held:
+            self._core.calls.release(work.held)
         self._core.outcomes.apply(outcome, caller, work.question)

@@ -90,12 +90,16 @@ class CallRouter:
         """
         if number and not self._outbox.accept(source, number):
             return
-        operation = read_operation(body)
-        self.quarantined, self.without_hooks = quarantined, quarantined is not None
-        self._handlers[type(operation)](operation)
-        self.quarantined = None
+        self.without_hooks = quarantined is not None
+        self.execute(read_operation(body), quarantined)
         self.deliver_local()
         self.without_hooks = False
+
+    def execute(self, operation: Operation, quarantined: ClientError | None) -> None:
+        """Run the handler of one operation now. For `quarantined`, see `receive`."""
+        self.quarantined = quarantined
+        self._handlers[type(operation)](operation)
+        self.quarantined = None
 
     def run_timed(self, guard: CrashGuard, key: int, what: str, action: Callable[[], None]) -> None:
         """Run timed work and all its local consequences under one crash guard key.

@@ -25,6 +25,7 @@ from connserver.world import Entity
 from partition.callbacks.effects import Call, Caller, Outcome
 from partition.callbacks.http_results import is_body, is_error_response
 from partition.callbacks.missing_objects import name_missing_object
+from partition.callbacks.plugin_table import Method
 from partition.group.http.progress import compensates, footprint_of, has_committed
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import CallEntity, CallObject, Refusal, Return, error_of
@@ -86,6 +87,8 @@ class Calls:
         """Called for a missing target. Returns whether it has taken the call, because that is an entity."""
         self.on_other_result: Callable[[Return], None] = lambda result: None
         """Called with a result that is not addressed to a continuation."""
+        self.begin_transaction: Callable[[Method, CallObject, Call], None] = lambda *_: None
+        """Takes a call whose method borrows objects."""
         self._store = outcomes.dispatcher.store
         router.handle(CallObject, self._on_call)
         router.handle(Return, self._on_return)
@@ -125,7 +128,11 @@ class Calls:
         operation = CallObject(
             call.target, call.method, call.arguments, caller, continuation, call.named, sensitive
         )
-        self._router.send(call.target, operation)
+        method = self._outcomes.plugins.called(call.method)
+        if method is not None and method.signature.borrows:
+            self.begin_transaction(method, operation, call)
+        else:
+            self._router.send(call.target, operation)
 
     def wait(
         self,
@@ -157,12 +164,9 @@ class Calls:
         self._objects.put(oid, Continuation(origin, "", {}, caller, request, is_held=True))
         return oid
 
-    def release(self, oid: int) -> bool:
-        """Take a held request back to answer it. Returns False if a split has moved it to another worker."""
-        if not self._router.is_local(oid):
-            return False
+    def release(self, oid: int) -> None:
+        """Take a held request back to answer it."""
         self._objects.delete(oid, Continuation.KIND)
-        return True
 
     def _on_call(self, call: CallObject) -> None:
         if call.target in self._store or not self.forward(call):
@@ -170,18 +174,24 @@ class Calls:
 
     def run(self, call: CallObject, me: int) -> None:
         """Run a call on the object `me`, which is its target or the target's body, and return the result."""
-        quarantined = self._router.quarantined
-        outcome = Outcome(error=quarantined)
+        outcome = Outcome(error=self._router.quarantined)
         if outcome.error is None:
             outcome = self._outcomes.dispatcher.internal(
                 call.method, call.arguments, me=me, caller=call.caller, now=self._outcomes.now
             )
             name_missing_object(outcome, self._outcomes.dispatcher, call.target, call.named)
+        if outcome.waits_for:
+            self._outcomes.loans.wait(outcome.waits_for, call if me == call.target else CallEntity(call, me))
+        else:
+            self.finish(call, outcome)
+
+    def finish(self, call: CallObject, outcome: Outcome) -> None:
+        """Apply the outcome of a call, and return its result."""
         request = PendingRequest.of_call(call.continuation) if call.continuation else None
         if outcome.deferred and self._outcomes.dispatcher.level < FeatureLevel.CLUSTER_TIME:
             outcome.deferred = False  # like the previous release, whose workers could not answer the request
         self._outcomes.apply(outcome, call.caller, request)
-        if request is None and outcome.error is not None and quarantined is None:
+        if request is None and outcome.error is not None and not (self._router.quarantined or call.is_quiet):
             self._outcomes.dispatcher.report_unheard(call.method, call.target, call.caller, outcome.error)
 
     def _answer(self, outcome: Outcome, caller: Caller, request: PendingRequest) -> None:
@@ -240,6 +250,9 @@ class Calls:
                 now=self._outcomes.now,
                 result=Result.of(value, error),
             )
+        if outcome.waits_for:
+            self._outcomes.loans.wait(outcome.waits_for, result)
+            return
         failure = outcome.error if outcome.failed or quarantined is not None else None
         if failure is not None:
             self._park(replace(continuation, question=question), result, failure)

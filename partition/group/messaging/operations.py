@@ -14,9 +14,11 @@ import msgspec
 from connserver.errors import ClientError, WireError
 from connserver.limits import BOT_ROLE
 from connserver.protocol.records import Record, Row, field, record_reader
-from partition.callbacks.effects import Caller
+from partition.callbacks.effects import SYSTEM_CALLER, Caller
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sync.grid import Point, View
+from partition.objects.copies import Copy
+from partition.objects.edits import Edit
 
 Binding: TypeAlias = tuple[int, int]
 Fields: TypeAlias = dict[str, Any]
@@ -310,6 +312,12 @@ class KickUser(Operation, tag="session.kick"):
     spared: int = 0
 
 
+class DeleteGuest(Operation, tag="guest.delete"):
+    """Deletes a guest whose object was lent when its last session ended."""
+
+    user: int
+
+
 class ProfileChanged(Operation, tag="session.profile"):
     """A plugin says that the profile of a user has changed."""
 
@@ -385,7 +393,8 @@ class Hear(Operation, tag="bot.hear"):
 class CallObject(Operation, tag="call"):
     """A `ctx.call`. `continuation` is the id of the continuation that awaits the result, or 0.
 
-    For `named` and `sensitive`, see `Call`. Earlier releases ignore them.
+    For `named` and `sensitive`, see `Call`. Earlier releases ignore them. `is_quiet`: the server has made the
+    call for a handler that had to wait, so a missing target is no mistake.
     """
 
     target: int
@@ -395,6 +404,7 @@ class CallObject(Operation, tag="call"):
     continuation: int
     named: str = ""
     sensitive: tuple[str, ...] = ()
+    is_quiet: bool = False
 
 
 class Return(Operation, tag="result"):
@@ -508,6 +518,74 @@ class Wake(Operation, tag="archive.wake"):
     """Does nothing itself, but storing its receipt makes the group's archiver connect."""
 
 
+# --- transactions; see `partition.group.transactions` ---------------------------------------------------
+
+Ticket: TypeAlias = tuple[float, int]
+"""The start time and a random number of a transaction. Wrong clocks affect only who waits for whom."""
+
+
+class Address(Row, omit_defaults=True):
+    """Where to look for the object `oid`: at `body`, or else at its home. For `epoch`, see `CallEntity`."""
+
+    oid: int
+    body: int = 0
+    epoch: int = 0
+
+    @property
+    def stored_id(self) -> int:
+        """The ID whose group is meant."""
+        return self.body or self.oid
+
+
+class Loan(Record):
+    """The object `oid` of the user `owner` is lent to a call of `method` on `target`, caused by `user`."""
+
+    oid: int
+    owner: int
+    ticket: Ticket
+    method: str
+    target: int
+    user: int
+
+
+class Borrow(Operation, tag="borrow"):
+    """A call that collects its objects. `origin` is the calling object; `is_awaited`: a client waits.
+
+    `wanted` has the possible kinds of each object except the target, `seen` the IDs under which objects were
+    last found, and `copies` those that are lent to the call.
+    """
+
+    ticket: Ticket
+    call: CallObject
+    to: Address
+    origin: int
+    is_awaited: bool
+    wanted: dict[int, tuple[str, ...]] = field(default_factory=dict)
+    seen: dict[int, int] = field(default_factory=dict)
+    copies: list[Copy] = field(default_factory=list)
+
+    @property
+    def called(self) -> str:
+        """The name that the plugin has given the method."""
+        return self.call.method.rpartition("/")[2]
+
+
+class WriteBack(Operation, tag="write-back"):
+    """Ends a loan. `edits` is None if the object was deleted. `caller` and `method` are for the history."""
+
+    ticket: Ticket
+    to: Address
+    edits: dict[str, Edit] | None = field(default_factory=dict)
+    caller: Caller = SYSTEM_CALLER
+    method: str = ""
+
+
+class TransactionEnded(Operation, tag="session.proceed"):
+    """Lets the calls run that a session has sent after a borrowing one. It is volatile."""
+
+    session: int
+
+
 # --- worlds ---------------------------------------------------------------------------------------------
 
 
@@ -551,6 +629,7 @@ class Handover(Operation, tag="entity.handover", kw_only=True):
     spawn_point: str = ""
     user: int = 0
     controller: Controller | None = None
+    loan: Loan | None = None
 
 
 class CallEntity(Operation, tag="entity.call"):
@@ -662,6 +741,7 @@ Known: TypeAlias = (
     | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
     | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
+    | Borrow | WriteBack | TransactionEnded | DeleteGuest
 )  # fmt: skip
 
 

@@ -17,6 +17,7 @@ from collections import deque
 
 from msgspec import Struct, field
 
+from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import ObjectId, object_id
 from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE
 from partition.group.system_objects import Fields, SystemObjects
@@ -36,6 +37,8 @@ class _Target(Struct):
     """The last number that was assigned before this worker became primary."""
     synchronized: bool = False
     """Whether this primary has received the target's cursor."""
+    silent_since: float = 0.0
+    """The world time since which messages have waited without a confirmation."""
     unconfirmed: deque[tuple[int, int, bytes]] = field(default_factory=deque)
 
 
@@ -58,6 +61,7 @@ class Outbox:
         for oid, stored in outbox_messages:
             target = self._targets.setdefault(stored["target"], _Target())
             target.unconfirmed.append((stored["number"], oid, stored["body"]))
+            target.silent_since = self._objects.turn.world_time
             target.last = target.loaded = max(target.last, stored["number"])  # its counter may be damaged
 
     def loaded_numbers(self) -> dict[int, int]:
@@ -69,6 +73,8 @@ class Outbox:
     def send(self, target: int, body: bytes) -> None:
         """Number and store a message. It is sent once this turn has committed."""
         group = self._targets.setdefault(target, _Target())
+        if not group.unconfirmed:
+            group.silent_since = self._objects.turn.world_time
         group.last += 1
         oid = self._objects.allocate(self._partition)
         self._write(target, group.last, oid, body)
@@ -126,6 +132,11 @@ class Outbox:
         """Whether the target has confirmed all messages."""
         return target not in self._targets or not self._targets[target].unconfirmed
 
+    def is_stalled(self, target: int) -> bool:
+        """Whether the target seems to be down."""
+        now = self._objects.turn.world_time
+        return not self.is_confirmed(target) and now - self._targets[target].silent_since > STALLED_LOAN_S
+
     @property
     def all_confirmed(self) -> bool:
         """Whether every target has confirmed all messages."""
@@ -144,6 +155,7 @@ class Outbox:
         group = self._targets.get(target)
         while group is not None and group.unconfirmed and group.unconfirmed[0][0] <= upto:
             _, oid, _ = group.unconfirmed.popleft()
+            group.silent_since = self._objects.turn.world_time
             self._objects.delete(oid, OUTBOX_MESSAGE)
 
     # --- receiving ---

@@ -17,7 +17,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             | op.ShowProfile() | op.Send() | op.Who() | op.CallRoom() | op.Update() | op.SetRoomView()
         ):  # fmt: skip
             return named_id("room", operation.room)
-        case op.Joined() | op.Removed() | op.SetUserView() | op.Hear():
+        case op.Joined() | op.Removed() | op.SetUserView() | op.Hear() | op.TransactionEnded():
             return operation.session
         case op.Find() | op.Report():
             return operation.search
@@ -29,13 +29,15 @@ def receiver_of(operation: op.Operation) -> int | None:
             return named_id("user", operation.name)
         case op.CallObject():
             return operation.target
+        case op.Borrow() | op.WriteBack():
+            return operation.to.stored_id
         case op.Return():
             return operation.continuation
         case op.Handover():
             return operation.body or operation.entity
         case op.CallEntity():
             return operation.body or operation.call.target
-        case op.SyncAvatar():
+        case op.SyncAvatar() | op.DeleteGuest():
             return operation.user
         case op.SetController():
             return operation.body

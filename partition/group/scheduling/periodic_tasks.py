@@ -130,11 +130,19 @@ class PeriodicTasks:
             may_run = may_run and bool(room.users)
         if may_run and not has_run:
             guard.enter(key)
-            self._outcomes.apply(self._dispatcher.every(name, target.partition, dt, now, oid), SYSTEM_CALLER)
+            outcome = self._dispatcher.every(name, target.partition, dt, now, oid)
+            self._outcomes.apply(outcome, SYSTEM_CALLER)
+            if outcome.waits_for:
+                target.ran_at -= dt
+                self._outcomes.loans.retry(outcome.waits_for, key, partial(self._run_again, name, target, dt))
         self._router.deliver_local()  # while the crash guard still has its key
         if room is not None:
             self._updates.add(room)
         self._turn.end_if_large()
+
+    def _run_again(self, name: str, target: _Target, dt: float, guard: CrashGuard) -> None:
+        if (every := self._dispatcher.plugins.periodic_tasks.get(name)) is not None:
+            self._run_on(every, target, dt, guard)
 
     def skip_pause(self, seconds: float) -> None:
         """Leave this time out of each target's next `ctx.dt`."""

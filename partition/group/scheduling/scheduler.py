@@ -40,6 +40,7 @@ class Scheduler:
         self.ticks = Ticks(
             [
                 rooms.downtime,  # first, because it postpones timers and deadlines after an outage
+                core.loans,
                 TimerRuns(core.timers, outcomes, router, turn),
                 self.periodic_tasks,
                 sync.tick_updates,

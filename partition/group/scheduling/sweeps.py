@@ -40,7 +40,7 @@ MAX_PENDING_CALLS = 32
 
 class StoredSweep(StoredRecord):
     """One group's part of a `Sweep`. The objects with ids through `after` are done, except for the
-    `pending` calls of entities, whose results are addressed to this record.
+    `pending` calls, whose results are addressed to this record.
     """
 
     KIND: ClassVar[str] = "cs.sweep"
@@ -176,21 +176,25 @@ class Sweeps:
             key = key_of("each", format_oid(target), method.name, method.plugin, method.version)
             if not guard.allows(key, method.name, method.plugin, method.version):
                 sweep = _counted(sweep, has_failed=True)
-            elif is_away:
-                guard.enter(key)
-                call = CallObject(target, sweep.method, sweep.arguments, sweep.caller, oid)
-                self._router.send(target, CallEntity(call, kind=sweep.kind))
-                sweep = replace(sweep, pending=sweep.pending + 1)
             else:
                 guard.enter(key)
-                outcome = dispatcher.internal(
-                    sweep.method, sweep.arguments, me=target, caller=sweep.caller, now=self._turn.now
-                )
-                sweep = _counted(sweep, has_failed=outcome.error is not None)
-                self._outcomes.apply(outcome, sweep.caller)
+                sweep = self._visit(oid, sweep, target, is_away=is_away)
         self._save(oid, replace(sweep, after=target))
         self._router.deliver_local()  # while the crash guard still has its key
         self._turn.end_if_large()
+
+    def _visit(self, oid: int, sweep: StoredSweep, target: int, *, is_away: bool) -> StoredSweep:
+        """Run the method now, or as a call if the object is away or lent. Returns the new progress."""
+        if not is_away:
+            outcome = self._outcomes.dispatcher.internal(
+                sweep.method, sweep.arguments, me=target, caller=sweep.caller, now=self._turn.now
+            )
+            if not outcome.waits_for:
+                self._outcomes.apply(outcome, sweep.caller)
+                return _counted(sweep, has_failed=outcome.error is not None)
+        call = CallObject(target, sweep.method, sweep.arguments, sweep.caller, oid)
+        self._router.send(target, CallEntity(call, kind=sweep.kind) if sweep.by_home else call)
+        return replace(sweep, pending=sweep.pending + 1)
 
     def _on_result(self, result: Return) -> None:
         sweep = self._running.get(result.continuation)

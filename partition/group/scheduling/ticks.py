@@ -47,9 +47,13 @@ class Ticks:
     def run(self) -> None:
         """Give each task its time slice."""
         for part in self._parts:
-            self._until = self.clock() + SHARE_S
-            part.run(self.crash_guard, self._has_time_left)
-            self.crash_guard.enter(0)
+            self.run_one(part)
+
+    def run_one(self, part: TimedWork) -> None:
+        """Give one task its time slice."""
+        self._until = self.clock() + SHARE_S
+        part.run(self.crash_guard, self._has_time_left)
+        self.crash_guard.enter(0)
 
     def _has_time_left(self) -> bool:
         return self.clock() < self._until

@@ -170,6 +170,21 @@ class Timers:
             for entry in due_now:  # the caller has run out of time
                 heapq.heappush(self._queue, entry)
 
+    def put_back(self, timer: Timer) -> None:
+        """Store a due timer again that has to wait. It is not queued, but can still be cancelled."""
+        self._objects.write(timer.oid, TIMER, _stored(timer))
+        self._index(timer)
+
+    def take_again(self, timer: Timer, may_run: Callable[[Timer], bool]) -> bool:
+        """Remove a timer that was put back, and return whether it is still to run."""
+        if self._by_oid.get(timer.oid) is not timer:
+            return False
+        if not may_run(timer):
+            self._held.append((timer.due, timer.oid))
+            return False
+        self._remove(timer)
+        return True
+
     def release(self) -> None:
         """Retry the held timers, after a change of plugins or the end of a quarantine."""
         for entry in self._held:
@@ -217,15 +232,28 @@ class TimerRuns:
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Run the due timers, until the time slice ends."""
         for timer in self._timers.due(self._turn.now, partial(self._may_run, guard)):
-            guard.enter(self._key(timer))
-            outcome = self._outcomes.dispatcher.internal(
-                timer.method, timer.arguments, me=timer.target, caller=SYSTEM_CALLER, now=self._turn.now
-            )
-            self._outcomes.apply(outcome, SYSTEM_CALLER)
+            self._fire(timer, guard)
             self._router.deliver_local()  # while the crash guard still has its key
             self._turn.end_if_large()
             if not has_time_left():
                 break
+
+    def _fire(self, timer: Timer, guard: CrashGuard) -> None:
+        dispatcher = self._outcomes.dispatcher
+        guard.enter(self._key(timer))
+        outcome = dispatcher.internal(
+            timer.method, timer.arguments, me=timer.target, caller=SYSTEM_CALLER, now=self._turn.now
+        )
+        if outcome.waits_for:
+            self._timers.put_back(timer)
+            (dispatcher.store.previous_images or {}).pop(timer.oid, None)  # no change for the history
+            self._outcomes.loans.retry(outcome.waits_for, timer.oid, partial(self._fire_again, timer))
+        else:
+            self._outcomes.apply(outcome, SYSTEM_CALLER)
+
+    def _fire_again(self, timer: Timer, guard: CrashGuard) -> None:
+        if self._timers.take_again(timer, partial(self._may_run, guard)):
+            self._fire(timer, guard)
 
     def next_due(self) -> float:
         """When the first timer may be due; infinity if there is none."""

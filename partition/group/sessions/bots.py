@@ -105,6 +105,8 @@ class Bots:
             method, arguments, me=session.user, caller=caller, now=self._outcomes.now
         )
         self._outcomes.apply(outcome, caller)
+        if outcome.waits_for:
+            self._outcomes.loans.wait(outcome.waits_for, heard)
 
     def _find(self, name: str, plugin: str) -> Session | None:
         """The bot of this name and plugin."""

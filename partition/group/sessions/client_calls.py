@@ -1,4 +1,8 @@
-"""Runs the calls of clients exactly once, by a built-in method or a plugin's."""
+"""Runs the calls of clients exactly once, by a built-in method or a plugin's.
+
+A session's calls run in order, so they are held while an earlier one borrows objects or waits for a lent one.
+After STALLED_LOAN_S they go ahead, so that an outage of another group does not block the whole session.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +10,15 @@ from typing import TYPE_CHECKING, Final
 
 from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
+from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.model import Message, Value, unpack_trusted
+from partition.group.messaging.operations import Binding, TransactionEnded
 from partition.group.sessions.builtins import BUILTINS, ROOM_METHOD
 from partition.group.sessions.pending_requests import PendingRequest, pack_reply, request_key
 from partition.group.sessions.reply_cache import CACHE_BYTES
 from partition.group.sessions.session import Session, caller_of_session
 from partition.objects.memory import MemoryLimitReached
+from partition.objects.transaction import ObjectLent
 
 if TYPE_CHECKING:
     from partition.group.group import Group
@@ -28,6 +35,7 @@ class ClientCalls:
 
     def __init__(self, group: Group) -> None:
         self._group = group
+        group.router.handle(TransactionEnded, self._on_transaction_ended)
 
     def is_repeated(self, gateway: int, connection: int, sequence: int, body: bytes) -> bool:
         """Whether this call has run or is in progress, so that it will not run again."""
@@ -37,7 +45,7 @@ class ClientCalls:
         return session is not None and key in session.replies
 
     def receive(self, gateway: int, connection: int, sequence: int, body: bytes) -> None:
-        """Run a call, hold it behind a waiting join, or repeat the stored reply if it has run before."""
+        """Run a call, hold it, or repeat the stored reply if it has run before."""
         group = self._group
         if group.inputs.receipts:
             group.inputs.send_receipts()  # clients without ids match replies by their order
@@ -60,6 +68,9 @@ class ClientCalls:
                 group.session_services.memberships.join_repeated(
                     session, session.replies[key], str(message.get("room"))
                 )
+            method = group.plugins.methods.get(msg)
+            if method is not None and method.signature.borrows and session.replies[key] is None:
+                session.transaction = key, group.turn.world_time
             return
         request = PendingRequest(session.oid, key, (gateway, connection, sequence), msg, request_id)
         # Its reply may have been evicted, so running the request could execute it twice.
@@ -71,7 +82,9 @@ class ClientCalls:
             )
             group.turn.output(gateway, [connection], _REPLY, request.pack_error(error), sequence)
             return
-        if msg == "room.join" and group.sync.initial_state_rates.must_wait(session.user):
+        if (session.transaction and self._awaits_transaction(session)) or (
+            msg == "room.join" and group.sync.initial_state_rates.must_wait(session.user)
+        ):
             group.held.hold((gateway, connection), sequence, body)
             return
         if group.dispatcher.memory is not None and (
@@ -79,7 +92,32 @@ class ClientCalls:
         ):
             group.reply_sender.reply(request, {}, refusal, durable=False)
             return
-        self._run(session, request, message)
+        try:
+            self._run(session, request, message)
+        except ClientError as error:
+            if isinstance(error, ObjectLent) and not group.loans.is_stalled(error.oid):
+                group.held.hold((gateway, connection), sequence, body)
+                self._retry_held((gateway, connection), error.oid)
+            else:
+                group.reply_sender.reply(request, {}, error, durable=False)
+
+    def _awaits_transaction(self, session: Session) -> bool:
+        assert session.transaction is not None
+        key, since = session.transaction
+        is_pending = key in session.replies and session.replies[key] is None
+        if not (is_pending and 0 <= self._group.turn.world_time - since <= STALLED_LOAN_S):
+            session.transaction = None
+        return session.transaction is not None
+
+    def _on_transaction_ended(self, ended: TransactionEnded) -> None:
+        session = self._group.sessions.get(ended.session)
+        if session is not None:
+            session.transaction = None
+            if session.binding in self._group.held.calls:
+                self._retry_held(session.binding, 0)
+
+    def _retry_held(self, binding: Binding, lent: int) -> None:
+        self._group.loans.retry(lent, binding, lambda guard: self._group.held.retry(binding))
 
     def _run(self, session: Session, request: PendingRequest, message: Message) -> None:
         group = self._group
@@ -87,19 +125,21 @@ class ClientCalls:
         if builtin is None:
             method = group.dispatcher.plugins.methods.get(request.msg)
             builtin = ROOM_METHOD if method is not None and method.room else None
+            if method is not None and method.signature.borrows:
+                session.transaction = request.key, group.turn.world_time
+            elif method is not None and builtin is None and session.user in group.store.lent:
+                raise ObjectLent(session.user)  # before the call counts against its rate limit
         if builtin is None:
             arguments = {name: value for name, value in message.items() if name not in ("msg", "id")}
             caller = caller_of_session(session)
             outcome = group.dispatcher.call(
                 request.msg, arguments, me=session.user, caller=caller, now=group.turn.now
             )
+            if isinstance(outcome.error, ObjectLent):
+                raise outcome.error
             group.outcomes.apply(outcome, caller, request)
             return
-        try:
-            fields = builtin.run(group, session, request, message)
-        except ClientError as error:
-            group.reply_sender.reply(request, {}, error, durable=False)
-            return
+        fields = builtin.run(group, session, request, message)
         if fields is not None:
             # A built-in that returns None sends its own reply, possibly from another group.
             group.reply_sender.reply(request, fields, None, durable=False)

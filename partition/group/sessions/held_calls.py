@@ -1,5 +1,6 @@
-"""Holds rate-limited joins (see `InitialStateRates.must_wait`), and the later calls of their connections.
+"""Holds the calls that cannot run yet, and the later calls of their connections.
 
+These are rate-limited joins (`InitialStateRates.must_wait`), and calls that wait for a transaction.
 Held calls are not stored. If the worker crashes, the gateway resends them to the next one.
 """
 
@@ -38,9 +39,9 @@ class HeldCalls:
         self.calls.setdefault(binding, deque()).append((sequence, body))
 
     def mentions(self, binding: Binding, room: str) -> bool:
-        """Whether a waiting call of this connection may be about this room."""
-        name = room.encode()
-        return any(name in body for _, body in self.calls.get(binding, ()))
+        """Whether a waiting call of this connection may be about this room, and behind a join."""
+        name, calls = room.encode(), self.calls.get(binding)
+        return calls is not None and b"room.join" in calls[0][1] and any(name in body for _, body in calls)
 
     def drop(self, binding: Binding) -> None:
         """Discard a closed connection's calls. The client resends them when it resumes."""
@@ -50,12 +51,16 @@ class HeldCalls:
         """Retry the held calls. A connection's first call may be held again."""
         self._tried_at = self._turn.now
         for binding in list(self.calls):
-            calls = self.calls.pop(binding)
-            while calls and binding not in self.calls and has_time_left():
-                self._request(*binding, _CALL, *calls.popleft(), self._turn.now)
-                self._turn.end_if_large()
-            if calls:
-                self.calls.setdefault(binding, deque()).extend(calls)
+            self.retry(binding, has_time_left)
+
+    def retry(self, binding: Binding, has_time_left: Callable[[], bool] = lambda: True) -> None:
+        """Retry the held calls of one connection."""
+        calls = self.calls.pop(binding, None)
+        while calls and binding not in self.calls and has_time_left():
+            self._request(*binding, _CALL, *calls.popleft(), self._turn.now)
+            self._turn.end_if_large()
+        if calls:
+            self.calls.setdefault(binding, deque()).extend(calls)
 
     def next_due(self) -> float:
         """When to try again; infinity if nothing waits."""

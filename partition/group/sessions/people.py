@@ -43,6 +43,12 @@ class People:
         """Return a user as a member of a room, or None if it is not one."""
         return self._attendance.member(room, user)
 
+    def member_at(self, room: int, session: int) -> Member | None:
+        """Return a session's user as a member of the room with this object, or None if it has left."""
+        registered = self._rooms.of_object(room)
+        viewer = registered.viewers.get(session) if registered is not None else None
+        return registered.member(viewer.user) if registered and viewer and not viewer.watches else None
+
     def spectators(self, room: str) -> list[Member]:
         """Return a room's spectators sorted by name."""
         return self._attendance.spectators(room)

@@ -62,9 +62,7 @@ class Presence:
             key = key_of(hook, format_oid(session.oid), method.name, method.plugin, method.version)
             if guard.allows(key, method.name, method.plugin, method.version):
                 guard.enter(key)
-                caller = caller_of_session(session)
-                outcome = self._outcomes.dispatcher.hook(method, session.user, caller, self._turn.now)
-                self._outcomes.apply(outcome, caller)
+                self._outcomes.run_hook(method, session.user, caller_of_session(session))
                 if guard is not NO_GUARD:
                     self._router.deliver_local()  # while the crash guard still has its key
         self._sessions.leaving = None

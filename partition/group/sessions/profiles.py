@@ -33,8 +33,12 @@ class Profiles:
     def _collect(self, caller: Caller) -> Message:
         profile: Message = {}
         for method in self._outcomes.plugins.profiles:
-            outcome = self._outcomes.dispatcher.hook(method, caller.user, caller, self._outcomes.now)
+            outcome = self._outcomes.dispatcher.hook(
+                method, caller.user, caller, self._outcomes.now, stale_reads=True
+            )
             self._outcomes.apply(outcome, caller)
+            if outcome.waits_for:
+                self._outcomes.loans.wait(outcome.waits_for, ProfileChanged(caller.user))
             if isinstance(outcome.result, dict):
                 profile |= outcome.result
         if len(pack(profile)) > CLAIMS_BYTES:
@@ -45,6 +49,9 @@ class Profiles:
         return profile
 
     def _on_changed(self, changed: ProfileChanged) -> None:
+        if changed.user in self._outcomes.dispatcher.store.lent:
+            self._outcomes.loans.wait(changed.user, changed)
+            return
         kind_of = self._outcomes.plugins.room_kind
         for session in self._sessions.of_user(changed.user):
             rooms = sorted(room for room in session.rooms if kind_of(room).kind is not None)
@@ -64,5 +71,4 @@ class Profiles:
         caller = next(map(caller_of_session, sessions), offline)
         profile = self._collect(caller)
         for method in self._outcomes.plugins.profile_changes:
-            outcome = dispatcher.hook(method, user, caller, self._outcomes.now, profile=profile)
-            self._outcomes.apply(outcome, caller)
+            self._outcomes.run_hook(method, user, caller, profile=profile)

@@ -32,7 +32,9 @@ class SessionServices:
         profiles = Profiles(sessions, outcomes, router)
         memberships = self.memberships = Memberships(sessions, profiles, outcomes, router)
         self.presence = Presence(sessions, memberships, outcomes, router, turn)
-        self.terminator = SessionTerminator(sessions, memberships, self.presence, outcomes, self.roles)
+        self.terminator = SessionTerminator(
+            sessions, memberships, self.presence, outcomes, self.roles, core.router
+        )
         self.token_roles = TokenRoles(sessions, memberships, turn)
         self.erasures = Erasures(
             core.objects, outcomes, router, core.rooms, self.terminator, self.roles, http_answers

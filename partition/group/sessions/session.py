@@ -14,7 +14,7 @@ from connserver.protocol.model import Message
 from partition.callbacks.effects import Caller
 from partition.group.event_log import EventLog
 from partition.group.messaging.operations import Binding, Join
-from partition.group.sessions.reply_cache import ReplyCache, RequestSource
+from partition.group.sessions.reply_cache import ReplyCache, RequestKey, RequestSource
 from partition.group.sync.grid import View
 from partition.group.system_objects import Fields, StoredRecord
 
@@ -102,6 +102,8 @@ class Session(Struct):
     """The login's claims about the user, for `ctx.claims`."""
     lost: bool = False
     """Whether plugins and rooms have been notified of a disconnect; see `presence`."""
+    transaction: tuple[RequestKey, float] | None = None
+    """Its request that is fetching objects, and the world time at which that began. This is not stored."""
     address: str = ""
     """Its client's IP address. It is never stored: after a failover the gateway reports it again."""
 

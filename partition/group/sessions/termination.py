@@ -15,6 +15,7 @@ from partition.callbacks.effects import SYSTEM_CALLER
 from partition.group.faults.crash_guard import CrashGuard
 from partition.group.faults.suspects import key_of
 from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import DeleteGuest
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.memberships import Memberships
 from partition.group.sessions.pending_requests import PendingRequest
@@ -35,12 +36,14 @@ class SessionTerminator:
         presence: Presence,
         outcomes: Outcomes,
         roles: UserRoles,
+        router: CallRouter,
     ) -> None:
         self._sessions = sessions
         self._memberships = memberships
         self._presence = presence
         self._outcomes = outcomes
         self._roles = roles
+        router.handle(DeleteGuest, self._delete_guest)
 
     def expire(self, guard: CrashGuard, router: CallRouter) -> bool:
         """End expired sessions. Return False if some remain for the next tick."""
@@ -86,11 +89,19 @@ class SessionTerminator:
         self._memberships.end(session)
         self._sessions.end(session)
         self._presence.on_session_end(session)
-        if deletes_guest and GUEST_ROLE in session.roles and not self._sessions.of_user(session.user):
-            gone = self._outcomes.dispatcher.admin_delete(session.user, SYSTEM_CALLER, "logout")
-            gone.is_temporary_user = True
-            self._outcomes.apply(gone, SYSTEM_CALLER)
-            self._roles.forget(session.user)
+        if deletes_guest and GUEST_ROLE in session.roles:
+            self._delete_guest(DeleteGuest(session.user))
+
+    def _delete_guest(self, guest: DeleteGuest) -> None:
+        if self._sessions.of_user(guest.user):
+            return
+        gone = self._outcomes.dispatcher.admin_delete(guest.user, SYSTEM_CALLER, "logout")
+        if gone.waits_for:
+            self._outcomes.loans.wait(gone.waits_for, guest)
+            return
+        gone.is_temporary_user = True
+        self._outcomes.apply(gone, SYSTEM_CALLER)
+        self._roles.forget(guest.user)
 
 
 def close(turn: TurnBuilder, gateway: int, connection: int, code: CloseCode, reason: str) -> None:

@@ -67,7 +67,11 @@ class EntityCalls:
         if routed.result is not None:
             self._calls.resume(body, call, routed.result, routed.question)
         elif routed.world:
-            self._outcomes.apply(self._run_request(routed, body), call.caller, routed.question)
+            outcome = self._run_request(routed, body)
+            if outcome.waits_for and not self._outcomes.loans.is_stalled(outcome.waits_for):
+                self._outcomes.loans.wait(outcome.waits_for, routed)
+            else:
+                self._outcomes.apply(outcome, call.caller, routed.question)
         elif routed.kind and ((image := self._store.image(body)) is None or image.kind != routed.kind):
             self._router.send(call.continuation, Return(call.continuation, None, NOT_VISITED))
         else:

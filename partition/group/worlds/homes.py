@@ -56,6 +56,7 @@ class Homes:
         self._spawner = spawner
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
+        self._loans = core.loans
         self._objects = core.objects
         self._router = core.router
         self._timers = core.timers
@@ -132,7 +133,7 @@ class Homes:
         self._store.changed_entities.pop(body, None)
         self._objects.place(Image(body, image.kind, image.schema, None))
         self._transients.forget(body)
-        self._send_home(body, handover)
+        self._loans.hand_over(body, lambda loan: self._send_home(body, replace(handover, loan=loan)))
 
     def _leave_index(self, entity: Entity, zone: Zone, entry: Entry, destination: str) -> None:
         """Keep an entity that has walked out as a ghost. One that has teleported or is parked disappears."""
@@ -209,6 +210,8 @@ class Homes:
                 transients |= self._restart_in_new_instance(handover, read_route(transients["route"]).start)
         fields |= {"zone": handover.zone, "epoch": handover.epoch}
         self._objects.place(Image(body, handover.kind, handover.schema, _pack(fields)))
+        if handover.loan is not None:
+            self._loans.begin(body, handover.loan)
         self._transients.adopt(body, TransientValues(transients, handover.transient_schema))
         for timer in handover.timers:
             self._timers.apply(

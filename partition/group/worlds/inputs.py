@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 from math import inf
-from typing import Final
 
 from connserver.cluster.messages.inputs import InputFrame
 from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import Limits
+from connserver.world.avatar import MOVES
 from partition.callbacks.input_arguments import InputArguments
 from partition.callbacks.plugin_table import Method
 from partition.group.core import Core
@@ -28,8 +28,6 @@ from partition.group.messaging.operations import Binding
 from partition.group.worlds.entries import Player
 from partition.group.worlds.zone import Zone
 from partition.group.worlds.zones import ZoneRegistry
-
-MOVES: Final = ("avatar.steer", "avatar.walk")
 
 
 class AvatarInputs:
@@ -126,6 +124,12 @@ class AvatarInputs:
             return False
         body = player.entry.body
         outcome = dispatcher.on_entity(method, body, caller, now, positional, keywords, frame.render_time)
+        if outcome.waits_for:
+            fields = method.signature.unbind(*arguments.decode(frame.arguments, is_json))
+            self._outcomes.save_transients(
+                body
+            )  # its acknowledgement, or it would run twice after a failover
+            return self._outcomes.loans.defer(body, method, fields, caller)
         self._outcomes.apply(outcome, caller)
         self._zones.cross_areas(zone, player.entry, 0.0)  # a backdated step has already reached some
         self._router.deliver_local()

@@ -75,8 +75,17 @@ class Messages:
         elif entry.body and may_run:
             caller = message.caller
             outcome = self._dispatcher.internal(
-                message.method, message.arguments, me=entry.body, caller=caller, now=self._outcomes.now
+                message.method,
+                message.arguments,
+                me=entry.body,
+                caller=caller,
+                now=self._outcomes.now,
+                stale_reads=True,
             )
+            if outcome.waits_for:
+                method = self._outcomes.plugins.internals[message.method]
+                self._outcomes.loans.defer(entry.body, method, message.arguments, caller)
+                return
             outcome.has_stored_cause = False
             self._share_allowance(message, outcome)
             self._outcomes.apply(outcome, caller)

@@ -35,6 +35,7 @@ from partition.group.worlds.homes import Homes
 from partition.group.worlds.layout import world_of
 from partition.group.worlds.records import Claim, Locator, StoredPlayer, claim_id, locator_id, player_id
 from partition.group.worlds.zones import ZoneRegistry
+from partition.objects.transaction import ObjectLent
 
 REPLACED = "replaced"
 """The `reason` in `room.left` when another session of the user has joined the world."""
@@ -156,6 +157,9 @@ class Players:
             return
         if session is not None and session.binding is not None:
             error = self._router.quarantined or self._prepare(world, caller_of_session(session))
+            if isinstance(error, ObjectLent):
+                self._outcomes.loans.wait(error.oid, sync)
+                return
             if error is not None and sync.world in session.rooms:
                 self._end_membership(session, sync.world, REMOVED)
         self._connect(world, sync.user)

@@ -17,12 +17,12 @@ from itertools import islice
 from math import dist, inf
 from typing import Final
 
-from connserver.protocol.ids import partition_of
+from connserver.protocol.ids import parse_oid, partition_of
 from connserver.world.entity import create_entity
 from connserver.world.places import split_place
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, ClearInstance
-from partition.callbacks.world_table import SpawnPoint
+from partition.callbacks.world_table import EntityKind, SpawnPoint
 from partition.group.core import Core
 from partition.group.messaging.operations import CallObject, ClearZone
 from partition.group.sessions.pending_requests import PendingRequest
@@ -150,11 +150,14 @@ class Spawner:
         for name in sorted(occupants.keys() - population.points.keys()):
             # An entity whose kind is no longer declared stays stored, like any other object.
             if (kind := kinds.get(name.rpartition("#")[2].partition("@")[0])) is not None:
-                remove = f"{kind.kind.plugin}.{kind.kind.name}._remove"
-                self._router.send(occupants[name], CallObject(occupants[name], remove, {}, SYSTEM_CALLER, 0))
+                self._remove(occupants[name], kind)
         population.due += [(0.0, name) for name in population.points if name not in known]
         heapify(population.due)
         return population
+
+    def _remove(self, entity: int, kind: EntityKind) -> None:
+        method = f"{kind.kind.plugin}.{kind.kind.name}._remove"
+        self._router.send(entity, CallObject(entity, method, {}, SYSTEM_CALLER, 0, is_quiet=True))
 
     def _occupants(self, zone: Zone) -> dict[str, int]:
         """Return the entities that a zone's spawn points have, wherever they are, by the point's name."""
@@ -234,12 +237,11 @@ class Spawner:
         self._objects.delete(
             _instance_id(name), StoredInstance.KIND
         )  # first, so that removals leave no vacancies
-        for body in [
-            entry.body for entry in zone.entries.values() if entry.body and not entry.kind.is_avatar
-        ]:
-            self._outcomes.apply(
-                self._dispatcher.admin_delete(body, SYSTEM_CALLER, "instance end"), SYSTEM_CALLER
-            )
+        for entry in [entry for entry in zone.entries.values() if entry.body and not entry.kind.is_avatar]:
+            outcome = self._dispatcher.admin_delete(entry.body, SYSTEM_CALLER, "instance end")
+            self._outcomes.apply(outcome, SYSTEM_CALLER)
+            if outcome.waits_for:
+                self._remove(parse_oid(entry.id), entry.kind)
         for oid, _ in self._vacancies(name):
             self._objects.delete(oid, Vacancy.KIND)
         zone.population = None

@@ -18,6 +18,7 @@ from itertools import islice
 from math import floor, inf, isfinite
 from typing import Final
 
+from connserver.protocol.model import Message
 from connserver.world.places import Point
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
 from partition.callbacks.plugin_table import Method
@@ -83,6 +84,7 @@ class WorldTicks:
         self._inputs = inputs
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
+        self._loans = core.loans
         self._outcomes = core.outcomes
         self._router = core.router
         self._turn = core.turn
@@ -241,9 +243,13 @@ class WorldTicks:
             self._zones.set_crossings(zone, entry, entry.crossings[1:])
             # If the entity has gone on since, the handler runs in the past, where it can still stop it.
             time = until if until < crossing.end else crossing.time
-            self._cross(entry, crossing.point, partial(self._run_area_hook, zone, entry, time, in_request))
+            self._cross(
+                zone, entry, crossing.point, partial(self._run_area_hook, zone, entry, time, in_request)
+            )
 
-    def _cross(self, entry: Entry, point: Point, run_hook: Callable[[str], None]) -> None:
+    def _cross(
+        self, zone: Zone, entry: Entry, point: Point, run_hook: Callable[[str], Outcome | None]
+    ) -> None:
         """Leave and enter areas, each in its own transaction, so that a failing handler disables no other."""
         entity = self._zones.read(entry.body)
         assert entity is not None
@@ -252,7 +258,21 @@ class WorldTicks:
         inside = before
         self._store.set_transient(body, "area_ids", keys.pack(inside))  # the map may have been edited
         for area in [area for area in (*before, *after) if (area in before) != (area in after)]:
-            run_hook(keys.pack([area]))
+            outcome = run_hook(key := keys.pack([area]))
+            if outcome is not None and outcome.waits_for:
+                crossed: Message = {
+                    "map": entity.map,
+                    "key": key,
+                    "at": [*point],
+                    "has_entered": area in after,
+                }
+                self._loans.defer(
+                    body, entry.kind.hooks["earlier areas"], crossed, self._caller_of(zone, entry)
+                )
+                inside = [*inside, area] if area in after else [each for each in inside if each is not area]
+                self._store.set_transient(body, "area_ids", keys.pack(inside))
+                self._outcomes.save_transients(body)  # or it would cross again after a failover
+                continue
             if entry.planned is not route or (changed := self._zones.read(body)) is None:
                 return  # the handler has moved or removed it, and a new route has its own crossings
             # An area counts as left even if its handler has failed.
@@ -261,13 +281,18 @@ class WorldTicks:
             self._store.set_transient(body, "area_ids", keys.pack(inside))
         self._store.set_transient(body, "area_ids", keys.pack(area for area in after if area in inside))
 
-    def _run_area_hook(self, zone: Zone, entry: Entry, time: float, in_request: bool, key: str) -> None:
+    def _run_area_hook(
+        self, zone: Zone, entry: Entry, time: float, in_request: bool, key: str
+    ) -> Outcome | None:
         method, caller = entry.kind.hooks["areas"], self._caller_of(zone, entry)
         if not in_request:
-            self._run_hook(zone, entry, method, caller, (time, key))
-        elif self._allowed_key(method.name, zone.name):  # the request keeps the blame for a crash
-            outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, (time, key))
-            self._outcomes.apply(outcome, caller)
+            return self._run_hook(zone, entry, method, caller, (time, key))
+        if not self._allowed_key(method.name, zone.name):
+            return None
+        # The request keeps the blame for a crash.
+        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, (time, key))
+        self._outcomes.apply(outcome, caller)
+        return outcome
 
     def _think(self, zone: Zone, entry: Entry) -> None:
         if entry.cell not in zone.watchers:
@@ -277,7 +302,10 @@ class WorldTicks:
         outcome = self._run_hook(zone, entry, method, SYSTEM_CALLER)
         if not entry.body or entry.think_at != inf:
             return  # it has left, or has woken itself
-        if outcome is None or outcome.error is not None:
+        if outcome is not None and outcome.waits_for:
+            zone.schedule_think(entry, self._turn.world_time)
+            self._retry(outcome.waits_for, "think", zone, entry, partial(self._think, zone, entry))
+        elif outcome is None or outcome.error is not None:
             zone.schedule_think(entry, self._turn.world_time + FAILED_THINK_S)
         elif isinstance(outcome.result, dict):
             delay = outcome.result.get("result")
@@ -286,6 +314,15 @@ class WorldTicks:
                 zone.schedule_think(entry, self._turn.world_time + delay - 0.5 / zone.world.declared.hz)
             else:
                 self._dispatcher.report(f"{method.name} must return a number of seconds or None")
+
+    def _retry(self, lent: int, name: str, zone: Zone, entry: Entry, work: Callable[[], None]) -> None:
+        """Repeat work on an entity as soon as a loan ends. By the next tick, another may have begun."""
+
+        def retry(guard: CrashGuard) -> None:
+            if entry.body and self._zones.loaded.get(zone.name) is zone:
+                work()
+
+        self._loans.retry(lent, (name, entry.id), retry)
 
     def _run_hook(
         self, zone: Zone, entry: Entry, method: Method, caller: Caller, arguments: tuple[object, ...] = ()
@@ -365,6 +402,12 @@ class WorldTicks:
             caller, outcome = player.caller or SYSTEM_CALLER, Outcome()
             if on_leave is not None and self._enter(on_leave.name, zone.name):
                 outcome = self._dispatcher.hook(on_leave, body, caller, self._turn.now)
+            if outcome.waits_for:
+                self._retry(
+                    outcome.waits_for, "park", zone, player.entry, partial(self._park_lingering, zone)
+                )
+                self._guard.enter(0)
+                continue
             # It is parked wherever `on_leave` has teleported it, and must not be handed over first.
             if body in self._store:
                 self._store.changed_entities.pop(body, None)

@@ -100,7 +100,7 @@ def test_a_file_saved_twice_within_a_second_is_read_again(tmp_path: Path) -> Non
         ("@plugin.method('game.x')\ndef x(ctx, me, *args): pass", 5, "passed by name"),
         ("@plugin.method('game.x')\ndef x(ctx, me, id: int): pass", 5, "`id` is reserved"),
         ("@plugin.method('game.x')\ndef x(ctx, me, a: set): pass", 5, "argument `a`.*cannot be sent"),
-        ("@plugin.method('game.x')\ndef x(ctx, me, a: Object): pass", 5, r"write Ref\[Object\]"),
+        ("@plugin.method('game.x')\ndef x(ctx, me, a: dict[str, Object]): pass", 5, r"write Ref\[Object\]"),
         (
             "@plugin.method('game.x')\ndef x(ctx, me, a: Nope): pass",
             5,

@@ -479,6 +479,7 @@ def test_clients_in_a_room_learn_its_inputs_when_the_upgrade_is_finished(race: S
 
 
 def test_an_input_does_not_overtake_a_held_call_to_its_room(race: Setup) -> None:
+    race.group.held.hold((1, race.ann.connection), 98, msgpack.packb({"msg": "room.join", "room": "hall"}))
     race.group.held.hold((1, race.ann.connection), 99, msgpack.packb({"msg": "race.order", "room": "race"}))
     race.drive(("ann", 1, ""), ("bob", 2, ""))
     race.group.run_inputs()

@@ -1,0 +1,267 @@
+"""Takes a transaction from object to object, and runs its handler when it has them all."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClientError, PluginLoadError, Refused
+from connserver.limits import BORROWED_BYTES, WAITING_TRANSACTIONS
+from connserver.plugin.rooms import RoomObject
+from connserver.protocol.ids import format_oid
+from connserver.protocol.objects import Object
+from connserver.protocol.records import replace
+from connserver.world import Entity
+from partition.callbacks.arguments import NAME_ARGUMENT
+from partition.callbacks.borrowing import wanted_objects
+from partition.callbacks.effects import Call, Outcome
+from partition.callbacks.plugin_table import Method, is_client_call
+from partition.group.core import Core
+from partition.group.messaging.operations import Address, Borrow, CallObject, TransactionEnded, WriteBack
+from partition.group.transactions.addresses import Addresses
+from partition.group.transactions.lending import Lending, owner_of
+from partition.objects.copies import Copy, pack_transients
+from partition.objects.kinds import Kind
+
+
+class Borrowers:
+    """Starts transactions, and advances those that arrive. `here` maps IDs to those of local bodies."""
+
+    def __init__(self, core: Core) -> None:
+        self._addresses = Addresses(core)
+        self._lending = Lending(core, self._addresses)
+        self._calls = core.calls
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._loans = core.loans
+        self._outbox = core.outbox
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._turn = core.turn
+        core.router.handle(Borrow, self._advance)
+        core.calls.begin_transaction = self._begin
+
+    def _begin(self, method: Method, call: CallObject, effect: Call) -> None:
+        ticket = self._turn.now, self._dispatcher.random.getrandbits(62)
+        is_awaited = effect.deferred and bool(call.caller.session or call.caller.http)
+        borrow = Borrow(ticket, call, Address(call.target), effect.origin, is_awaited)
+        try:
+            if self._dispatcher.level < FeatureLevel.CLUSTER_TIME:
+                raise Refused("upgrading", "transactions are available once the server's upgrade is finished")
+            borrow = replace(borrow, wanted=self._wanted(method, call))
+        except ClientError as error:
+            self._end(borrow, Outcome(error=error))
+            return
+        # Unless all objects are here, it visits its target first, so that it cannot overtake earlier calls.
+        here = self._find(borrow)
+        first = next(iter(here), call.target) if here.keys() >= borrow.wanted.keys() else call.target
+        self._send(borrow, Address(first, here.get(first, 0)))
+
+    def _wanted(self, method: Method, call: CallObject) -> dict[int, tuple[str, ...]]:
+        wanted = wanted_objects(method, call.arguments, self._dispatcher.plugins)
+        wanted.pop(call.target, None)
+        return wanted
+
+    def _find(self, borrow: Borrow) -> dict[int, int]:
+        """Return the objects of a transaction that are in this group."""
+        me, here = borrow.call.target, dict[int, int]()
+        for oid in (me, *borrow.wanted):
+            near = borrow.seen.get(oid, 0), borrow.to.body, here.get(me, 0), borrow.origin
+            if body := self._addresses.find(oid, *near):
+                here[oid] = body
+        if NAME_ARGUMENT in borrow.call.arguments and self._router.is_local(me):
+            here[me] = me  # the handler creates it
+        return here
+
+    # --- one step ---
+
+    def _advance(self, borrow: Borrow) -> None:
+        here, me = self._find(borrow), borrow.call.target
+        if borrow.to.oid not in here:
+            self._pass_on(borrow, borrow.to)
+            return
+        held = {copy.oid for copy in borrow.copies}
+        needed = {oid: body for oid, body in here.items() if oid not in held}
+        if (error := self._router.quarantined or self._refusal(borrow, needed)) is not None:
+            self._end(borrow, Outcome(error=error))
+            return
+        absent = [oid for oid in borrow.wanted if oid not in here and oid not in held]
+        if absent or me not in here:
+            self._travel(replace(borrow, seen=borrow.seen | here), needed, absent, returns=me in here)
+        elif lent := [oid for oid, body in needed.items() if body in self._store.lent]:
+            self._wait(self._keep_granted(borrow, needed), Address(lent[0], here[lent[0]]))
+        else:
+            self._run(borrow, here)
+
+    def _refusal(self, borrow: Borrow, needed: dict[int, int]) -> ClientError | None:
+        """Return why these objects cannot be borrowed."""
+        me = borrow.call.target
+        size = sum(copy.size for copy in borrow.copies if copy.oid != me)
+        for oid, body in needed.items():
+            live, kind = self._read(body) or (None, None)
+            # The ID of an entity's body is refused, because two IDs of one object would yield two copies.
+            if live is not None and live.oid != oid:
+                return _not_found(borrow, oid)
+            if oid == me:
+                continue
+            if live is None or kind is None or kind.name not in borrow.wanted[oid]:
+                return _not_found(borrow, oid)
+            if isinstance(live, RoomObject) or not (live.named or isinstance(live, Entity)):
+                reason = "only users, named objects and entities can be borrowed; make it `me` instead"
+                return ClientError("not_found", f"{kind.name} {format_oid(oid)}: {reason}")
+            size += self._store.size_of(body) + len(pack_transients(kind, live))
+        if size > BORROWED_BYTES:
+            reason = f"a transaction can borrow {BORROWED_BYTES} bytes; make the largest object `me`"
+            return ClientError("too_large", reason)
+        return None
+
+    def _read(self, body: int) -> tuple[Object, Kind] | None:
+        image = self._store.image(body)
+        kind = self._dispatcher.plugins.kinds.of_image(image) if image is not None else None
+        try:
+            live = self._store.live(body)
+        except PluginLoadError:
+            return None
+        return None if live is None or kind is None else (live, kind)
+
+    def _travel(self, borrow: Borrow, needed: dict[int, int], absent: list[int], *, returns: bool) -> None:
+        """Borrow the objects here, unless the transaction `returns` to this group, and go to the next one."""
+        me, group_of = borrow.call.target, self._router.groups.of
+        last = group_of(borrow.seen.get(me, me))
+        stops = [oid for oid in absent if returns or group_of(borrow.seen.get(oid, oid)) != last]
+        addresses = [Address(oid, borrow.seen.get(oid, 0)) for oid in (*stops, me)]
+        if stalled := next(filter(self._is_unreachable, addresses), None):
+            self._send(borrow, stalled)
+            return
+        for oid, body in needed.items():
+            # A player's own object that others compete for is reserved, or it would always be lent on return.
+            is_taken = body in self._loans.locks and body != self._loans.granted
+            if is_taken and (not returns or self._is_callers(borrow, body) or self._loans.is_stalled(body)):
+                self._wait(self._keep_granted(borrow, needed), Address(oid, body))
+                return
+        borrow = self._keep_granted(borrow, needed) if returns else self._borrow(borrow, needed.values())
+        self._send(borrow, addresses[0])
+
+    def _is_callers(self, borrow: Borrow, body: int) -> bool:
+        known = self._read(body)
+        return known is not None and owner_of(known[0]) == borrow.call.caller.user
+
+    def _keep_granted(self, borrow: Borrow, needed: dict[int, int]) -> Borrow:
+        """Borrow the object for which the transaction has waited, so that it does not lose its turn.
+
+        A shared `me`, such as a bank, is left free, or everyone would queue for a round trip each.
+        """
+        body = self._loans.granted
+        is_shared_me = needed.get(borrow.call.target) == body and not self._is_callers(borrow, body)
+        return self._borrow(borrow, [body]) if body in needed.values() and not is_shared_me else borrow
+
+    def _borrow(self, borrow: Borrow, bodies: Iterable[int]) -> Borrow:
+        copies = [self._lending.lend(*known, borrow) for known in map(self._read, bodies) if known]
+        seen = borrow.seen | {copy.oid: copy.image.oid for copy in copies}
+        return replace(borrow, copies=[*borrow.copies, *copies], seen=seen)
+
+    def _pass_on(self, borrow: Borrow, address: Address) -> None:
+        following = self._addresses.following(address)
+        if following is None:
+            self._end(borrow, Outcome(error=_not_found(borrow, address.oid)))
+        else:
+            self._send(borrow, following)
+
+    def _is_unreachable(self, address: Address) -> bool:
+        oid = address.stored_id
+        return not self._router.is_local(oid) and self._outbox.is_stalled(self._router.groups.of(oid))
+
+    def _send(self, borrow: Borrow, address: Address) -> None:
+        """Send a transaction on. Towards a group that is down, it fails or goes without its loans."""
+        if self._is_unreachable(address):
+            if borrow.is_awaited:
+                self._give_up(borrow, f"the server of object {format_oid(address.oid)} is not responding")
+                return
+            borrow = self._release(borrow)
+        self._router.send(address.stored_id, replace(borrow, to=address))
+
+    def _wait(self, borrow: Borrow, address: Address, body: int = 0) -> None:
+        """Wait at an address for the object there, or for another `body` in its partition."""
+        body = body or address.body
+        is_stalled = self._loans.is_stalled(body)
+        waiting = len(self._loans.locks[body].borrowers.get(borrow.call.caller.user, ()))
+        if borrow.is_awaited and (is_stalled or waiting >= WAITING_TRANSACTIONS):
+            self._give_up(borrow, f"object {format_oid(address.oid)} is in use by other transactions")
+            return
+        if is_stalled or borrow.ticket >= self._loans.ticket_of(body):
+            borrow = self._release(borrow)
+        self._loans.wait(body, replace(borrow, to=address))
+
+    # --- the end ---
+
+    def _run(self, borrow: Borrow, here: dict[int, int]) -> None:
+        call, plugins = borrow.call, self._dispatcher.plugins
+        at_me = Address(call.target, here.pop(call.target))
+        # An object that is here is used directly, even if it was lent to this transaction.
+        copies = {copy.oid: copy for copy in borrow.copies if copy.oid not in (call.target, *here)}
+        if misfit := next((copy for copy in copies.values() if not self._fits(copy)), None):
+            if borrow.is_awaited:
+                self._give_up(borrow, f"a reload is changing the kind {misfit.image.kind}")
+            else:
+                self._loans.postpone(replace(self._release(borrow), to=at_me))
+            return
+        if (method := plugins.called(call.method)) is not None and method.signature.fits(call.arguments):
+            wanted = self._wanted(method, call)
+            if wanted.keys() != borrow.wanted.keys():  # a reload has changed the parameters
+                self._send(replace(self._release(borrow), wanted=wanted), at_me)
+                return
+        if method is not None and method.room:
+            self._turn.send_postponed()  # a newcomer must get the room's state from before this call
+        with self._store.unlocked(
+            self._loans.bodies.get(copy.oid, 0) for copy in borrow.copies if copy.oid not in copies
+        ):
+            outcome = self._dispatcher.internal(
+                call.method,
+                call.arguments,
+                me=at_me.body,
+                caller=call.caller,
+                now=self._turn.now,
+                borrowed={**here, **copies},
+            )
+        if outcome.waits_for:
+            self._wait(borrow, at_me, outcome.waits_for)
+            return
+        for body in (at_me.body, *here.values()):
+            self._outcomes.save_transients(body)
+        self._end(borrow, outcome)
+
+    def _fits(self, copy: Copy) -> bool:
+        kind = self._dispatcher.plugins.kinds.by_name.get(copy.image.kind)
+        return kind is not None and copy.fits(kind)
+
+    def _give_up(self, borrow: Borrow, reason: str) -> None:
+        # `overloaded` lets a client repeat its request, which is wrong once a calling handler has committed.
+        error = "overloaded" if is_client_call(borrow.call.method) else "conflict"
+        busy = ClientError(error, f"{reason}; try again later", code="busy", retry_after_ms=1000)
+        self._end(borrow, Outcome(error=busy))
+
+    def _end(self, borrow: Borrow, outcome: Outcome) -> None:
+        call = borrow.call
+        self._release(borrow, outcome)
+        if call.caller.session and is_client_call(call.method):
+            self._router.send_volatile(call.caller.session, TransactionEnded(call.caller.session))
+        self._calls.finish(call, outcome)
+
+    def _release(self, borrow: Borrow, outcome: Outcome | None = None) -> Borrow:
+        """Return all loans, with the edits of `outcome`."""
+        call = borrow.call
+        for copy in borrow.copies:
+            back = WriteBack(borrow.ticket, Address(copy.oid, copy.image.oid))
+            if outcome is not None and outcome.edits and copy.oid in outcome.edits:
+                # In the history, the edits belong to the handler itself, not to its effects.
+                caller = replace(outcome.caller or call.caller, depth=call.caller.depth)
+                back = replace(back, edits=outcome.edits[copy.oid], caller=caller, method=borrow.called)
+            self._router.send(copy.image.oid, back)
+        return replace(borrow, copies=[])
+
+
+def _not_found(borrow: Borrow, oid: int) -> ClientError:
+    kinds = borrow.wanted.get(oid, ())
+    return ClientError(
+        "not_found", f"there is no {kinds[0] if len(kinds) == 1 else 'object'} {format_oid(oid)}"
+    )

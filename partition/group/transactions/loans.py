@@ -1,0 +1,303 @@
+"""The loans of a group, and the work that waits for them.
+
+When a loan ends, everything that needs the object only for a moment runs before it is lent again. Borrowers
+then take turns by user, and the object's owner gets every second turn. A flood of transactions that name one
+player therefore delays each of that player's calls by about one loan.
+
+Invariant: an object is in `Store.lent` from the start of its loan until the operations that waited have run,
+so that later ones cannot overtake them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Hashable
+from math import inf
+from typing import ClassVar, Final, TypeAlias
+
+from msgspec import Struct, field
+
+from connserver.errors import ClientError
+from connserver.limits import DEFERRED_HANDLERS, STALLED_LOAN_S
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.model import Message
+from connserver.protocol.records import pack_record, replace
+from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.effects import Caller
+from partition.callbacks.plugin_table import Method
+from partition.group.faults.crash_guard import CrashGuard
+from partition.group.faults.suspects import key_of
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import (
+    Borrow,
+    CallEntity,
+    CallObject,
+    Loan,
+    Operation,
+    Ticket,
+    read_operation,
+)
+from partition.group.messaging.receivers import receiver_of
+from partition.group.system_objects import StoredRecord, SystemObjects
+from partition.group.turn import TurnBuilder
+
+POSTPONED_S: Final = 0.5
+
+Retry: TypeAlias = Callable[[CrashGuard], object]
+"""Work that waits in memory, because something repeats it after a failover, or because it may be lost."""
+
+
+class StoredLoan(StoredRecord):
+    """The loan of the object that is stored as `body`, in its partition."""
+
+    KIND: ClassVar[str] = "cs.loan"
+
+    body: int
+    loan: Loan
+
+
+class Waiter(StoredRecord):
+    """A packed operation that waits for the object `body`, in its partition. With 0, it is postponed."""
+
+    KIND: ClassVar[str] = "cs.waiting"
+
+    body: int
+    operation: bytes
+
+
+class Lock(Struct):
+    """An object that is lent or has waiters. `loan` is its latest loan, which has ended if `record` is 0.
+
+    The waiters, in the order of their priority, are plain `operations`, `retries`, the `holders` of other
+    loans, and the remaining `borrowers` by user.
+    """
+
+    loan: Loan | None = None
+    record: int = 0
+    since: float = 0.0
+    operations: deque[int] = field(default_factory=deque)
+    retries: dict[Hashable, Retry] = field(default_factory=dict)
+    holders: deque[int] = field(default_factory=deque)
+    borrowers: dict[int, deque[int]] = field(default_factory=dict)
+
+    @property
+    def has_waiters(self) -> bool:
+        """Whether anything waits."""
+        return bool(self.operations or self.retries or self.holders or self.borrowers)
+
+    def next_borrower(self) -> int:
+        """Remove and return the waiter whose turn it is."""
+        user, loan = next(iter(self.borrowers)), self.loan
+        if loan is not None and loan.user != loan.owner and loan.owner in self.borrowers:
+            user = loan.owner
+        queue = self.borrowers.pop(user)
+        if len(queue) > 1:
+            self.borrowers[user] = queue
+        return queue.popleft()
+
+
+class Loans:
+    """A group's lock table. Waiters resume as timed work, so that they have time slices and crash guards."""
+
+    def __init__(
+        self, objects: SystemObjects, router: CallRouter, dispatcher: Dispatcher, turn: TurnBuilder
+    ) -> None:
+        self.locks: dict[int, Lock] = {}
+        """By the ID under which the object is stored."""
+        self.bodies: dict[int, int] = {}
+        """That ID for each lent object."""
+        self.granted = 0
+        """The object for which the running operation has waited, or 0."""
+        self._objects = objects
+        self._router = router
+        self._dispatcher = dispatcher
+        self._lent = dispatcher.store.lent
+        self._turn = turn
+        self._returned: dict[int, None] = {}
+        """The objects whose waiters can resume."""
+        self._ready: dict[Hashable, Retry] = {}
+        self._postponed: deque[tuple[float, int]] = deque()
+
+    def load(self) -> None:
+        """Load the loans and waiters. IDs ascend within a partition, so waiters keep their order."""
+        self._lent.clear()
+        for record, stored in self._objects.all(StoredLoan):
+            self._lock(stored.body, stored.loan, record)
+        for record, waiter in self._objects.all(Waiter):
+            if waiter.body:
+                self._enqueue(waiter.body, record, read_operation(waiter.operation))
+            else:
+                self._postponed.append((0.0, record))
+
+    # --- loans ---
+
+    def begin(self, body: int, loan: Loan) -> None:
+        """Store a loan."""
+        record = self._objects.allocate(partition_of(body))
+        self._objects.put(record, StoredLoan(body, loan))
+        lock = self._lock(body, loan, record)
+        while lock.holders:  # they may be younger than the new borrower
+            self._resend(lock.holders.popleft())
+
+    def _lock(self, body: int, loan: Loan, record: int) -> Lock:
+        lock = self.locks.get(body) or self.locks.setdefault(body, Lock())
+        lock.loan, lock.record, lock.since = loan, record, self._turn.world_time
+        self.bodies[loan.oid], self._lent[body] = body, False
+        self._returned.pop(body, None)
+        return lock
+
+    def end(self, body: int) -> None:
+        """Delete a loan, and let the waiters resume."""
+        lock = self.locks[body]
+        assert lock.loan is not None
+        self._objects.delete(lock.record, StoredLoan.KIND)
+        del self.bodies[lock.loan.oid]
+        lock.record = 0
+        self._update(body, lock)
+
+    def hand_over(self, body: int, send: Callable[[Loan | None], None]) -> None:
+        """Call `send` with the loan of an entity that is leaving, and send its waiters after it."""
+        lock = self.locks.get(body)
+        if lock is None:
+            send(None)
+            return
+        loan, waiting = lock.loan if lock.record else None, replace(lock)
+        lock.operations, lock.retries, lock.holders, lock.borrowers = deque(), {}, deque(), {}
+        if loan is not None:
+            self.end(body)
+        else:
+            self._update(body, lock)
+        send(loan)
+        self._ready |= waiting.retries
+        for queue in (waiting.operations, waiting.holders, *waiting.borrowers.values()):
+            for record in queue:
+                self._resend(record)
+
+    def ticket_of(self, body: int) -> Ticket:
+        """Return the ticket of an object's latest borrower."""
+        loan = self.locks[body].loan
+        return loan.ticket if loan is not None else (inf, 0)
+
+    def is_stalled(self, body: int) -> bool:
+        """Whether an object has been lent for so long that clients should not wait for it."""
+        lock = self.locks.get(body)
+        return lock is not None and bool(lock.record) and self._turn.world_time - lock.since > STALLED_LOAN_S
+
+    # --- waiting ---
+
+    def wait(self, body: int, operation: Operation) -> None:
+        """Store an operation until an object has returned."""
+        record = self._objects.allocate(partition_of(body))
+        self._objects.put(record, Waiter(body, pack_record(operation)))
+        self._enqueue(body, record, operation)
+
+    def _enqueue(self, body: int, record: int, operation: Operation) -> None:
+        lock = self.locks.setdefault(body, Lock())
+        if not isinstance(operation, Borrow):
+            lock.operations.append(record)
+        elif operation.copies:
+            lock.holders.append(record)
+        else:
+            lock.borrowers.setdefault(operation.call.caller.user, deque()).append(record)
+        self._update(body, lock)
+
+    def defer(self, body: int, method: Method, arguments: Message, caller: Caller) -> bool:
+        """Run an input, message or area handler of a lent entity later. Returns False if too many wait."""
+        entity = self._dispatcher.store.live(body)
+        if entity is None or body not in self.locks or len(self.locks[body].operations) >= DEFERRED_HANDLERS:
+            return False
+        name = self._dispatcher.plugins.call_name(method)
+        self.wait(body, CallEntity(CallObject(entity.oid, name, arguments, caller, 0, is_quiet=True), body))
+        self._lent[body] = True
+        return True
+
+    def retry(self, body: int, key: Hashable, work: Retry) -> None:
+        """Call `work` once an object has returned, or soon if it is not lent. Each key waits only once."""
+        lock = self.locks.get(body)
+        (self._ready if lock is None else lock.retries)[key] = work
+
+    def postpone(self, borrow: Borrow) -> None:
+        """Store a transaction that has no loans, and start it again after a while."""
+        record = self._objects.allocate(partition_of(borrow.to.stored_id))
+        self._objects.put(record, Waiter(0, pack_record(borrow)))
+        self._postponed.append((self._turn.now + POSTPONED_S, record))
+
+    # --- resuming ---
+
+    def next_due(self) -> float:
+        """Return when `run` is next needed."""
+        if self._returned or self._ready:
+            return 0.0
+        if not self._postponed:
+            return inf
+        due = self._postponed[0][0]
+        return due if due <= self._turn.now + POSTPONED_S else 0.0  # or the clock has gone back
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Resume waiters, until the time slice ends."""
+        while self.next_due() <= self._turn.now and has_time_left():
+            if self._ready:
+                self._ready.pop(next(iter(self._ready)))(guard)
+            elif self._returned:
+                self._resume_next(next(iter(self._returned)), guard)
+            else:
+                self._resume(self._postponed.popleft()[1], 0, guard)
+            self._router.deliver_local()  # while the crash guard still has its key
+            guard.enter(0)
+            self._turn.end_if_large()
+
+    def _resume_next(self, body: int, guard: CrashGuard) -> None:
+        lock = self.locks[body]
+        del self._returned[body]
+        has_deferred = self._lent.pop(body, False)
+        if lock.operations:
+            self._resume(lock.operations.popleft(), body, guard)
+        elif lock.retries:
+            lock.retries.pop(next(iter(lock.retries)))(guard)
+        else:
+            self._resume(lock.holders.popleft() if lock.holders else lock.next_borrower(), body, guard)
+        if self.locks.get(body) is lock:  # unless the entity has left
+            if lock.operations:
+                self._lent[body] = has_deferred
+            self._update(body, lock)
+
+    def _update(self, body: int, lock: Lock) -> None:
+        """Schedule the waiters of an object that is not lent, or forget it if there are none."""
+        if lock.record:
+            return
+        if lock.operations:
+            self._lent.setdefault(body, False)
+        else:
+            self._lent.pop(body, None)
+        if lock.has_waiters:
+            self._returned[body] = None
+        else:
+            self._returned.pop(body, None)
+            del self.locks[body]
+
+    def _resume(self, record: int, body: int, guard: CrashGuard) -> None:
+        operation, key, quarantined = self._take(record), key_of("waiter", format_oid(record)), None
+        if not guard.allows(key, operation.called, "", ""):
+            quarantined = ClientError("quarantined", f"{operation.called} has crashed the server repeatedly")
+        guard.enter(key)
+        self.granted = body
+        self._router.execute(operation, quarantined)
+        self.granted = 0
+
+    def _resend(self, record: int) -> None:
+        operation = self._take(record)
+        self._router.send(receiver_of(operation) or record, operation)
+
+    def _take(self, record: int) -> Operation:
+        waiter = self._objects.get(record, Waiter)
+        assert waiter is not None
+        self._objects.delete(record, Waiter.KIND)
+        return read_operation(waiter.operation)
+
+    def check_invariants(self) -> None:
+        """Assert that every lock has a stored loan or scheduled waiters."""
+        assert self._lent.keys() == {
+            body for body, lock in self.locks.items() if lock.record or lock.operations
+        }
+        for body, lock in self.locks.items():
+            assert lock.record in self._dispatcher.store if lock.record else body in self._returned

@@ -1,0 +1,203 @@
+"""A game in which every sort of handler borrows objects or meets a lent one."""
+
+from contextlib import contextmanager
+from itertools import count
+
+from connserver import (
+    Context,
+    Member,
+    Object,
+    Plugin,
+    Ref,
+    Refused,
+    Result,
+    RoomObject,
+    method,
+    shared,
+    transient,
+)
+from connserver.protocol.ids import named_id
+from connserver.testing import TestWorld
+from connserver.world import Avatar, Entity, TileMap, World, nearby
+
+plugin = Plugin("market", "1.0")
+land = World(plugin, "land", TileMap.empty(512, 64))
+
+SCRIPTS = {}
+"""What `market.run` does, so that a test can define its own handler."""
+
+
+@plugin.kind("player", unique=["badge"])
+class Player(Object):
+    gold: int = shared(10)
+    bag: dict[str, int] = shared({})
+    log: list[str] = shared([])
+    badge: str | None = None
+    mood: str = transient("calm")
+
+
+@plugin.kind("vault")
+class Vault(Object):
+    gold: int = 0
+
+
+def move(source, target, amount):
+    source.gold -= amount
+    target.gold += amount
+    if source.gold < 0:
+        raise Refused("poor")
+
+
+@plugin.method("market.take")
+def take(ctx: Context, me: Player, other: Player, amount: int = 1):
+    move(other, me, amount)
+    return me.gold
+
+
+@plugin.method("market.tax", roles=["king"], rate_hz=1)
+def tax(ctx: Context, me: Player, subjects: list[Player], *, vault: Vault | None = None):
+    for subject in subjects:
+        move(subject, vault or me, 1)
+
+
+@plugin.method("market.run")
+def run(ctx: Context, me: Player, other: Object):
+    return SCRIPTS["run"](ctx, me, other)
+
+
+@plugin.method("market.plain")
+def plain(ctx: Context, me: Player):
+    return SCRIPTS["plain"](ctx, me)
+
+
+@plugin.method("market.gold")
+def gold(ctx: Context, me: Player):
+    return me.gold
+
+
+@plugin.method("market.deposit")
+def deposit(ctx: Context, me: Player, vault: str, payer: Ref[Player] | None = None, awaited: bool = True):
+    reply = ctx.call(ctx.objects.named(Vault, vault), collect, payer=payer or me)
+    return reply if awaited else None
+
+
+@plugin.internal(create=True)
+def collect(ctx: Context, me: Vault, payer: Player):
+    move(payer, me, 1)
+    return {"vault": me.ref, "gold": me.gold}
+
+
+@plugin.internal
+def note(ctx: Context, me: Player, text: str):
+    me.log.append(f"{text} with {me.gold}")
+
+
+@plugin.internal
+def noted(ctx: Context, me: Player, result: Result):
+    note(ctx, me, "then")
+
+
+@plugin.background
+def idle():
+    return None
+
+
+@plugin.on_join
+def joined(ctx: Context, me: Player):
+    if "watched" in ctx.roles:
+        note(ctx, me, "join")
+
+
+@plugin.on_leave
+def left(ctx: Context, me: Player):
+    if me.log:
+        note(ctx, me, "leave")
+
+
+@plugin.room("table")
+class Table(RoomObject):
+    gold: int = shared(0)
+
+    @method("table.bet")
+    def bet(self, ctx: Context, member: Member, payer: Player):
+        move(payer, self, 1)
+        return member.name
+
+
+@land.entity("coin")
+class Coin(Entity):
+    gold: int = nearby(5)
+
+
+@land.avatar("hero", linger_s=0.1)
+class Hero(Avatar):
+    gold: int = nearby(10)
+    hat: str = ""
+    hp: int = nearby(9, fast=True)
+
+    @method("land.pick")
+    def pick(self, ctx: Context, coin: Coin):
+        move(coin, self, coin.gold)
+        coin.remove()
+
+    @method("land.wear", fast=True)
+    def wear(self, ctx: Context, hat: str):
+        self.hat = hat
+
+    @method("land.bleed", fast=True)
+    def bleed(self, ctx: Context):
+        self.hp -= 1
+
+    @method("land.gold")
+    def count(self, ctx: Context):
+        return self.gold
+
+    def on_leave(self, ctx: Context):
+        self.hat = f"left with {self.gold}"
+
+    def strike(self, ctx: Context, foe: "Hero", table: Table):
+        """A helper, whose parameters must not keep the plugin from loading."""
+
+
+def name_in(world, group, kind="user", prefix="n"):
+    names = (f"{prefix}{number}" for number in count())
+    return next(name for name in names if world.group_of(named_id(kind, name)) == group)
+
+
+def login_in(world, group, prefix, roles=()):
+    return world.login(name_in(world, group, prefix=prefix), roles)
+
+
+def start(groups=2, plugins=(plugin,)):
+    """Return a world with a player in its first group and one in its last."""
+    world = TestWorld(plugins, partitions=groups)
+    return world, login_in(world, 0, "ann", ["king"]), login_in(world, groups - 1, "bob")
+
+
+def place_in(world, entity, group):
+    for x in range(16, 512, 32):
+        world.place(entity, at=(x, 32))
+        if world.group_of(entity) == group:
+            world.advance(0.2)
+            return
+    raise AssertionError(f"group {group} has no zone")
+
+
+def check(world):
+    world.check()
+    for group in world._cluster.groups:
+        assert not group.loans.locks
+        assert not [*group.store.images("cs.loan"), *group.store.images("cs.waiting")]
+
+
+@contextmanager
+def lent(world, borrower, target):
+    """Keep an object of another group lent during the block. The transaction then takes one gold from it."""
+    SCRIPTS["run"] = lambda ctx, me, other: move(other, me, 1)
+    with world.hold(borrower.group):
+        reply = borrower.start("market.run", other=target)
+        world.advance(0.01)
+        assert any(group.store.lent for group in world._cluster.groups)
+        yield
+    assert reply()["status"] == 0
+    check(world)
