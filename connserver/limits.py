@@ -298,11 +298,21 @@ directories.
 LOG_FILE_BYTES = 16 << 20
 """Size at which a process's log is rotated; one old file is kept."""
 BACKGROUND_JOBS = 1_024
-"""Background jobs waiting in one worker; further ones are refused as overloaded."""
+"""Non-durable background jobs waiting in one worker; further ones are refused as overloaded."""
 BACKGROUND_QUEUE_JOBS = 64
 """Jobs waiting in one named background queue of a worker: about two seconds of password hashing."""
 BACKGROUND_THREADS = 4
 """Threads for background jobs. They mostly wait for other systems, so a few are enough."""
+JOB_ID_CHARS = 255
+"""The length of a `job_id` that a plugin chooses."""
+JOB_BACKOFF_S = 3_600
+"""The longest backoff between two attempts of a durable job."""
+JOB_WAIT_S = 86_400
+"""The longest timeout of a durable job, and the longest delay that its `retry_after_ms` can request."""
+JOB_INTERRUPTIONS = 5
+"""Consecutive attempts of a durable job that may be lost with their workers before it is parked."""
+JOB_HUNG_THREADS = 64
+"""Threads of one durable function that may outlast their timeout; further attempts fail at once."""
 CLIENT_MESSAGE_BYTES = 16 << 20
 """Largest message that our clients accept: far more than any reply."""
 CLIENT_IN_FLIGHT = client_constants.CALLS_IN_FLIGHT

@@ -124,7 +124,7 @@ def promote(
     dispatcher.level = role.level
 
     def on_result(work: Background, caller: Caller, value: Value, error: ClientError | None) -> None:
-        if work.then or work.question is not None:
+        if work.job or work.then or work.question is not None:
             result = Result.of(value, error)
 
             def continue_call() -> None:
@@ -152,6 +152,7 @@ def promote(
         from partition.debugging.pauses import PausableDeadline
 
         deadline = PausableDeadline(group, services.clock)
+        background.attempts.has_timeouts = False
     intake = Intake(group, services.note, quarantine, deadline, services.clock)
     primary = Primary(
         services.loop,

@@ -56,7 +56,7 @@ def report(
         is_loading=state.backup is None,
         plugins=plugins,
         quarantined=active.quarantine.describe() if active else [],
-        parked_calls=primary.group.calls.parked if primary else 0,
+        parked_calls=primary.group.calls.parked + len(primary.group.jobs.parked) if primary else 0,
         held_timers=len(primary.group.timers.held) if primary else 0,
         failing=[{**row} for row in failing],
         damaged=[{"oid": format_oid(image.oid), "kind": image.kind} for image in damaged],

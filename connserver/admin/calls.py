@@ -1,19 +1,19 @@
-"""Operations on parked calls: calls between objects whose `then` handler has failed."""
+"""Operations on parked calls: calls between objects whose `then` handler has failed, and failed jobs."""
 
 from __future__ import annotations
 
 from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, Name, operation
+from connserver.admin.operations import Effect, Name, Progress, operation
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.cluster.admin_api.objects import ListParkedCalls, ParkedCall, RetryCall
+from connserver.cluster.admin_api.objects import AbandonJob, ListParkedCalls, ParkedCall, RetryCall
 from connserver.errors import ClusterError
 from connserver.protocol.ids import format_oid, parse_oid
 
 
-class GroupCall(ParkedCall):
+class GroupCall(ParkedCall, kw_only=True):
     """A parked call, and the group that holds it."""
 
     group: int
@@ -26,10 +26,23 @@ class ParkedCalls(AdminRecord):
 
 
 class RetriedCall(AdminRecord):
-    """A call that is no longer parked."""
+    """A call that is no longer parked. `done` is false for a job, which has only been queued."""
 
     call: str
     done: bool = True
+
+
+class RetriedCalls(AdminRecord):
+    """How many calls and jobs were retried, and how many are parked afterwards."""
+
+    retried: int
+    parked: int
+
+
+class AbandonedJob(AdminRecord):
+    """A parked job that was given up."""
+
+    call: str
 
 
 @operation("call.list", VIEWER, Effect.READS)
@@ -46,14 +59,38 @@ def list_parked_calls(admin: Admin) -> ParkedCalls:
 
 @operation("call.retry", OPERATOR, Effect.CHANGES)
 def retry_call(admin: Admin, call: Name) -> RetriedCall:
-    """Run the `then` handler of a parked call again. Raises ClusterError if it fails again."""
+    """Run the `then` handler of a parked call again, or queue a job. ClusterError if it is still parked."""
     number = parse_oid(call)
     oid, group = format_oid(number), admin.groups.of(number)
+
+    def find() -> ParkedCall | None:
+        return next((row for row in admin.rows(ListParkedCalls(group=group)) if row.call == oid), None)
+
+    before = find()
     admin.call(RetryCall(group=group, oid=oid))
-    for parked in admin.rows(ListParkedCalls(group=group)):
-        if parked.call == oid:
-            raise ClusterError(
-                f"the call failed again with incident {parked.incident}; "
-                f"`cs-cluster logs --incident {parked.incident}` shows the error"
-            )
-    return RetriedCall(oid)
+    if (parked := find()) is None:
+        return RetriedCall(oid, done=before is None or not before.job)
+    if not parked.incident:
+        raise ClusterError(f"the call is still parked: {parked.reason}")
+    raise ClusterError(
+        f"the call failed again with incident {parked.incident}; "
+        f"`cs-cluster logs --incident {parked.incident}` shows the error"
+    )
+
+
+@operation("call.retry_all", OPERATOR, Effect.CHANGES, in_console=False)
+def retry_all_calls(admin: Admin, *, progress: Progress) -> RetriedCalls:
+    """Retry every parked call and job once."""
+    calls = list_parked_calls(admin).calls
+    for number, parked in enumerate(calls, 1):
+        progress.show(f"retrying {number} of {len(calls)}")
+        admin.call(RetryCall(group=parked.group, oid=parked.call))
+    return RetriedCalls(len(calls), len(list_parked_calls(admin).calls))
+
+
+@operation("call.abandon", OPERATOR, Effect.DISRUPTS)
+def abandon_job(admin: Admin, call: Name) -> AbandonedJob:
+    """Give up a parked job. Its `then` handler receives the job's last error."""
+    number = parse_oid(call)
+    admin.call(AbandonJob(group=admin.groups.of(number), oid=format_oid(number)))
+    return AbandonedJob(format_oid(number))

@@ -64,7 +64,7 @@ SECTIONS: Final = {
         ),
         "board": ("connserver.cli.boards", "Show leaderboards, and remove cheaters from them."),
         "undo": ("connserver.cli.undo", "Revert the changes made by a user."),
-        "call": ("connserver.cli.calls", "List and retry parked calls (those whose `then` failed)."),
+        "call": ("connserver.cli.calls", "List and retry parked calls and failed jobs."),
     },
     "Scale": {
         "node": ("connserver.cli.nodes", "Invite machines, join a cluster, and remove or replace nodes."),

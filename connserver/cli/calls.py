@@ -1,4 +1,4 @@
-"""`cs-cluster call …`: lists and retries parked calls."""
+"""`cs-cluster call …`: lists and retries parked calls and failed jobs."""
 
 from __future__ import annotations
 
@@ -6,9 +6,18 @@ from typing import Final
 
 import click
 
-from connserver.admin.calls import GroupCall, list_parked_calls, retry_call
+from connserver.admin.calls import GroupCall, abandon_job, list_parked_calls, retry_all_calls, retry_call
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
-from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
+from connserver.cli.output import (
+    Column,
+    TerminalProgress,
+    console,
+    echo,
+    json_option,
+    print_json,
+    record_table,
+)
 from connserver.cli.screen import as_typed
 from connserver.protocol.ids import parse_oid
 
@@ -19,13 +28,21 @@ COLUMNS: Final[list[Column[GroupCall]]] = [
     ("user", lambda call: call.user),
     ("incident", lambda call: call.incident),
 ]
+JOB_COLUMNS: Final[list[Column[GroupCall]]] = [
+    ("call", lambda call: call.call),
+    ("job", lambda call: call.job),
+    ("job id", lambda call: call.job_id),
+    ("user", lambda call: call.user),
+    ("incident or reason", lambda call: call.incident or call.reason),
+]
 
 
 @click.group("call")
 def call_command() -> None:
-    """List and retry parked calls.
+    """List and retry parked calls and failed jobs.
 
     A call between objects is parked when its `then` handler fails. It is kept until a retry succeeds.
+    A durable job is parked when it has failed and no handler receives the error.
 
     \b
     Examples:
@@ -38,7 +55,7 @@ def call_command() -> None:
 @json_option
 @click.pass_context
 def list_calls_command(context: click.Context, as_json: bool) -> None:
-    """List parked calls and their incidents.
+    """List parked calls and jobs, and their incidents.
 
     \b
     Example:
@@ -49,7 +66,11 @@ def list_calls_command(context: click.Context, as_json: bool) -> None:
     if as_json:
         print_json(parked)
         return
-    console().print(record_table(COLUMNS, parked.calls))
+    jobs = [call for call in parked.calls if call.job]
+    if (calls := [call for call in parked.calls if not call.job]) or not jobs:
+        console().print(record_table(COLUMNS, calls))
+    if jobs:
+        console().print(record_table(JOB_COLUMNS, jobs))
     if parked.calls:
         hint = (
             "`cs-cluster logs --incident N` shows the error; `cs-cluster call retry CALL` runs a call again"
@@ -57,26 +78,72 @@ def list_calls_command(context: click.Context, as_json: bool) -> None:
         echo(as_typed(hint))
 
 
-@call_command.command("retry")
-@click.argument("call")
-@json_option
-@click.pass_context
-def retry_command(context: click.Context, call: str, as_json: bool) -> None:
-    """Run the `then` handler of a parked call again.
-
-    Fix the cause of the failure first.
-
-    \b
-    Example:
-      cs-cluster call retry 00fe800000000001
-    """
+def _check_id(call: str) -> None:
     try:
         parse_oid(call)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="CALL") from None
+
+
+@call_command.command("retry")
+@click.argument("call", required=False)
+@click.option("--all", "retry_all", is_flag=True, help="Retry every parked call and job.")
+@json_option
+@click.pass_context
+def retry_command(context: click.Context, call: str | None, retry_all: bool, as_json: bool) -> None:
+    """Run the `then` handler of a parked call again, or queue a parked job.
+
+    Fix the cause of the failure first. A job keeps its ID, and is parked again if it fails.
+
+    \b
+    Examples:
+      cs-cluster call retry 00fe800000000001
+      cs-cluster call retry --all
+    """
+    if retry_all == (call is not None):
+        raise click.UsageError("give either CALL or --all")
+    if call is None:
+        _retry_all(context, as_json)
+        return
+    _check_id(call)
     with admin(context) as cluster:
         retried = retry_call(cluster, call)
     if as_json:
         print_json(retried)
     else:
-        echo(f"{retried.call}: done")
+        echo(f"{retried.call}: {'done' if retried.done else 'queued'}")
+
+
+def _retry_all(context: click.Context, as_json: bool) -> None:
+    with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
+        counts = retry_all_calls(cluster, progress=progress)
+    if as_json:
+        print_json(counts)
+    else:
+        echo(f"retried {counts.retried}; {counts.parked} parked now")
+    if counts.parked:
+        context.exit(1)
+
+
+@call_command.command("abandon")
+@click.argument("call")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+@click.pass_context
+def abandon_command(context: click.Context, call: str, yes: bool, as_json: bool) -> None:
+    """Give up a parked job.
+
+    The job is deleted, and its `then` handler receives its last error.
+
+    \b
+    Example:
+      cs-cluster call abandon 00fe800000000001
+    """
+    _check_id(call)
+    with admin(context) as cluster:
+        confirm(f"Abandon the job {call}? It will never run again.", yes=yes)
+        abandoned = abandon_job(cluster, call)
+    if as_json:
+        print_json(abandoned)
+    else:
+        echo(f"{abandoned.call}: abandoned")

@@ -92,8 +92,13 @@ class ActivityWriter:
 
     @contextmanager
     def job(self, source: Source) -> Iterator[None]:
-        """Record a background job on behalf of this client. There are far more slots than threads."""
-        slot = self._free_slots.pop()
+        """Record a background job on behalf of this client, unless all slots are taken."""
+        slot = 0
+        with suppress(IndexError):  # checking first would race with other threads
+            slot = self._free_slots.pop()
+        if not slot:
+            yield
+            return
         self._pack(self._memory, slot, next(self._serials), *source)
         try:
             yield

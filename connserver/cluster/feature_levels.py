@@ -47,7 +47,7 @@ class FeatureLevel(IntEnum):
     CLUSTER_TIME = 7
     """Transactions over several objects,
     the preloading of plugin versions, plugins above 32 MiB, claims on avatars, and paced, partial
-    heartbeats. Sweeps visit entities through their homes.
+    heartbeats. Sweeps visit entities through their homes. Durable jobs.
     The cluster's clock came with this level, but its readings are sent at any level."""
 
 

@@ -314,6 +314,11 @@ class Context(ABC):
         Return the `Reply` from a method to answer the client with the return value of `then` or, if there is
         no `then`, of the function. Such a method should have no other effects, because it runs again if the
         worker crashes before the client receives the reply.
+
+        If the function is declared with `durable=True`, the job commits with this handler, which may also
+        change objects. The function then runs at least once, and `then` exactly once, even on an entity. Each
+        receives the `arguments` that it declares, and `job_id`, a new UUID unless you pass your own. The
+        arguments are stored, so they cannot be `sensitive`.
         """
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
 
+from connserver.limits import JOB_BACKOFF_S, JOB_WAIT_S
 from connserver.plugin.source_lines import SourceLine, caller, source_of
 from connserver.protocol.objects import Object
 
@@ -105,6 +106,25 @@ class GuardDeclaration(HookDeclaration):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class JobPolicy:
+    """The options of a durable background function; see `Plugin.background`."""
+
+    timeout_s: float = 30.0
+    retries: int = 0
+    backoff_s: float = 1.0
+    park: bool = False
+
+    def check(self) -> None:
+        """Raise `PluginLoadError` if an option is out of range."""
+        for name, longest in (("timeout_s", JOB_WAIT_S), ("backoff_s", JOB_BACKOFF_S)):
+            value = getattr(self, name)
+            if type(value) not in (int, float) or not 0 < value <= longest:
+                caller().refuse(f"background: `{name}` must be above 0 and at most {longest}, not {value!r}")
+        if type(self.retries) is not int or self.retries < 0:
+            caller().refuse(f"background: `retries` must be an integer of at least 0, not {self.retries!r}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BackgroundDeclaration:
     """A function that runs in another thread and can block: `@plugin.background`."""
 
@@ -113,6 +133,7 @@ class BackgroundDeclaration:
     source: SourceLine
     queue: str = ""
     threads: int = 1
+    durable: JobPolicy | None = None
 
 
 def checked_callback(function: F, name: str) -> F:

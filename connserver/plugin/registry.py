@@ -10,12 +10,13 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar, get_args, overload
 
-from connserver.limits import BACKGROUND_QUEUE_JOBS
+from connserver.limits import BACKGROUND_QUEUE_JOBS, BACKGROUND_THREADS
 from connserver.plugin.declarations import (
     BackgroundDeclaration,
     GuardDeclaration,
     HookDeclaration,
     InternalDeclaration,
+    JobPolicy,
     KindDeclaration,
     MethodDeclaration,
     MigrationDeclaration,
@@ -596,9 +597,29 @@ class Plugin:
     @overload
     def background(self, function: F) -> F: ...
     @overload
-    def background(self, function: None = None, *, queue: str, threads: int = 1) -> Callable[[F], F]: ...
     def background(
-        self, function: F | None = None, *, queue: str = "", threads: int = 1
+        self,
+        function: None = None,
+        *,
+        queue: str = "",
+        threads: int = 1,
+        durable: bool = False,
+        timeout_s: float = 30.0,
+        retries: int = 0,
+        backoff_s: float = 1.0,
+        park: bool = False,
+    ) -> Callable[[F], F]: ...
+    def background(
+        self,
+        function: F | None = None,
+        *,
+        queue: str = "",
+        threads: int = 1,
+        durable: bool = False,
+        timeout_s: float = 30.0,
+        retries: int = 0,
+        backoff_s: float = 1.0,
+        park: bool = False,
     ) -> F | Callable[[F], F]:
         """Declare a function for `ctx.background`. It may block, and receives its arguments but no `ctx`.
 
@@ -607,7 +628,21 @@ class Plugin:
         Such a queue serves client addresses in turn, and the users of each address in turn. It holds 64
         waiting jobs; beyond that, the busiest caller's newest job fails with `overloaded`. Functions with the
         same `queue` and `threads` share a queue.
+
+        With `durable=True`, each job is stored and runs at least once; see [Background jobs](../jobs.md). The
+        function has four threads of its own unless it names a `queue`, and any number of jobs can wait. A
+        parameter `job_id` receives the same string in every attempt. These options need `durable`:
+
+        * `timeout_s`: an attempt that takes longer fails with `timeout`.
+        * `retries`: how often a failed attempt is repeated. `Refused` is final unless it has
+          `retry_after_ms`.
+        * `backoff_s`: the longest delay before the first retry. It doubles each time, up to an hour.
+        * `park`: after the last failure, keep the job for an operator instead of passing the error to `then`.
         """
+        policy = JobPolicy(timeout_s=timeout_s, retries=retries, backoff_s=backoff_s, park=park)
+        policy.check()
+        if not durable and policy != JobPolicy():
+            caller().refuse("background: `timeout_s`, `retries`, `backoff_s` and `park` need durable=True")
         if not 1 <= threads <= BACKGROUND_QUEUE_JOBS or (threads > 1 and not queue):
             caller().refuse(
                 f"background: `threads` must be from 1 to {BACKGROUND_QUEUE_JOBS} and needs a `queue`"
@@ -617,7 +652,12 @@ class Plugin:
             hook = self._hook(function)
             self.backgrounds.append(
                 BackgroundDeclaration(
-                    name=hook.name, function=hook.function, source=hook.source, queue=queue, threads=threads
+                    name=hook.name,
+                    function=hook.function,
+                    source=hook.source,
+                    queue=queue,
+                    threads=BACKGROUND_THREADS if durable and not queue else threads,
+                    durable=policy if durable else None,
                 )
             )
             return function

@@ -54,7 +54,8 @@ SLEEP_RATIO: Final = 4.0
 STARTED: Final = "SELECT oid FROM objects WHERE oid = ANY(%s) AND position(%s IN data) > 0"
 UNFINISHED: Final = """
 SELECT action FROM unnest(%s::bytea[]) AS action WHERE EXISTS (
-    SELECT FROM objects WHERE kind IN ('cs.parcel', 'cs.call', 'cs.sweep') AND position(action IN data) > 0
+    SELECT FROM objects
+    WHERE kind IN ('cs.parcel', 'cs.call', 'cs.sweep', 'cs.job') AND position(action IN data) > 0
 )
 """
 SCAN: Final = """

@@ -31,6 +31,9 @@ from partition.callbacks.borrowing import WHO_BORROWS, as_references
 RESULT = "result"
 """The parameter of a `then` callback that receives the result of the call."""
 
+JOB_ID = "job_id"
+"""The argument that identifies a durable job, for its function and its `then`."""
+
 NAME_ARGUMENT = "cs.name"
 """Carries the target's name in a call that may have to create the target. Not a possible parameter name."""
 
@@ -236,6 +239,18 @@ def read_room_signature(
     hints = type_hints(function, label, source, with_bounds=True)
     declared = _parameters(function, leading, label, source)
     return _signature(declared, len(leading), hints, label, source, cls, internal=internal)
+
+
+def read_job_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
+    """Inspect a durable background function, whose parameters are all arguments."""
+    hints = type_hints(function, label, source, with_bounds=True)
+    declared = _parameters(function, (), label, source)
+    signature = _signature(declared, 0, hints, label, source, None, internal=True)
+    if signature.borrows:
+        source.refuse(f"{label}: `{signature.borrows[0].name}` is annotated with a kind, but {WHO_BORROWS}")
+    if signature.takes_result:
+        source.refuse(f"{label}: the argument name `{RESULT}` is reserved for `then`; choose another name")
+    return signature
 
 
 def read_http_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:

@@ -13,6 +13,7 @@ from typing import Any
 
 from connserver.errors import ClientError, PluginLoadError
 from connserver.plugin.declarations import (
+    BackgroundDeclaration,
     HookDeclaration,
     InternalDeclaration,
     MethodDeclaration,
@@ -25,13 +26,13 @@ from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.objects import Object
 from connserver.world import Entity
-from partition.callbacks.arguments import read_signature
+from partition.callbacks.arguments import read_job_signature, read_signature
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
 from partition.callbacks.kind_assembly import add_kind, add_migrations_down, require_defaults
 from partition.callbacks.mistakes import refuse_mistakes
-from partition.callbacks.plugin_table import BackgroundFunction, Every, Method, PluginTable
+from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.room_assembly import add_room, refuse_taken
 from partition.callbacks.world_assembly import add_worlds
 from partition.objects.kinds import USER, Kind, Kinds
@@ -116,16 +117,7 @@ class _Callbacks:
             checker = self._method(guard.name, guard.function, guard.source, internal=True)
             self._table.guards.setdefault(guard.topic, []).append(checker)
         for background in self._plugin.backgrounds:
-            if background.name in self._table.backgrounds:
-                background.source.refuse(f"{background.name}: two background functions have this name")
-            self._table.backgrounds[background.name] = BackgroundFunction(
-                background.name,
-                self._plugin.name,
-                self._plugin.version,
-                background.function,
-                background.queue,
-                background.threads,
-            )
+            self._add_background(background)
         known = {name for kind in self._plugin.kinds for name in (kind.name, kind.cls)}
         for migration in self._plugin.migrations:
             if migration.kind not in known:
@@ -133,6 +125,19 @@ class _Callbacks:
                     f"migrate: plugin {self._plugin.name} does not declare the kind "
                     f"{_kind_label(migration.kind)}"
                 )
+
+    def _add_background(self, declared: BackgroundDeclaration) -> None:
+        name, plugin = declared.name, self._plugin
+        if name in self._table.backgrounds:
+            declared.source.refuse(f"{name}: two background functions have this name")
+        common = (name, plugin.name, plugin.version, declared.function, declared.queue, declared.threads)
+        if declared.durable is None:
+            self._table.backgrounds[name] = BackgroundFunction(*common)
+        else:
+            signature = read_job_signature(declared.function, name, declared.source)
+            self._table.backgrounds[name] = DurableFunction(
+                *common, policy=declared.durable, signature=signature
+            )
 
     def _add_method(self, declared: MethodDeclaration) -> None:
         refuse_taken(declared.name, declared.source, self._table)

@@ -2,13 +2,15 @@
 
 They may block, for example on a disk or another server, while the group's single thread continues. The result
 comes back as an internal call. Each queue is bounded; further jobs fail with `overloaded`. The default queue
-is first come, first served, and named queues are fair between addresses and users.
+is first come, first served, and named queues are fair between addresses and users. Durable jobs are queued
+by their group instead, so their attempts start at once.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from connserver.errors import ClientError
@@ -17,8 +19,9 @@ from connserver.protocol.model import Value
 from partition.callbacks.effects import Background, Caller
 from partition.callbacks.fair_queue import FairQueue
 from partition.callbacks.hang_guard import HangGuard, JobNote
+from partition.callbacks.job_attempts import JobAttempts
 from partition.callbacks.log_attribution import log_as
-from partition.callbacks.plugin_table import BackgroundFunction
+from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction
 
 if TYPE_CHECKING:
     import asyncio
@@ -55,6 +58,7 @@ class BackgroundWork:
         self.functions = functions
         """The attached plugins' functions, by full name; replaced when plugins are changed."""
         self.hang_guard = HangGuard()
+        self.attempts = JobAttempts(loop, on_incident)
         self._loop = loop
         self._on_result = on_result
         self._on_incident = on_incident
@@ -64,7 +68,7 @@ class BackgroundWork:
     def start(self, work: Background, caller: Caller) -> None:
         """Run the function as soon as a thread is free."""
         function = self.functions.get(work.function)
-        if function is None:
+        if function is None or (work.job and not isinstance(function, DurableFunction)):
             error = ClientError(
                 "unknown_method", f"no attached plugin has the background function {work.function}"
             )
@@ -74,6 +78,9 @@ class BackgroundWork:
             note = self.hang_guard.admit_job(function, caller, work.address)
         except ClientError as quarantined:
             self._loop.call_soon(self._on_result, work, caller, None, quarantined)
+            return
+        if isinstance(function, DurableFunction):
+            self.attempts.start(function, work.arguments, note, partial(self._on_result, work, caller))
             return
         pool = self._pool(function)
         address, user = (work.address, caller.user) if function.queue else ("", 0)
@@ -87,6 +94,7 @@ class BackgroundWork:
     def stop(self) -> None:
         """Cancel the jobs that have not started."""
         self._is_stopped = True
+        self.attempts.stop()
         for pool in self._pools.values():
             pool.executor.shutdown(wait=False, cancel_futures=True)
 

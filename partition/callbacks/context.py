@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from math import isfinite, isnan
 from random import Random
 from typing import Any, TypeVar, cast
+from uuid import NAMESPACE_OID, uuid5
 
 from msgspec.structs import replace
 
@@ -19,6 +20,7 @@ from connserver.errors import Refused, WrongPartition
 from connserver.limits import (
     CALLBACK_EFFECTS,
     CALLBACK_SENDS_BYTES,
+    JOB_ID_CHARS,
     MAX_REWIND_S,
     USER_NAME_CHARS,
 )
@@ -30,8 +32,8 @@ from connserver.protocol.model import Message, is_name, is_text
 from connserver.protocol.names import is_displayable
 from connserver.protocol.objects import Object, Sensitive, copied
 from connserver.protocol.references import Ref
-from connserver.world import Entity
-from partition.callbacks.arguments import NAME_ARGUMENT, outgoing_argument
+from connserver.world import Avatar, Entity
+from partition.callbacks.arguments import JOB_ID, NAME_ARGUMENT, outgoing_argument
 from partition.callbacks.borrowing import cannot_borrow
 from partition.callbacks.context_entities import RunEntities
 from partition.callbacks.context_objects import RunObjects
@@ -56,6 +58,7 @@ from partition.callbacks.effects import (
     RoomJoin,
     SetTimer,
     SetView,
+    StartJob,
     Tell,
     UpdateProfile,
     carried_bytes,
@@ -63,7 +66,7 @@ from partition.callbacks.effects import (
 from partition.callbacks.environment import CallbackEnvironment, OnLog, People
 from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
-from partition.callbacks.plugin_table import Method, PluginTable
+from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
 from partition.objects.references import oid_of
 from partition.objects.transaction import Transaction
 
@@ -71,7 +74,7 @@ K = TypeVar("K", bound=Object)
 
 NOTHING_ELSE = (
     "a callback that returns the Reply of ctx.background must do nothing else, because a crash can lose "
-    "the function; do the rest in `then`"
+    "the function; do the rest in `then`, or declare the function with durable=True"
 )
 
 
@@ -354,7 +357,10 @@ class RunContext(Context):
     def _require_user(self, user: Object, what: str) -> None:
         if not isinstance(user, Object) or not is_user(user):
             raise TypeError(f"{what} needs a user object, such as `me` in a client method")
-        if self.level < FeatureLevel.PRIVACY:
+        self._require_level(FeatureLevel.PRIVACY)
+
+    def _require_level(self, level: FeatureLevel) -> None:
+        if self.level < level:
             raise Refused("upgrading", "this is not possible until the server's upgrade is finished")
 
     def call(
@@ -437,9 +443,17 @@ class RunContext(Context):
     def background(self, function: Callback, /, *, then: Callback | None = None, **arguments: Any) -> Reply:
         name = self.plugins.background_of(function)
         continuation = self.continuation(then)
+        hidden = {key: value.default for key, value in arguments.items() if isinstance(value, Sensitive)}
+        if isinstance(declared := self.plugins.backgrounds[name], DurableFunction):
+            if hidden:
+                raise TypeError(
+                    f"{name} is durable, so its arguments are stored, but `{min(hidden)}` is sensitive; read "
+                    "keys with connserver.secret inside the function, or declare it without durable=True"
+                )
+            return self._start_job(declared, continuation, arguments)
         if continuation is not None:
-            self._refuse_entity("ctx.background with `then`")
-        packed = {key: outgoing_argument(key, value) for key, value in arguments.items()}
+            self._refuse_entity("ctx.background with `then`", f"declare {name} with durable=True, or ")
+        packed = {key: outgoing_argument(key, value) for key, value in (arguments | hidden).items()}
         reply = self.next_reply()
         self.add(
             Background(
@@ -452,11 +466,37 @@ class RunContext(Context):
         )
         return reply
 
-    def _refuse_entity(self, what: str) -> None:
+    def _start_job(self, function: DurableFunction, then: Method | None, arguments: dict[str, Any]) -> Reply:
+        self._require_level(FeatureLevel.CLUSTER_TIME)
+        # The hash does not reveal the state of ctx.random, and is unique even if the game has seeded that.
+        unique = f"{self.now} {self.me} {len(self.effects)} {self.random.getrandbits(128)}"
+        job_id = arguments.pop(JOB_ID, str(uuid5(NAMESPACE_OID, unique)))
+        if not isinstance(job_id, str) or not 0 < len(job_id) <= JOB_ID_CHARS or not job_id.isprintable():
+            raise TypeError(f"{function.name}: `{JOB_ID}` must be 1 to {JOB_ID_CHARS} printable characters")
+        if function.signature.takes(JOB_ID) or (then is not None and then.signature.takes(JOB_ID)):
+            arguments[JOB_ID] = job_id
+        packed = self.checked_arguments(function, then, arguments)
+        me = self.transaction.get(self.me) if self.me is not None else None
+        owner = me.user if isinstance(me, Avatar) else me if me is not None and is_user(me) else None
+        reply = self.next_reply()
+        self.add(
+            StartJob(
+                partition=self.partition,
+                origin=self.me or 0,
+                owner=0 if owner is None else oid_of(owner),
+                function=function.name,
+                arguments={**packed, JOB_ID: outgoing(job_id)},
+                then=then.name if then else "",
+            )
+        )
+        return reply
+
+    def _refuse_entity(self, what: str, alternative: str = "") -> None:
         """Refuse a continuation that waits in memory, which could not follow an entity to another zone."""
         if self.me is not None and isinstance(self.transaction.get(self.me), Entity):
             raise TypeError(
-                f"{what} is not available in an entity; use it in a method of the user, with ctx.call"
+                f"{what} is not available in an entity; {alternative}use it in a method of the user, with "
+                "ctx.call"
             )
 
     def next_reply(self) -> Reply:
@@ -490,7 +530,7 @@ class RunContext(Context):
         return method
 
     def checked_arguments(
-        self, callee: Method, continuation: Method | None, arguments: Mapping[str, Any]
+        self, callee: Method | DurableFunction, continuation: Method | None, arguments: Mapping[str, Any]
     ) -> Message:
         """Copy the arguments of a call. Raises TypeError unless they fit the method and its `then`."""
         packed = {name: outgoing_argument(name, value) for name, value in arguments.items()}
@@ -545,7 +585,7 @@ class RunContext(Context):
         """Make the result of this Reply's call the reply to the client, because the callback returned it."""
         for issued, position in self._replies or ():
             if issued is reply:
-                effect = cast("Call | RoomJoin | Background", self.effects[position])
+                effect = cast("Call | RoomJoin | Background | StartJob", self.effects[position])
                 if isinstance(effect, Background):
                     self._await_thread()
                     effect = replace(effect, runs_again=self.runs_again)
@@ -562,8 +602,7 @@ class RunContext(Context):
             name = self.method.name
             if name not in self.plugins.internals and name not in self.plugins.methods:
                 raise ValueError(f"{name} cannot wait for ctx.background; do not return its Reply")
-            if self.level < FeatureLevel.CLUSTER_TIME:
-                raise Refused("upgrading", "this is not possible until the server's upgrade is finished")
+            self._require_level(FeatureLevel.CLUSTER_TIME)
         if len(self.effects) > 1:
             raise ValueError(f"{NOTHING_ELSE}: this one also sends or calls something")
         self.transaction.refuse_changes(f"{NOTHING_ELSE}: this one also changes objects")

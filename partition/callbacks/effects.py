@@ -183,6 +183,7 @@ class Background(Struct, frozen=True, kw_only=True):
     `call`: if set, this call takes the place of the function, because its `then` has sensitive arguments.
     `runs_again`: it is deferred, and its request is repeated after a crash. Any other waiting request is
     stored in the continuation `held`, which the group adds; see `Calls.hold`.
+    `job`: the stored job of which this is an attempt, or 0.
     """
 
     oid: int
@@ -195,6 +196,23 @@ class Background(Struct, frozen=True, kw_only=True):
     call: Call | None = None
     runs_again: bool = False
     held: int = 0
+    job: int = 0
+
+
+class StartJob(Struct, frozen=True, kw_only=True):
+    """`ctx.background(…)` with a durable function: stores a job in `partition`.
+
+    `origin`, `then`, `deferred`: as in `Call`. `owner`: the user whose object or avatar `origin` is, or 0.
+    The progress of an HTTP request stores this effect, so its field names must not change.
+    """
+
+    partition: int
+    origin: int
+    owner: int
+    function: str
+    arguments: dict[str, Any]
+    then: str
+    deferred: bool = False
 
 
 class SendToEntity(Struct, frozen=True):
@@ -249,6 +267,7 @@ CallEffect: TypeAlias = (
     | EachObject
     | SetTimer
     | Background
+    | StartJob
     | SendToEntity
     | EmitEvent
     | WakeEntity
@@ -265,6 +284,7 @@ _LOGGED_FIELD: dict[type[CallEffect], str] = {
     EachObject: "arguments",
     SetTimer: "arguments",
     Background: "arguments",
+    StartJob: "arguments",
 }
 
 

@@ -15,7 +15,7 @@ from msgspec import Struct, field
 
 from connserver.errors import PluginLoadError
 from connserver.limits import DEFAULT_SEND_HZ
-from connserver.plugin.declarations import Presence
+from connserver.plugin.declarations import JobPolicy, Presence
 from connserver.plugin.room_declarations import RoomDeclaration
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
@@ -228,6 +228,13 @@ class BackgroundFunction(Struct, frozen=True):
     function: Callable[..., Any]
     queue: str = ""
     threads: int = 1
+
+
+class DurableFunction(BackgroundFunction, frozen=True, kw_only=True):
+    """A `@plugin.background(durable=True)` function."""
+
+    policy: JobPolicy
+    signature: Signature
 
 
 class PluginTable(Struct, kw_only=True, eq=False):

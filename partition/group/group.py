@@ -33,6 +33,7 @@ from partition.group.http.requests import HttpRequests
 from partition.group.inputs.requests import InputRequests
 from partition.group.inputs.runs import InputRuns
 from partition.group.messaging.background_work import BackgroundWork
+from partition.group.messaging.jobs import Jobs
 from partition.group.messaging.operations import Wake
 from partition.group.rooms.services import RoomServices
 from partition.group.scheduling.scheduler import Scheduler
@@ -111,6 +112,7 @@ class Group:
         self._borrowers = Borrowers(core)
 
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
+        self.jobs = Jobs(core, background)
         self.held = HeldCalls(core.turn, self.request)
         self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
         self.worlds = WorldServices(core, self.input_runs, limits)
@@ -123,6 +125,7 @@ class Group:
             core, self.sync, self._http_answers, limits, login_by_plugin=login_by_plugin
         )
         self.session_services.memberships.left_reason = self.worlds.players.left_reason
+        self.session_services.erasures.cancel_jobs = self.jobs.erase
         self.scheduler = Scheduler(
             core,
             sync=self.sync,
@@ -132,6 +135,7 @@ class Group:
             inputs=self.input_runs,
             held_calls=self.held,
             http_answers=self._http_answers,
+            jobs=self.jobs,
         )
         self.secrets = PluginSecrets(core.objects, core.first_partition)
         self.splitter = Splitter(core, self.scheduler.sweeps, self.room_services.downtime)
@@ -164,7 +168,7 @@ class Group:
         dependents = (
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
-            self.secrets, self.worlds,
+            self.secrets, self.worlds, self.jobs,
         )  # fmt: skip
         self._start_world_time()
         self._load_registries(on_turn)
@@ -255,6 +259,7 @@ class Group:
         self.run_inputs()  # their arguments were bound to the old code
         self.dispatcher.use(plugins)
         self.transients.convert()
+        self.jobs.load()
         self.sync.followed_fields.load()
         self.send_interval_s = 1 / plugins.max_send_hz
         self.inputs.refresh()
@@ -376,14 +381,22 @@ class Group:
         return [*describe_builtins(logged_in=logged_in), *self.plugins.describe(roles)]
 
     def retry_call(self, oid: int) -> None:
-        """Run a parked continuation again."""
+        """Run a parked continuation or job again."""
         with self.event():
-            self.calls.retry(oid)
+            (self.jobs if oid in self.jobs.parked else self.calls).retry(oid)
+
+    def abandon_job(self, oid: int, now: float) -> None:
+        """Give up a parked job."""
+        with self.event(now):
+            self.jobs.abandon(oid)
 
     def background_done(self, work: Background, caller: Caller, result: Result, now: float) -> None:
         """Pass the result of background work to its `then` callback, or to the waiting client."""
         with self.event(now):
-            self._background.finish(work, caller, result)
+            if work.job:
+                self.jobs.finish(work.job, result)
+            else:
+                self._background.finish(work, caller, result)
 
     def undo(self, request: BeginUndo) -> None:
         """Start an operator's undo."""

@@ -5,7 +5,7 @@ Invariant: all changes of a turn form one log entry, and no output leaves before
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from itertools import compress
 
 from msgspec import Struct, field
@@ -42,6 +42,7 @@ class Turn(Struct):
     * `opened`: the serials of streams from other groups that start with such a confirmation.
     * `replies`: replies to admin requests.
     * `reads`: whether the outputs may reveal the group's state.
+    * `after_commit`: starts the work outside the cluster that the entry records.
     """
 
     entry: Entry | None = None
@@ -51,6 +52,7 @@ class Turn(Struct):
     opened: list[int] = field(default_factory=list)
     replies: list[AdminReply] = field(default_factory=list)
     reads: bool = True
+    after_commit: Sequence[Callable[[], None]] = ()
 
     @property
     def empty(self) -> bool:
@@ -105,6 +107,7 @@ class TurnBuilder(Struct):
     _outbox_messages: list[tuple[int, int, bytes]] = field(default_factory=list)
     _confirmations: dict[int, int] = field(default_factory=dict)
     _reads: bool = False
+    _after_commit: list[Callable[[], None]] = field(default_factory=list)
     _postponed: Callable[[], None] | None = None
 
     @property
@@ -191,6 +194,11 @@ class TurnBuilder(Struct):
         """Confirm another group's messages through `upto`."""
         self._confirmations[source] = upto
 
+    def after_commit(self, start: Callable[[], None]) -> None:
+        """Call `start` once this turn's changes have committed. It must not change the group."""
+        assert self._images
+        self._after_commit.append(start)
+
     def finish(self) -> Turn:
         """Return the finished turn and begin the next one."""
         if self._postponed is not None:
@@ -208,6 +216,8 @@ class TurnBuilder(Struct):
         turn = Turn(
             entry, outputs, self._outbox_messages, list(self._confirmations.items()), reads=self._reads
         )
+        if self._after_commit:
+            turn.after_commit, self._after_commit = self._after_commit, []
         self._images, self._outputs, self._outbox_messages, self._confirmations = {}, {}, [], {}
         self._reads, self.size = False, 0
         return turn

@@ -20,6 +20,9 @@ MASK: Final = "(hidden)"
 CALL: Final = "cs.call"
 """The kind of calls that wait for a result or are parked."""
 
+JOB: Final = "cs.job"
+"""The kind of durable jobs."""
+
 
 class Masking(Struct, frozen=True):
     """`declared` and `sensitive` list field names by kind."""
@@ -55,7 +58,7 @@ class Masking(Struct, frozen=True):
         masked: dict[str, Any] = _mask_undeclared(
             dict(fields), names | ({"value"} if kind == CALL else set())
         )
-        if kind == CALL and isinstance(masked.get("arguments"), dict):
+        if kind in (CALL, JOB) and isinstance(masked.get("arguments"), dict):
             masked["arguments"] = dict.fromkeys(masked["arguments"], MASK)
         return masked
 

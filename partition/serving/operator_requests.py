@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from heapq import nsmallest
+from itertools import islice
 from typing import Final
 
 from connserver.cluster.admin_api import objects, players, plugins, status, topology
@@ -168,6 +169,8 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
 def _list_parked_calls(request: objects.ListParkedCalls, group: Group, now: float) -> objects.ParkedCallPage:
     above = _cursor(request.after)
     calls = [parked for parked in group.calls.describe_parked() if parse_oid(parked.call) > above]
+    calls += islice(group.jobs.describe_parked(above), ADMIN_ROWS + 1)
+    calls.sort(key=lambda parked: parked.call)
     rows = calls[:ADMIN_ROWS]
     return objects.ParkedCallPage(rows, next=rows[-1].call if len(calls) > len(rows) else "")
 
@@ -175,6 +178,11 @@ def _list_parked_calls(request: objects.ListParkedCalls, group: Group, now: floa
 def _retry_call(request: objects.RetryCall, group: Group, now: float) -> Empty:
     group.set_time(now)
     group.retry_call(parse_oid(request.oid))
+    return Empty()
+
+
+def _abandon_job(request: objects.AbandonJob, group: Group, now: float) -> Empty:
+    group.abandon_job(parse_oid(request.oid), now)
     return Empty()
 
 
@@ -351,6 +359,7 @@ GROUP_HANDLERS: Final = Handlers[[Group, float]](
     objects.ListKindsWithoutDetails.handled_by(lambda request, group, now: _declared_kinds(group)),
     objects.ListParkedCalls.handled_by(_list_parked_calls),
     objects.RetryCall.handled_by(_retry_call),
+    objects.AbandonJob.handled_by(_abandon_job),
     objects.BeginUndo.handled_by(_begin_undo),
     objects.ListUndos.handled_by(_list_undos),
     players.ListUsers.handled_by(_list_users),

@@ -153,6 +153,7 @@ class Primary:
         self._deliver = deliver
         self._postponed: list[Callable[[], None]] = []
         """Actions of `when_active` during a handoff; they run if it is cancelled."""
+        self._committed_work: deque[Callable[[], None]] = deque()
         self._snapshots: list[tuple[int, ImageSnapshot, OnSnapshot]] = []
         self._committed_outbox = CommittedOutbox(group.outbox)
         self._drained = self._stopped = False
@@ -341,6 +342,7 @@ class Primary:
         self._ticked_at = now = self._loop.time()
         may_tick = not (self.draining or self._pending_split or self.queue.overloaded)
         if may_tick:
+            self._start_committed_work()
             self._intake.tick()
         if self._busy_since == inf:  # once in a batch of ticks is enough
             for boot in self._gateways.tick(now):
@@ -473,6 +475,14 @@ class Primary:
             self._streams.outbox_acked(source, self.group.group, upto, now, self.group.rounds.present)
         for reply in turn.replies:
             self._log.reply(reply)
+        if turn.after_commit:
+            self._committed_work.extend(turn.after_commit)
+            self._start_committed_work()
+
+    def _start_committed_work(self) -> None:
+        # A handoff would lose the results, and they would keep the group from becoming quiet for a split.
+        while self._committed_work and not (self.draining or self._pending_split):
+            self._committed_work.popleft()()
 
     def unconfirmed_outbox(self, target: int) -> list[tuple[int, bytes]]:
         """The committed outbox messages to a group that it has not confirmed."""

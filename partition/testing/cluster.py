@@ -10,6 +10,7 @@ and towards held groups.
 from __future__ import annotations
 
 import random
+import traceback
 import warnings
 from collections.abc import Callable
 from copy import deepcopy
@@ -33,8 +34,9 @@ from connserver.protocol.model import Message, Value, pack, unpack
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outcome
 from partition.callbacks.fixed_options import FixedOptions, remember_options
+from partition.callbacks.job_attempts import run_attempt
 from partition.callbacks.kept_speeds import speed_warnings
-from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.plugin_table import DurableFunction, PluginTable
 from partition.callbacks.stored_data import examine, stored_data
 from partition.group.group import Group
 from partition.group.turn import Turn
@@ -397,6 +399,8 @@ class Cluster:
         if turn.entry is not None:
             step = Step(len(self.steps) + 1, number, causes)
             self.steps.append(step)
+            for start in turn.after_commit:
+                start()
             crash = self.crash
             if crash is not None and crash.at(step):
                 self.crash, self.crashed = None, step
@@ -439,6 +443,9 @@ class Cluster:
         self.groups[target].outbox_message(source, outbox_message, body, self.now)
 
     def _run_background(self, number: int, work: Background, caller: Caller) -> None:
+        if work.job:
+            self.groups[number].background_done(work, caller, self._attempt_job(work), self.now)
+            return
         value: Value = None
         error: ClientError | None = None
         try:
@@ -451,10 +458,25 @@ class Cluster:
         if work.then or work.question is not None:
             self.groups[number].background_done(work, caller, Result.of(value, error), self.now)
 
+    def _attempt_job(self, work: Background) -> Result:
+        def report(what: str, failure: BaseException) -> str:
+            incident = f"job-{len(self.incidents) + 1}"
+            self.incidents[incident] = f"{what}\n{''.join(traceback.format_exception(failure))}"
+            return incident
+
+        function = self.plugins.backgrounds.get(work.function)
+        if not isinstance(function, DurableFunction):
+            return Result(error="unknown_method")
+        with secrets_from(self.plugin_secrets):
+            return Result.of(*run_attempt(function, work.arguments, report))
+
     # --- crashes ---
 
     def _crash(self, number: int, outputs: list[OutputBatch]) -> None:
         """Replace a worker by one with the committed state, which sends the committed `outputs`."""
+        for group, work, _ in self._background:
+            if group == number and work.job:
+                self._attempt_job(work)  # the worst case: it has had its effect, and the result is lost
         self._background = [work for work in self._background if work[0] != number]
         self._replace(number, self.groups[number].store.images())
         self._deliver(outputs)

@@ -13,6 +13,7 @@ from connserver.admin.history.plan import UNFINISHED, Options
 from connserver.errors import ClusterError
 from connserver.plugin import Context, Object, Plugin, Reply, Result
 from partition.testing import Client, TestWorld
+from tests.support.job_game import Service, job_game
 from tests.support.undo import moment, operated
 
 pytestmark = pytest.mark.integration
@@ -233,6 +234,18 @@ def test_a_trade_with_a_parked_last_step_is_not_partially_undone(postgres: str) 
         assert ann.call("smithy.order")["error"] == "plugin_error"
         plan = undos.plan("ann", since)
         assert [entry.reason for entry in plan.stays] == [UNFINISHED] and not plan.objects
+
+
+def test_an_action_is_undone_only_after_its_job_has_ended(postgres: str) -> None:
+    with operated(postgres, [job_game(Service(TimeoutError()), retries=1)]) as (world, undos):
+        ann = world.login("ann")
+        since = moment(world)
+        ann.call("game.order")
+        plan = undos.plan("ann", since)
+        assert [entry.reason for entry in plan.stays] == [UNFINISHED] and not plan.objects
+        world.advance(2)
+        undos.execute(undos.plan("ann", since))
+        assert (world.fields(ann)["paid"], world.fields(ann)["results"]) == (0, [])
 
 
 def test_objects_stored_by_an_earlier_plugin_version_are_kept(postgres: str) -> None:

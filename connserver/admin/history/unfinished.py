@@ -1,4 +1,4 @@
-"""Finds unfinished actions: those with a call between objects that is in flight or parked."""
+"""Finds unfinished actions: those with a call between objects that is in flight or parked, or a job."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from connserver.protocol.records import record_reader
 from connserver.storage.outbox_state import CURSOR, OUTBOX_MESSAGE
 from partition.callbacks.effects import Caller
 from partition.group.messaging.calls import Continuation
+from partition.group.messaging.jobs import JobState
 from partition.group.messaging.operations import CallEntity, Return, read_operation
 from partition.objects.store import Store
 from partition.regrouping import calls_in_flight
@@ -19,6 +20,7 @@ from partition.regrouping import calls_in_flight
 KINDS: Final = (OUTBOX_MESSAGE, CURSOR)
 
 _read_continuation = record_reader(Continuation)
+_read_job = record_reader(JobState)
 
 
 def unfinished_actions(history: HistoryReader, parked: Iterable[int]) -> set[UUID]:
@@ -27,6 +29,7 @@ def unfinished_actions(history: HistoryReader, parked: Iterable[int]) -> set[UUI
     for first in history.groups.firsts:  # a group keeps its outbox in its first partition
         store.load(history.images(object_id(first, 0), object_id(first, LOCALS - 1), KINDS))
     callers: list[Caller | None] = [_caller_of(history, oid) for oid in parked]
+    callers += (_read_job(data).caller for data in history.data_of_kind(JobState.KIND))
     for _, body in calls_in_flight(store, history.groups):
         operation = read_operation(body)
         if isinstance(operation, Return):

@@ -210,7 +210,7 @@ class ListKindsWithoutDetails(Request[dict[str, DeclaredKind]]):
 
 
 class ParkedCall(AdminRecord):
-    """A call whose `then` handler failed on `object`."""
+    """A call whose `then` handler failed on `object`, or a failed durable job of the function `job`."""
 
     call: str
     object: str
@@ -218,6 +218,8 @@ class ParkedCall(AdminRecord):
     user: str
     incident: str
     reason: str
+    job: str = fallback("")
+    job_id: str = fallback("")
 
 
 class ParkedCallPage(Page[ParkedCall]):
@@ -235,9 +237,17 @@ class ListParkedCalls(Request[ParkedCallPage]):
 
 
 class RetryCall(Request[Empty]):
-    """Run the `then` handler of a parked call again. If it fails again, the call stays parked."""
+    """Run the `then` handler of a parked call again, or queue a parked job. A failure parks it again."""
 
     command = Command("worker.retry", RunsOn.PRIMARY, mutates=True)
+    group: int
+    oid: Oid
+
+
+class AbandonJob(Request[Empty]):
+    """Delete a parked job, and pass its error to its `then` handler."""
+
+    command = Command("worker.abandon", RunsOn.PRIMARY, mutates=True)
     group: int
     oid: Oid
 

@@ -21,17 +21,32 @@ const ActiveAlerts = ({ alerts }) => alerts.length > 0 && html`
       <li key=${about + name + text} class=${severity}><${Message} text=${text} /></li>`)}</ul>
   </section>`;
 
+const ABANDON = {
+  title: "Abandon this job?",
+  text: "It will never run again. If it has a handler for its result, that handler receives the error.",
+  button: "Abandon",
+};
+
+const parkedRow = ({ call, job, job_id, then, user, incident, reason }, refresh) => {
+  const what = `${job || then} for ${user || "server"}`;
+  return {
+    key: call,
+    cells: [
+      job ? html`${job}<br /><code>${job_id}</code>` : then, user || "server",
+      incident ? html`<a href=${to(["failures", incident])}>${incident}</a>` : reason,
+      html`<${ActionButton} operation="call.retry" with=${{ call }} label=${`Retry ${what}`}
+        done=${() => (job ? "The job is queued." : "The call succeeded.")} then=${refresh}>Retry<//>
+        ${job && html`${" "}<${ActionButton} operation="call.abandon" with=${{ call }} label=${`Abandon ${what}`} ask=${ABANDON}
+          done=${() => "The job was abandoned."} then=${refresh}>Abandon…<//>`}`,
+    ],
+  };
+};
+
 const Parked = ({ calls, refresh }) => calls.length > 0 && html`
   <section aria-labelledby="parked">
     <h2 id="parked">Parked calls</h2>
-    <p>The <code>then</code> handler of these calls failed. They are kept until a retry succeeds, so fix the plugin first.</p>
-    <${Table} caption="Parked calls" head=${["handler", "user", "incident", ""]} rows=${calls.map((parked) => ({
-      key: parked.call,
-      cells: [
-        parked.then, parked.user || "server", html`<a href=${to(["failures", parked.incident])}>${parked.incident}</a>`,
-        html`<${ActionButton} operation="call.retry" with=${{ call: parked.call }} label=${`Retry ${parked.then} for ${parked.user || "server"}`}
-          done=${() => "The call succeeded."} then=${refresh}>Retry<//>`,
-      ] }))} />
+    <p>These <code>then</code> handlers and durable jobs failed. They are kept until a retry succeeds, so fix the cause first.</p>
+    <${Table} caption="Parked calls" head=${["handler or job", "user", "error", ""]} rows=${calls.map((parked) => parkedRow(parked, refresh))} />
   </section>`;
 
 const rowOf = ({ incident, time, process, what, exception }) => ({

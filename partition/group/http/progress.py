@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid
-from connserver.protocol.records import Record, field
-from partition.callbacks.effects import VOLATILE, Call, Caller, Outcome, RoomJoin
+from connserver.protocol.records import Record, field, replace
+from partition.callbacks.effects import VOLATILE, Call, Caller, Outcome, RoomJoin, StartJob
 from partition.callbacks.http_results import is_error_response
 from partition.group.messaging.operations import Return
 from partition.objects.kinds import Kinds
@@ -23,7 +23,10 @@ IRREVERSIBLE: Final = "sent"
 
 
 class Awaited(Record, kw_only=True, omit_defaults=True):
-    """The stored form of the effect that a request awaits: a `Call` or, if `room` is set, a `RoomJoin`."""
+    """The stored form of the effect that a request awaits.
+
+    That is a `RoomJoin` if `room` is set, a `StartJob` if `job` is set, and otherwise a `Call`.
+    """
 
     target: int
     origin: int
@@ -33,11 +36,17 @@ class Awaited(Record, kw_only=True, omit_defaults=True):
     room: str = ""
     fields: dict[str, Any] = field(default_factory=dict)
     others: tuple[int, ...] = ()
+    job: StartJob | None = None
 
     @staticmethod
     def of(outcome: Outcome) -> Awaited | None:
-        """What a deferred outcome waits for; None if that is a background function."""
+        """What a deferred outcome waits for; None if that is a non-durable background function."""
         for effect in outcome.effects:
+            if isinstance(effect, StartJob) and effect.deferred:
+                job = replace(effect, arguments={})
+                return Awaited(
+                    target=0, origin=job.origin, then=job.then, arguments=effect.arguments, job=job
+                )
             if isinstance(effect, Call | RoomJoin) and effect.deferred:
                 details: dict[str, Any] = (
                     {"target": effect.target, "method": effect.method}
@@ -52,8 +61,10 @@ class Awaited(Record, kw_only=True, omit_defaults=True):
                 return Awaited(origin=effect.origin, then=effect.then, arguments=effect.arguments, **details)
         return None
 
-    def effect(self) -> Call | RoomJoin:
+    def effect(self) -> Call | RoomJoin | StartJob:
         """Rebuild the effect."""
+        if self.job is not None:
+            return replace(self.job, arguments=self.arguments)
         common: dict[str, Any] = {"origin": self.origin, "then": self.then, "arguments": self.arguments}
         if not self.room:
             return Call(target=self.target, method=self.method, deferred=True, **common)

@@ -21,7 +21,14 @@ from partition.callbacks.effects import Caller, Outcome
 from partition.callbacks.http_results import is_error_response, reply_fields
 from partition.group.http.answers import AnswerSlot, HttpAnswers, StoredAnswer, slot_of_request
 from partition.group.http.budgets import HttpBudgets
-from partition.group.http.progress import Awaited, Progress, compensates, footprint_of, has_committed
+from partition.group.http.progress import (
+    IRREVERSIBLE,
+    Awaited,
+    Progress,
+    compensates,
+    footprint_of,
+    has_committed,
+)
 from partition.group.http.users import HttpUsers
 from partition.group.messaging.operations import Return
 from partition.group.sessions.pending_requests import PendingRequest
@@ -129,6 +136,8 @@ class HttpSteps:
             footprint = footprint_of(outcome, self._group.plugins.kinds)
             if stored is not None and stored.progress is not None:
                 footprint |= stored.progress.footprint
+            if awaited.job is not None:
+                footprint |= {IRREVERSIBLE}  # even a failed job may have had its effect, so it keeps its ID
             progress = Progress(footprint, awaited, outcome.caller or caller)
         self._answers.write(request, None, progress)
 

@@ -329,6 +329,8 @@ class Calls:
                 user=record.caller.name,
                 incident=record.parked.incident or "",
                 reason=record.parked.reason,
+                job="",
+                job_id="",
             )
             for oid, record in self._objects.all(Continuation)
             if record.parked is not None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from partition.group.core import Core
 from partition.group.http.answers import HttpAnswers
 from partition.group.inputs.runs import InputRuns
+from partition.group.messaging.jobs import Jobs
 from partition.group.rooms.services import RoomServices
 from partition.group.scheduling.housekeeping import DelayedWrites, Expiry
 from partition.group.scheduling.periodic_tasks import PeriodicTasks
@@ -31,6 +32,7 @@ class Scheduler:
         inputs: InputRuns,
         held_calls: HeldCalls,
         http_answers: HttpAnswers,
+        jobs: Jobs,
     ) -> None:
         outcomes, router, turn = core.outcomes, core.router, core.turn
         self.sweeps = Sweeps(core.number, core.objects, core.calls, outcomes, router, turn)
@@ -49,6 +51,7 @@ class Scheduler:
                 sessions.presence,
                 held_calls,
                 self.sweeps,
+                jobs,
                 sessions.erasures,
                 sync.publishing,
                 sessions.token_roles,

@@ -5,7 +5,7 @@ passes through three phases:
 
 1. `rooms`: the user's sessions end, and each group in turn removes the user's events from its rooms. The
    visit follows the sessions' departures in the same stream, so what rooms do in `on_leave`, such as
-   submitting a score, has started before the next phase cleans up.
+   submitting a score, has started before the next phase cleans up. It also cancels the user's jobs.
 2. `objects`: the user object is deleted and the `on_delete` handlers run. A handler that fails is retried.
 3. `history`: the archive removes the user from the history, once the calls of phase 2 have ended.
 
@@ -83,6 +83,7 @@ class Erasures:
     ) -> None:
         self.purge: Purge | None = None
         self.on_deleted: Callable[[str], None] = lambda name: None
+        self.cancel_jobs: Callable[[int], None] = lambda user: None
         self._objects = objects
         self._outcomes = outcomes
         self._router = router
@@ -144,6 +145,7 @@ class Erasures:
         user = ErasedUser(operation.record, named_id(USER, operation.name), operation.name, b"")
         following = self._rooms.erase_events(user, operation.first)
         if following is None:
+            self.cancel_jobs(user.user)
             _, last = self._router.groups.partitions(self._router.groups.of(operation.first))
             following = object_id(last + 1, 0) if last + 1 < PARTITIONS else None
         self._router.send(operation.record, EventsErased(operation.record, following))
@@ -186,6 +188,7 @@ class Erasures:
         if (error := self._delete_user_object(record.name, caller)) is not None:
             self._postpone(oid, f"the user object cannot be deleted: {error.reason}")
             return
+        self.cancel_jobs(named_id(USER, record.name))  # those that have been started since phase 1
         self._http_answers.erase(self._erased_user(oid))
         failed = self._run_handlers(record, replace(caller, depth=1), guard)
         if failed:

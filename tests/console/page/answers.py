@@ -274,7 +274,9 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
     },
     "call.list": lambda _: {
         "calls": rows(
-            "call then object user incident", (f"{5:016x}", "world.paid", f"{1:016x}", "ben", INCIDENT)
+            "call then object user incident reason job job_id",
+            (f"{5:016x}", "world.paid", f"{1:016x}", "ben", INCIDENT, "", "", ""),
+            (f"{6:016x}", "", "", "", "", "the mailbox is full", "world.mail", "order-17"),
         )
     },
     "operator.history": lambda _: {
@@ -296,6 +298,7 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
     "room.close": lambda _: {"members": 4},
     "undo.run": lambda _: {"undo": change(9)["action"]},
     "plugin.release": lambda _: {"released": rows("method plugin version", ("match.take", "gems", "1.1"))},
+    "call.abandon": lambda given: {"call": given["call"]},
     "call.retry": lambda _: {"done": True},
     "failover": lambda given: rows_of_one("group from to took_ms", given["group"], "n1", given["to"], 31),
     "balance": lambda _: {"job": 1},

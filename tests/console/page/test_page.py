@@ -171,6 +171,13 @@ ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]]
     ),
     ("failures", ["Retry world.paid for ben"], "call.retry", {"call": f"{5:016x}"}, "The call succeeded"),
     (
+        "failures",
+        ["Abandon world.mail for server", "Abandon"],
+        "call.abandon",
+        {"call": f"{6:016x}"},
+        "was abandoned",
+    ),
+    (
         "changes",
         ["Back up…", ("File", "/tmp/w"), "Start backup"],
         "backup",
