@@ -21,7 +21,9 @@ from connserver.testing import TestWorld
 from connserver.world import Avatar, Entity, TileMap, World, nearby
 
 plugin = Plugin("market", "1.0")
-land = World(plugin, "land", TileMap.empty(512, 64))
+ROWS = ["." * 512] * 64
+ROWS[30] = "".join("t" if x % 32 == 16 else "." for x in range(512))
+land = World(plugin, "land", TileMap.from_text("\n".join(ROWS), objects={"t": "toll"}))
 
 SCRIPTS = {}
 """What `market.run` does, so that a test can define its own handler."""
@@ -97,6 +99,21 @@ def noted(ctx: Context, me: Player, result: Result):
     note(ctx, me, "then")
 
 
+@plugin.every(hz=1 / 60)
+def pay_interest(ctx: Context, me: Vault):
+    me.gold *= 2
+
+
+@plugin.method("market.gift", payment=True)
+def gift(ctx: Context, me: Player, to: Player):
+    to.gold += 1
+
+
+@plugin.on_payment
+def paid(ctx: Context, me: Player):
+    note(ctx, me, "paid")
+
+
 @plugin.background
 def idle():
     return None
@@ -127,6 +144,12 @@ class Table(RoomObject):
 @land.entity("coin")
 class Coin(Entity):
     gold: int = nearby(5)
+    rust_at: float = 0.0
+
+    def think(self, ctx: Context):
+        if 0 < self.rust_at < ctx.now:
+            self.gold, self.rust_at = self.gold // 2, 0.0
+        return 0.1
 
 
 @land.avatar("hero", linger_s=0.1)
@@ -152,6 +175,15 @@ class Hero(Avatar):
     def count(self, ctx: Context):
         return self.gold
 
+    def on_enter_area(self, ctx: Context, area):
+        self.hat += f"in with {self.gold}"
+
+    def on_exit_area(self, ctx: Context, area):
+        self.hat += ", out"
+
+    def on_join(self, ctx: Context):
+        self.hp = ctx.objects.get(self.user).gold - 1
+
     def on_leave(self, ctx: Context):
         self.hat = f"left with {self.gold}"
 
@@ -176,7 +208,7 @@ def start(groups=2, plugins=(plugin,)):
 
 def place_in(world, entity, group):
     for x in range(16, 512, 32):
-        world.place(entity, at=(x, 32))
+        world.place(entity, at=(x + 0.5, 32))
         if world.group_of(entity) == group:
             world.advance(0.2)
             return

@@ -134,6 +134,12 @@ def test_transient_fields_can_be_read_and_effects_see_the_changes(game):
     assert world.fields(bob)["log"] == ["glad with 3"]
 
 
+def test_a_payment_reaches_a_borrowed_user(game):
+    world, ann, bob = game
+    ann.call("market.gift", to=bob)
+    assert world.fields(bob)["log"] == ["paid with 11"]
+
+
 def test_a_room_borrows_for_its_member(game):
     world, ann, bob = game
     room = ann.join("table")

@@ -71,6 +71,51 @@ def test_a_then_waits():
     assert world.fields(bob)["log"] == ["then with 9"]
 
 
+def test_the_then_of_a_background_function_waits():
+    world, ann, bob = start()
+    vault = name_in(world, ann.group, "vault")
+    with world.hold(ann.group):
+        plain(
+            bob,
+            lambda ctx, me: [
+                ctx.background(market.idle, then=market.noted),
+                market.deposit(ctx, me, vault),
+            ],
+        )
+    assert world.fields(bob)["log"] == ["then with 9"]
+
+
+def test_an_http_request_waits():
+    world, ann, bob = start()
+
+    def lend():
+        with world.hold(ann.group):
+            ann.start("market.take", other=bob)
+            world.advance(1)
+
+    _, answer = world.together(
+        lend, lambda: world.advance(0.5) or world.http("POST", "/call/market.gold", user=bob)
+    )
+    assert answer.json() == 9
+
+
+def test_a_periodic_task_runs_after_the_loan():
+    world, ann, bob = start()
+    vault = bob.call("market.deposit", vault=name_in(world, bob.group, "vault"))["vault"]
+    world.advance(1)
+    world.put(vault, gold=5)
+    with lent(world, ann, vault):
+        world.advance(61)
+    assert world.fields(vault)["gold"] == 8
+
+
+def test_a_join_of_a_world_waits_for_the_user_that_it_reads():
+    world, ann, bob = start()
+    with lent(world, ann, bob):
+        reply = bob.start("room.join", room="land")
+    assert world.fields(reply()["key"])["hp"] == 8
+
+
 def test_a_sweep_waits():
     world, bob, ann = start()
     eve = login_in(world, bob.group, "eve")
@@ -124,6 +169,23 @@ def test_a_loan_and_its_waiters_follow_an_entity():
             hero.steer(1, 0)
             world.advance(1.9)
     assert (world.fields(hero)["hat"], world.fields(hero)["gold"]) == ("red", 9)
+
+
+def test_area_handlers_run_once_after_the_loan():
+    world, ann, _, hero = hero_apart()
+    with lent(world, ann, hero):
+        hero.walk_to(hero.me["x"], 28)
+        world.advance(1.5)
+    world.advance(1)
+    assert world.fields(hero)["hat"] == "in with 9, out"
+
+
+def test_an_entity_thinks_again_as_soon_as_the_loan_ends():
+    world, ann, _, hero = hero_apart()
+    coin = world.spawn("coin", at=(hero.me["x"], 33), gold=4, rust_at=world.now + 0.5)
+    with lent(world, ann, coin):
+        world.advance(1)
+    assert world.fields(coin)["gold"] == 1
 
 
 def test_an_avatar_leaves_after_the_loan():
