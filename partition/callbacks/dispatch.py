@@ -1,9 +1,8 @@
 """Executes one callback and returns its `Outcome`.
 
-A call is one transaction. If the callback raises, the transaction is rolled back and
-nothing is sent; no plugin exception escapes this module. Clients can reach only methods that are declared for
-clients, and only with the required role. The objects that an Outcome lists as changed are already in the
-store.
+A call is one transaction. If the callback raises, the transaction is rolled back and nothing is sent; no
+plugin exception escapes this module. Clients can reach only methods that are declared for clients, and only
+with the required role. The objects that an Outcome lists as changed are already in the store.
 
 A callback that uses a lent object is rolled back, and its outcome `waits_for` that object. The exception is a
 *stale read*: inputs, ticks and the like see the values from before the loan, if they have no durable result.
@@ -41,19 +40,21 @@ from partition.callbacks import object_administration
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.batches import Batch
 from partition.callbacks.borrowing import Borrowed, with_objects
-from partition.callbacks.causes import Causes, is_payment, is_reward, new_payment
+from partition.callbacks.causes import Causes, is_payment, new_payment
 from partition.callbacks.context import RunContext
-from partition.callbacks.context_objects import NOBODY, id_of_named
+from partition.callbacks.context_objects import NOBODY
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
 from partition.callbacks.effects import OPERATOR, SYSTEM_CALLER, Call, Caller, Outcome, any_durable
 from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People, Zones
 from partition.callbacks.hang_guard import HangGuard
-from partition.callbacks.http_results import is_error_response, without_envelope
+from partition.callbacks.http_results import without_envelope
 from partition.callbacks.incidents import Incidents
 from partition.callbacks.input_arguments import NO_KEYWORDS
+from partition.callbacks.payments import mark_payment
 from partition.callbacks.plugin_table import HttpRoute, Method, PluginTable, is_client_call
 from partition.callbacks.rate_limits import MethodRates
 from partition.callbacks.return_values import read_return_value, reply_fields_of
+from partition.callbacks.targets import id_taken, open_target
 from partition.callbacks.task_schedule import TaskSchedule
 from partition.callbacks.world_table import WorldKind
 from partition.objects.kinds import USER
@@ -489,7 +490,7 @@ class Dispatcher:
                 image = self.store.image(oid)
                 assert image is not None
                 return Outcome(error=DamagedObject(image).refusal())
-            return Outcome(error=None if existing == name else _id_taken(oid, name))
+            return Outcome(error=None if existing == name else id_taken(oid, name))
         if reason := new_user_problem(name):
             return Outcome(error=ClientError("bad_argument", reason))
         caller = Caller(user=oid, session=0, name=name, roles=frozenset())
@@ -584,7 +585,9 @@ class Dispatcher:
                 self._zones.prepare(me)
         context.started = self.clock()
         try:
-            targets = () if me is None else (self._target(method, transaction, me, named, values),)
+            targets = (
+                () if me is None else (open_target(self.plugins, method, transaction, me, named, values),)
+            )
             if borrowed is not None and targets:
                 positional, keywords = with_objects(
                     method.signature, transaction, targets[0], borrowed, positional, keywords
@@ -599,45 +602,18 @@ class Dispatcher:
             else:
                 assert targets
                 value = batch.run(context, targets[0], self.hang_guard, self.clock, self.times)
-                method, caller = context.method, context.caller
+                caller = context.caller
             # the time limit must not interrupt the server's own code, which follows
             self._context = None
             if avatar is not None and avatar.speed != speed:
                 avatar._slow_down(speed)
-            result, error, deferred = (
-                (None, None, False) if value is None else read_return_value(value, context, caller.http)
-            )
-            context.check_size()
             if (
                 lent
                 and (not stale_reads or any_durable(context.effects))
                 and (used := transaction.conflict())
             ):
                 raise used
-            before = (self.store.image(me) or Image(me, "", 0, None)) if caller.http and me else None
-            images = transaction.finish(self.memory, begun=begun)
-            if avatar is not None and (
-                images
-                or context.effects
-                or borrowed
-                or (me in self.store.changed_entities and method.name != STEER)
-            ):
-                self.store.set_transient(avatar._oid, "cs_route_final_at", context.world_time)
-            outcome = Outcome(
-                result=result,
-                error=error,
-                deferred=deferred,
-                images=images,
-                effects=context.effects,
-                before=before,
-                partition=partition,
-                edits=transaction.edits() if borrowed else None,
-            )
-            if caller.action and is_payment(caller.action):
-                _mark_payment(
-                    outcome, caller, [*targets, *(each.live for each in transaction.borrowed.values())]
-                )
-            return outcome if self.causes is None else self.record_cause(outcome, caller, method.name)
+            return self._commit(context, value, targets, avatar, begun)
         except BaseException as error:
             self._context = None
             if transaction.is_applied:
@@ -660,6 +636,31 @@ class Dispatcher:
             self.times[context.method.name].observe(elapsed_s)
             if elapsed_s * 1000 >= SLOW_CALLBACK_MS:
                 self._on_slow(context.method, elapsed_s * 1000)
+
+    def _commit(
+        self, context: RunContext, value: Any, targets: Iterable[Object], avatar: Avatar | None, begun: bool
+    ) -> Outcome:
+        """Check and apply what a callback has done that has returned `value`."""
+        transaction, caller, me, name = context.transaction, context.caller, context.me, context.method.name
+        outcome = Outcome(effects=context.effects, partition=transaction.partition)
+        if value is not None:
+            outcome.result, outcome.error, outcome.deferred = read_return_value(value, context, caller.http)
+        context.check_size()
+        if caller.http and me:
+            outcome.before = self.store.image(me) or Image(me, "", 0, None)
+        outcome.images = transaction.finish(self.memory, begun=begun)
+        if transaction.borrowed:
+            outcome.edits = transaction.edits()
+        if avatar is not None and (
+            outcome.images
+            or outcome.effects
+            or outcome.edits
+            or (me in self.store.changed_entities and name != STEER)
+        ):
+            self.store.set_transient(avatar._oid, "cs_route_final_at", context.world_time)
+        if caller.action and is_payment(caller.action):
+            mark_payment(outcome, caller, [*targets, *(each.live for each in transaction.borrowed.values())])
+        return outcome if self.causes is None else self.record_cause(outcome, caller, name)
 
     def _failure(
         self, context: RunContext, error: BaseException, caller: Caller, batch: Batch | None
@@ -696,31 +697,6 @@ class Dispatcher:
             return ClientError("timeout", reason, incident=reported.incident)
         return reported
 
-    def _target(
-        self, method: Method, transaction: Transaction, me: int, named: str, values: Message | None
-    ) -> Object:
-        cls = method.signature.me
-        assert cls is not None
-        target = transaction.get(me)
-        if target is None:
-            if not named:
-                raise ClientError("not_found", f"there is no object {format_oid(me)}")
-            kind = self.plugins.kinds.of_class(cls)
-            if id_of_named(kind, self.plugins, named) != me:
-                raise ClientError("not_found", f"{format_oid(me)} is not the id of {kind.name} {named!r}")
-            target = transaction.create(kind, values or {}, me, named)
-        if not isinstance(target, cls):
-            declared = self.plugins.kinds.by_class.get(cls)
-            expected = declared.name if declared else cls.__name__
-            raise ClientError(
-                "not_found",
-                f"{method.name}: object {format_oid(me)} is not of kind {expected}",
-            )
-        if named and target.named != named:
-            # Two names have hashed to the same id.
-            raise _id_taken(me, named)
-        return target
-
     def _checked_error(self, method: Method, error: ClientError) -> ClientError:
         """Return the error without its traceback, or an incident if its strings cannot be sent."""
         try:
@@ -744,25 +720,6 @@ def _with_stored_cause(outcome: Outcome) -> Outcome:
     return outcome
 
 
-def _mark_payment(outcome: Outcome, caller: Caller, targets: Iterable[Object]) -> None:
-    """Pass a payment's ID on to the effects, and name the payer once the payment has reached a user."""
-    outcome.caller = caller
-    for target in targets:
-        is_user = target.oid == named_id(USER, target.named)
-        if is_user and not is_reward(caller.action) and _delivers(outcome):
-            outcome.payers += (target.oid,)
-
-
-def _delivers(outcome: Outcome) -> bool:
-    """Whether a step of a payment has accepted it. A step that waits for a verification has not."""
-    if outcome.error is not None or is_error_response(outcome.result):
-        return False
-    awaited = (effect for effect in outcome.effects if getattr(effect, "deferred", False))
-    return all(
-        bool(outcome.images or outcome.edits) and not getattr(effect, "then", "") for effect in awaited
-    )
-
-
 def _run_read_only(guard: Method, context: RunContext, *positional: Any, **keywords: Any) -> None:
     """Run a guard outside a handler, where nothing would apply its changes or effects."""
     guard.function(context, *positional, **keywords)
@@ -780,8 +737,3 @@ def _refusing_login(outcome: Outcome) -> Outcome:
             "unauthorized", refusal.reason, code=refusal.code, retry_after_ms=refusal.retry_after_ms
         )
     return outcome
-
-
-def _id_taken(oid: int, name: str) -> ClientError:
-    reason = f"the name {name!r} cannot be used: its id {format_oid(oid)} belongs to another object"
-    return ClientError("conflict", f"{reason}; choose another name")

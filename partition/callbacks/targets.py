@@ -1,0 +1,48 @@
+"""Finds or creates `me`, the object on which a callback runs."""
+
+from __future__ import annotations
+
+from connserver.errors import ClientError
+from connserver.protocol.ids import format_oid
+from connserver.protocol.model import Message
+from connserver.protocol.objects import Object
+from partition.callbacks.context_objects import id_of_named
+from partition.callbacks.plugin_table import Method, PluginTable
+from partition.objects.transaction import Transaction
+
+
+def open_target(
+    plugins: PluginTable,
+    method: Method,
+    transaction: Transaction,
+    me: int,
+    named: str,
+    values: Message | None,
+) -> Object:
+    """Return `me`, created with `values` if it is missing and `named`. Raises ClientError."""
+    cls = method.signature.me
+    assert cls is not None
+    target = transaction.get(me)
+    if target is None:
+        if not named:
+            raise ClientError("not_found", f"there is no object {format_oid(me)}")
+        kind = plugins.kinds.of_class(cls)
+        if id_of_named(kind, plugins, named) != me:
+            raise ClientError("not_found", f"{format_oid(me)} is not the id of {kind.name} {named!r}")
+        target = transaction.create(kind, values or {}, me, named)
+    if not isinstance(target, cls):
+        declared = plugins.kinds.by_class.get(cls)
+        expected = declared.name if declared else cls.__name__
+        raise ClientError(
+            "not_found",
+            f"{method.name}: object {format_oid(me)} is not of kind {expected}",
+        )
+    if named and target.named != named:
+        raise id_taken(me, named)
+    return target
+
+
+def id_taken(oid: int, name: str) -> ClientError:
+    """Return the error for a name that has the same hash as another."""
+    reason = f"the name {name!r} cannot be used: its id {format_oid(oid)} belongs to another object"
+    return ClientError("conflict", f"{reason}; choose another name")
