@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from random import Random
 from typing import Any, TypeVar, overload
 
+from connserver.plugin.checked_calls import checked_call, checked_timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member
 from connserver.protocol.objects import Object
@@ -264,6 +265,7 @@ class Context(ABC):
         Return the result from a client method: `return ctx.export_user(me)`. See [Privacy](../privacy.md).
         """
 
+    @checked_call
     @abstractmethod
     def call(
         self, target: Target, callback: Callback, /, *, then: Callback | None = None, **arguments: Any
@@ -277,13 +279,14 @@ class Context(ABC):
         `result`, plus any of the `arguments` that it declares as parameters.
 
         Return the `Reply` from a method to answer the client with the return value of `then` or, if there is
-        no `then`, of the called method.
+        no `then`, of the called method. Both can return a `Reply` in turn; see [Calls](calls.md).
 
         An argument wrapped in `sensitive(…)` reaches only the methods that declare it, and is not stored
         while the call waits. If `then` declares one, it waits in memory, and the rules of `ctx.background`
         apply: after a crash the client's request runs again, so the called method can run twice.
         """
 
+    @checked_call
     @abstractmethod
     def each(
         self, kind: type[Object], callback: Callback, /, *, then: Callback | None = None, **arguments: Any
@@ -565,6 +568,7 @@ class Timer(ABC):
 
     __slots__ = ()
 
+    @checked_timer
     @abstractmethod
     def set(
         self,

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from math import dist, hypot, isfinite
-from typing import Any, ClassVar, Final, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, TypeVar, cast
 
+from connserver.plugin.checked_calls import checked_call
 from connserver.plugin.context import Callback, Context, Target
 from connserver.protocol.ids import ObjectId
 from connserver.protocol.objects import Object, transient
@@ -19,6 +20,7 @@ from connserver.world.places import Point, Position, area_ids, checked_place, la
 from connserver.world.speed import CLASS_SPEED, speed_fields
 
 E = TypeVar("E", bound="Entity")
+P = ParamSpec("P")
 
 MAX_SPEED: Final = 40.0
 """In tiles per second. A faster entity could outrun the neighboring zone's copy of it."""
@@ -75,6 +77,10 @@ class Entity(Object):
 
     speed: float = own(4.0, fast=True)
     cs_class_speed: float | None = transient(None)
+
+    if TYPE_CHECKING:  # `spawn` takes the arguments of the constructor, which `CheckedEntity` narrows
+
+        def __init__(self, **fields: Any) -> None: ...
 
     def __init_subclass__(cls) -> None:
         resolve_markers(cls)
@@ -184,6 +190,7 @@ class Entity(Object):
         reach = sight if within is None else min(within, sight)
         return other if isinstance(other, kind) and self.distance_to(other) <= reach else None
 
+    @checked_call
     def send(self, target: Target, method: Callback, /, **arguments: Any) -> None:
         """Run a method of an entity within sight, cheaply and without a result: `self.send(foe, foe.hurt)`.
 
@@ -204,12 +211,12 @@ class Entity(Object):
             )
         running.get().entities.emit(self, event, radius or 0.0, fields)
 
-    def spawn(self, kind: type[E], /, *, at: Position | None = None, **fields: Any) -> E:
+    def spawn(self, kind: Callable[P, E], /, at: Position | None = None, *_: P.args, **fields: P.kwargs) -> E:
         """Create an entity on the same map, at this one's position or `at` another, and return it."""
         running.get().entities.require_own(self, "spawn others")
         x, y = self.position if at is None else _point_of(at)
         # It starts in this zone, which hands it over at once if the position belongs to another.
-        return create_entity(kind, self.place, (x, y), fields, zone=self.zone)
+        return create_entity(cast("type[E]", kind), self.place, (x, y), fields, zone=self.zone)
 
     def remove(self) -> None:
         """Delete the entity with its timers. Later calls to it fail with `not_found`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from math import ceil, inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from connserver.errors import Refused
 from connserver.plugin.context import Context, Target
@@ -29,6 +29,7 @@ from connserver.world.entity import Entity, create_entity
 from connserver.world.maps import CHUNK_TILES, TileMap
 from connserver.world.places import Point, checked_place
 
+P = ParamSpec("P")
 E = TypeVar("E", bound=Entity)
 A = TypeVar("A", bound=Avatar)
 
@@ -159,17 +160,17 @@ class World:
 
     def spawn(
         self,
-        kind: type[E],
+        kind: Callable[P, E],
         /,
-        *,
         at: Point | str | None = None,
         map: str = "",
         instance: str = "",
-        **fields: Any,
+        *_: P.args,
+        **fields: P.kwargs,
     ) -> E:
         """Create an entity from any handler, and return it. For the position, see `Entity.teleport`."""
         place = checked_place(self._declared, map or next(iter(self.maps)), instance)
-        return create_entity(kind, place, at, fields)
+        return create_entity(cast("type[E]", kind), place, at, fields)
 
     def clear_instance(self, map: str, instance: str) -> None:
         """Delete the entities of an instance, so that it is as new. Players who are in it stay."""

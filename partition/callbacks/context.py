@@ -24,6 +24,7 @@ from connserver.limits import (
     MAX_REWIND_S,
     USER_NAME_CHARS,
 )
+from connserver.plugin.checked_calls import checked_call, checked_timer
 from connserver.plugin.context import Bot, Callback, Context, Log, Objects, Room, Target, Timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member, RoomObject
@@ -363,6 +364,7 @@ class RunContext(Context):
         if self.level < level:
             raise Refused("upgrading", "this is not possible until the server's upgrade is finished")
 
+    @checked_call
     def call(
         self, target: Target, callback: Callback, /, *, then: Callback | None = None, **arguments: Any
     ) -> Reply:
@@ -408,6 +410,7 @@ class RunContext(Context):
             call=replace(call, arguments=sent),
         )
 
+    @checked_call
     def each(
         self, kind: type[Object], callback: Callback, /, *, then: Callback | None = None, **arguments: Any
     ) -> None:
@@ -618,6 +621,7 @@ class RunTimer(Timer):
         self._oid = oid
         self._name = name
 
+    @checked_timer
     def set(
         self,
         callback: Callback,
