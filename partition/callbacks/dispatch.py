@@ -673,10 +673,12 @@ class Dispatcher:
                 return Outcome(failed=True)
         if isinstance(error, InvalidName) and (caller.user or context.runs_again or context.address):
             # The name probably came from a client, which must not be able to cause incidents.
-            return Outcome(error=ClientError("bad_argument", str(error), code=InvalidName.CODE))
+            return Outcome(
+                error=ClientError("bad_argument", str(error), code=InvalidName.CODE), is_raised=True
+            )
         failed = not isinstance(error, ClientError) or isinstance(error, MemoryLimitReached)
         refusal = self._client_error(context.method, error, context.started)
-        return Outcome(error=refusal, failed=failed, partition=context.partition)
+        return Outcome(error=refusal, failed=failed, is_raised=True, partition=context.partition)
 
     def record_cause(self, outcome: Outcome, caller: Caller, called: str) -> Outcome:
         """Add the cause of an outcome to the history, if one is kept."""

@@ -346,6 +346,7 @@ class Outcome(Struct, kw_only=True):
     * `failed`: the callback raised an exception, was interrupted or does not exist. A refusal by the plugin
       is
       an ordinary reply, not a failure.
+    * `is_raised`: the callback did not return `error` but raised it, and was rolled back.
     * `caller`: the cause of the effects, if a history is kept or they belong to a payment.
     * `payers`: the user objects that a payment has reached.
     * `is_temporary_user`: the change is the deletion of a guest whose last session has ended.
@@ -363,6 +364,7 @@ class Outcome(Struct, kw_only=True):
     images: list[Image] = field(default_factory=list)
     effects: list[CallEffect] = field(default_factory=list)
     failed: bool = False
+    is_raised: bool = False
     caller: Caller | None = None
     payers: tuple[int, ...] = ()
     is_temporary_user: bool = False

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from connserver.plugin.results import Result
 from partition.callbacks.effects import Background, Caller
 from partition.group.core import Core
+from partition.group.messaging.operations import Return
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.people import People
 
@@ -32,8 +33,13 @@ class BackgroundWork:
         else:
             self._core.calls.send_from_memory(work.call, caller, partial(self.finish, work, caller))
 
-    def finish(self, work: Background, caller: Caller, result: Result) -> None:
-        """Pass the result to the work's `then` callback or, if it has none, to the waiting request."""
+    def finish(
+        self, work: Background, caller: Caller, result: Result, returned: Return | None = None
+    ) -> None:
+        """Pass the result to the work's `then` callback or, if it has none, to the waiting request.
+
+        `returned` is the message with that result, if the work was a call.
+        """
         if work.held and not self._core.router.is_local(work.held):
             return  # a split has moved the request to another worker
         dispatcher = self._core.dispatcher
@@ -51,8 +57,12 @@ class BackgroundWork:
         else:
             outcome = dispatcher.returned(work.function, result, caller)
         if outcome.waits_for:
-            self._core.loans.retry(outcome.waits_for, object(), lambda _: self.finish(work, caller, result))
+            self._core.loans.retry(
+                outcome.waits_for, object(), lambda _: self.finish(work, caller, result, returned)
+            )
             return
         if work.held:
             self._core.calls.release(work.held)
+        if returned is not None:
+            self._core.calls.late_refusals.check(work.then, work.oid, returned, outcome)
         self._core.outcomes.apply(outcome, caller, work.question)

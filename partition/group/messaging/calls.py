@@ -28,6 +28,7 @@ from partition.callbacks.missing_objects import name_missing_object
 from partition.callbacks.plugin_table import Method
 from partition.group.http.progress import compensates, footprint_of, has_committed
 from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.late_refusals import LateRefusals
 from partition.group.messaging.operations import CallEntity, CallObject, Refusal, Return, error_of
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.pending_requests import PendingRequest
@@ -79,7 +80,8 @@ class Calls:
         """Number of parked continuations."""
         self._objects = objects
         self._router = router
-        self._in_memory: dict[int, Callable[[Result], None]] = {}
+        self._in_memory: dict[int, Callable[[Result, Return], None]] = {}
+        self.late_refusals = LateRefusals(outcomes.dispatcher)
         self._outcomes = outcomes
         self.on_http_result: Callable[[PendingRequest, Return, bool], None] = lambda *_: None
         """Called before the outcome of a continuation is applied: (request, result, whether it is parked)."""
@@ -112,7 +114,9 @@ class Calls:
         oid = self.wait(call.origin, call.then, stored, caller, question)
         self._send(call, caller, oid)
 
-    def send_from_memory(self, call: Call, caller: Caller, on_result: Callable[[Result], None]) -> None:
+    def send_from_memory(
+        self, call: Call, caller: Caller, on_result: Callable[[Result, Return], None]
+    ) -> None:
         """Send a call whose continuation is not stored, so a crash discards it.
 
         An empty continuation reserves the ID. Otherwise the next primary could assign it to another call,
@@ -214,13 +218,14 @@ class Calls:
         self._router.send(request.continuation, result)
 
     def _on_return(self, result: Return) -> None:
-        if (on_result := self._in_memory.pop(result.continuation, None)) is not None:
-            self._objects.delete(result.continuation, Continuation.KIND)
-            on_result(Result.of(result.value, error_of(result.error)))
-            return
         continuation = self._objects.get(result.continuation, Continuation)
         if continuation is None:
-            self.on_other_result(result)
+            if not result.is_parked:
+                self.on_other_result(result)
+            return
+        if (on_result := self._in_memory.pop(result.continuation, None)) is not None:
+            self._objects.delete(result.continuation, Continuation.KIND)
+            on_result(Result.of(result.value, error_of(result.error)), result)
             return
         if result.is_parked:
             self._stall(result.continuation, continuation, result.error)
@@ -262,6 +267,8 @@ class Calls:
             self.on_http_result(question, result, failure is not None)
         elif failure is not None:
             question = None  # `_park` has dealt with it
+        else:
+            self.late_refusals.check(continuation.then, continuation.origin, result, outcome)
         self._outcomes.apply(outcome, caller, question)
 
     def _follow_entity(self, continuation: Continuation, result: Return) -> None:

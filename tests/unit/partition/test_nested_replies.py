@@ -9,6 +9,7 @@ import pytest
 from connserver import Context, Member, Object, Plugin, Refused, Reply, Result, RoomObject, method
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.http import HttpRequest, HttpResponse
+from connserver.world import Avatar, TileMap, World
 from partition.testing import TestWorld
 from partition.testing.client import Client
 
@@ -96,11 +97,34 @@ class Table(RoomObject):
         return ctx.call(to, receive)
 
 
+land = World(plugin, "land", TileMap.empty(512, 512))
+
+
+@land.avatar("hero")
+class Hero(Avatar):
+    answers: int = 0
+
+    @method("land.ask")
+    def ask(self, ctx: Context, to: str = "") -> Reply:
+        return ctx.call(self, self.relay, to=to)
+
+    def relay(self, ctx: Context, to: str) -> Reply:
+        return ctx.call(to, receive, then=self.answered) if to else self.think_hard(ctx)
+
+    @method("land.think")
+    def think_hard(self, ctx: Context) -> Reply:
+        return ctx.background(measure, password=PASSWORD)
+
+    def answered(self, ctx: Context, result: Result) -> Result:
+        self.answers += 1
+        return result
+
+
 class Chain:
     """Four players, each in another group than the one before if there are several groups."""
 
-    def __init__(self, end: str = "accept", groups: int = 2, seed: int = 1) -> None:
-        world = self.world = TestWorld([plugin], groups, seed=seed)
+    def __init__(self, end: str = "accept", groups: int = 2) -> None:
+        world = self.world = TestWorld([plugin], groups)
         self.players: list[Client] = [world.login("ann")]
         for name in ("bob", "cat", "dan"):
             self.players.append(world.login(name, apart_from=self.players[-1] if groups > 1 else None))
@@ -185,6 +209,31 @@ def test_a_room_passes_results_on() -> None:
     ):
         chain.check()
     assert {reply.get("code") or reply["result"] for reply in replies} == {len(PASSWORD), "interrupted"}
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize("corner", [(490, 20), (20, 490), (490, 490)])
+def test_results_follow_an_entity_to_another_zone(corner: tuple[int, int]) -> None:
+    chain = Chain("think")
+    world, view = chain.world, chain.ann.world("land")
+    world.place(view, at=(20, 20))
+    for method_name, fields in [("land.ask", {"to": chain.dan.oid}), ("land.ask", {}), ("land.think", {})]:
+        with world.hold(chain.ann.group):
+            reply = chain.ann.start(method_name, room="land", **fields)
+            world.place(view, at=corner)
+        assert reply()["result"] == len(PASSWORD)
+        world.place(view, at=(20, 20))
+    assert world.fields(view)["answers"] == 1
+    chain.check()
+
+
+def test_a_split_does_not_strand_a_call() -> None:
+    chain = Chain("think", groups=1)
+    with chain.world.hold():
+        reply = chain.ann.start("game.give")
+        chain.world._cluster.split(0)
+    assert (reply()["code"], chain.gold) == ("interrupted", UNPAID)
+    chain.check()
 
 
 def test_a_hook_that_tries_to_wait_admits_nobody() -> None:

@@ -1,0 +1,93 @@
+"""A `then` that refuses after its call has taken effect is an incident."""
+
+from typing import Any
+
+import pytest
+
+from connserver import Context, Object, Plugin, Refused, Reply, Result, sensitive
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.testing import Client, TestWorld
+from partition.group.messaging.late_refusals import REPEAT_S
+
+plugin = Plugin("game", "1.0")
+
+
+@plugin.kind("player")
+class Player(Object):
+    potions: int = 100
+
+
+@plugin.method("game.take")
+def take(ctx: Context, me: Player, to: str, steps: list[str], style: str = "raise") -> Reply:
+    return ctx.call(to, act, then=pocket, steps=steps, style=sensitive(style) if style == "hide" else style)
+
+
+@plugin.internal
+def act(ctx: Context, me: Player, steps: list[str]) -> Reply | None:
+    if steps[0] == "refuse":
+        raise Refused("empty")
+    me.potions -= steps[0] == "write"
+    return ctx.call(me, act, steps=steps[1:]) if steps[1:] else None
+
+
+@plugin.internal
+def pocket(ctx: Context, me: Player, result: Result, style: str) -> Result:
+    if style == "return":
+        return Result.of(None, Refused("full"))
+    raise Refused("full")
+
+
+def start() -> tuple[TestWorld, Client, Client]:
+    world = TestWorld([plugin])
+    ann = world.login("ann", roles=["guest"])
+    return world, ann, world.login("bob", apart_from=ann)
+
+
+@pytest.mark.parametrize(
+    ("steps", "style", "incidents"),
+    [
+        ("write", "raise", 1),
+        ("write", "hide", 1),
+        ("write read", "raise", 1),
+        ("read write", "raise", 1),
+        ("write", "return", 0),
+        ("read", "raise", 0),
+        ("read read", "raise", 0),
+        ("refuse", "raise", 0),
+        ("write refuse", "raise", 0),
+    ],
+)
+def test_only_a_refusal_after_a_change_is_reported(steps: str, style: str, incidents: int) -> None:
+    world, ann, bob = start()
+    assert ann.call("game.take", to=bob.oid, steps=steps.split(), style=style)["code"] == "full"
+    assert len(world.incidents) == incidents
+    assert all("game.pocket" in text and "refused with 'full'" in text for text in world.incidents.values())
+
+
+def test_clients_cannot_flood_the_incidents() -> None:
+    world, ann, bob = start()
+
+    def provoke(at: float) -> int:
+        dispatcher: Any = world._cluster.groups[ann.group].dispatcher
+        dispatcher.clock = lambda: at
+        ann.call("game.take", to=bob.oid, steps=["write"])
+        return len(world.incidents)
+
+    assert [provoke(at) for at in (0, 0, REPEAT_S - 1, REPEAT_S)] == [1, 1, 1, 2]
+    world.use([plugin])
+    assert provoke(REPEAT_S) == 3
+
+
+def test_a_guest_who_leaves_causes_no_incident() -> None:
+    world, ann, bob = start()
+    with world.hold():
+        ann.start("game.take", to=bob.oid, steps=["write"])
+        ann.start("logout")
+    world.check()
+
+
+def test_results_of_the_previous_release_are_not_judged() -> None:
+    world, ann, bob = start()
+    world._cluster.set_level(FeatureLevel.CLUSTER_TIME - 1)
+    ann.call("game.take", to=bob.oid, steps=["write"])
+    world.check()
