@@ -20,13 +20,19 @@ class CheckedEntity(_FieldsAsArguments):
 
     Example:
 
-        from connserver.world import CheckedEntity
+        from connserver.world import Avatar, CheckedEntity, TileMap, World
 
+        island = World(plugin, "island", TileMap.empty(64, 64))
+
+        @island.entity("chest")
         class Chest(CheckedEntity):
             gold: int = 0
 
-            def split(self, ctx: Context) -> None:
-                self.spawn(Chest, gold=self.gold // 2)  # `glod=` would be a type error
+        @island.avatar("pirate")
+        class Pirate(Avatar):
+            @method("island.bury")
+            def bury(self, ctx: Context) -> None:
+                self.spawn(Chest, gold=5)  # `glod=5` would be a type error
     """
 
     if TYPE_CHECKING:

@@ -13,10 +13,12 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from connserver.protocol.ids import even_groups, named_id
 from tests.support.browser import CHROMIUM, PAGE_S, Browser
 from tests.support.cluster import ROOT, Cluster, new_cluster, wait_for
 from tests.support.http_requests import send, token
@@ -111,6 +113,15 @@ def test_payments_count_once_while_workers_and_a_gateway_are_killed(till: Cluste
     assert book["fields"]["coins"] == bought.total()
     answers = {number: given for one in providers for number, given in one.answers.items()}
     assert len(answers) == PAYMENTS and all(len(given) == 1 for given in answers.values())
+
+
+def test_a_call_fails_when_a_crash_loses_the_thread_that_it_awaits(till: Cluster) -> None:
+    with ThreadPoolExecutor(1) as threads:
+        answer = threads.submit(call, till, "debtor", "till.advance")
+        wait_for("the advance", lambda: call(till, "debtor", "till.coins") == 1)
+        till.kill_primary(even_groups(GROUPS).of(named_id("user", "debtor")))
+        assert answer.result() == {"code": "interrupted"}
+    assert call(till, "debtor", "till.coins") == 0
 
 
 def test_a_logged_secret_appears_in_no_file(till: Cluster) -> None:

@@ -1,5 +1,6 @@
 """Players who buy coins. A payment provider reports payments, and a page shows who opened it."""
 
+from threading import Event
 from typing import Any
 
 from connserver import Context, HttpRequest, Object, Plugin, Reply, Result, secret
@@ -56,6 +57,29 @@ def paid(ctx: Context, me: Player, result: Result) -> int:
 @plugin.method("till.coins")
 def coins(ctx: Context, me: Player) -> int:
     return me.coins
+
+
+@plugin.method("till.advance")
+def advance(ctx: Context, me: Player) -> Reply:
+    me.coins += 1
+    return ctx.call(me, check_credit, then=checked)
+
+
+@plugin.internal
+def check_credit(ctx: Context, me: Player) -> Reply:
+    return ctx.background(ask_silent_bank)
+
+
+@plugin.background
+def ask_silent_bank() -> None:
+    Event().wait()
+
+
+@plugin.internal
+def checked(ctx: Context, me: Player, result: Result) -> dict[str, Any]:
+    if not result.ok:
+        me.coins -= 1
+    return {"code": result.code}
 
 
 @plugin.http("POST", "/opened", on="all", create=True)

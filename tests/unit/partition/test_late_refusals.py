@@ -37,6 +37,17 @@ def pocket(ctx: Context, me: Player, result: Result, style: str) -> Result:
     raise Refused("full")
 
 
+@plugin.method("game.rob")
+def rob(ctx: Context, me: Player, to: str) -> Reply:
+    return ctx.call(me, drain, then=pocket, victim=to, style="raise")
+
+
+@plugin.internal
+def drain(ctx: Context, me: Player, victim: Player) -> Reply:
+    victim.potions = 0
+    return ctx.call(me, act, steps=["read"])
+
+
 def start() -> tuple[TestWorld, Client, Client]:
     world = TestWorld([plugin])
     ann = world.login("ann", roles=["guest"])
@@ -62,6 +73,12 @@ def test_only_a_refusal_after_a_change_is_reported(steps: str, style: str, incid
     assert ann.call("game.take", to=bob.oid, steps=steps.split(), style=style)["code"] == "full"
     assert len(world.incidents) == incidents
     assert all("game.pocket" in text and "refused with 'full'" in text for text in world.incidents.values())
+
+
+def test_a_change_of_a_borrowed_object_counts() -> None:
+    world, ann, bob = start()
+    assert ann.call("game.rob", to=bob.oid)["code"] == "full"
+    assert len(world.incidents) == 1
 
 
 def test_clients_cannot_flood_the_incidents() -> None:
