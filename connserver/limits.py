@@ -295,6 +295,10 @@ PLUGIN_FALLBACK_DELAY_S = 10.0
 """After a group has had no primary for this long, its workers try the current contents of the plugin
 directories.
 """
+LOGIN_WAIT_S = 5
+"""How long a login can wait for background functions. Clients then turn to another gateway anyway."""
+LOGIN_THREADS = 16
+"""Threads of one worker for each background function that logins wait for, unless it names a queue."""
 LOG_FILE_BYTES = 16 << 20
 """Size at which a process's log is rotated; one old file is kept."""
 BACKGROUND_JOBS = 1_024

@@ -401,6 +401,9 @@ class Plugin:
 
         Return `Login(roles=[…])` to accept the login. If the handler returns None or raises `Refused(code)`,
         the client receives `unauthorized`. Only one attached plugin can have a login handler.
+
+        To ask a web service, return the `Reply` of `ctx.background`. The background function, or its `then`,
+        decides in the handler's place; see [Logins that wait](identity.md#logins-that-wait).
         """
         self.logins.append(self._hook(function))
         return function

@@ -11,7 +11,7 @@ import inspect
 from collections.abc import Callable, Container, Iterable
 from typing import Any
 
-from connserver.errors import ClientError, PluginLoadError
+from connserver.errors import PluginLoadError
 from connserver.plugin.declarations import (
     BackgroundDeclaration,
     HookDeclaration,
@@ -21,7 +21,6 @@ from connserver.plugin.declarations import (
     PresenceDeclaration,
 )
 from connserver.plugin.registry import Plugin
-from connserver.plugin.results import Login
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.objects import Object
@@ -31,6 +30,7 @@ from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
 from partition.callbacks.kind_assembly import add_kind, add_migrations_down, require_defaults
+from partition.callbacks.login_handlers import is_login_continuation, login_function
 from partition.callbacks.mistakes import refuse_mistakes
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.room_assembly import add_room, refuse_taken
@@ -155,9 +155,12 @@ class _Callbacks:
     def _add_internal(self, declared: InternalDeclaration) -> None:
         if declared.name in self._table.internals:
             declared.source.refuse(f"{declared.name}: two internal methods have this name")
-        method = self._method(
-            declared.name, declared.function, declared.source, internal=True, create=declared.create
-        )
+        if is_login_continuation(declared.function):
+            method = self._about_user(declared, declared.function, "the `then` of a login")
+        else:
+            method = self._method(
+                declared.name, declared.function, declared.source, internal=True, create=declared.create
+            )
         cls = method.signature.me
         if declared.create:
             kind = self._table.kinds.by_class.get(cls) if cls else None
@@ -200,18 +203,19 @@ class _Callbacks:
                 f"{other.plugin} has {other.name}"
             )
         self._table.login = self._about_user(
-            declared, _login_function(declared.function, declared.name), "a login callback"
+            declared, login_function(declared.function, declared.name), "a login callback"
         )
 
     def _about_user(
         self,
-        declared: HookDeclaration,
+        declared: HookDeclaration | InternalDeclaration,
         function: Callable[..., Any],
         what: str,
     ) -> Method:
         """A callback without `me`, which gets the user's name."""
+        internal = isinstance(declared, InternalDeclaration)
         signature = read_signature(
-            declared.function, declared.name, declared.source, me=False, internal=False
+            declared.function, declared.name, declared.source, me=False, internal=internal
         )
         if not signature.takes("user"):
             declared.source.refuse(
@@ -247,20 +251,6 @@ class _Callbacks:
             signature=signature,
             **options,
         )
-
-
-def _login_function(function: Callable[..., Any], name: str) -> Callable[..., Any]:
-    """The callback with its `Login` converted to a map; None and every other value refuse the login."""
-
-    def check(context: Any, *arguments: Any, **fields: Any) -> dict[str, Any]:
-        answer = function(context, *arguments, **fields)
-        if answer is None:
-            raise ClientError("unauthorized", "the login was refused")
-        if not isinstance(answer, Login):
-            raise TypeError(f"{name} must return a Login or None, not {type(answer).__name__}")
-        return {"roles": list(answer.roles), "until": answer.until, "claims": answer.claims}
-
-    return check
 
 
 def _choose_user_kind(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:

@@ -13,8 +13,10 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from connserver.errors import ClientError
-from connserver.limits import BACKGROUND_JOBS, BACKGROUND_QUEUE_JOBS, BACKGROUND_THREADS
+from connserver.limits import BACKGROUND_JOBS, BACKGROUND_QUEUE_JOBS, BACKGROUND_THREADS, LOGIN_THREADS
 from connserver.protocol.model import Value
 from partition.callbacks.effects import Background, Caller
 from partition.callbacks.fair_queue import FairQueue
@@ -82,6 +84,9 @@ class BackgroundWork:
         if isinstance(function, DurableFunction):
             self.attempts.start(function, work.arguments, note, partial(self._on_result, work, caller))
             return
+        if work.is_login and not function.queue:
+            # Anyone can send logins, so they need a short, fair queue that no other work depends on.
+            function = replace(function, queue=f"login {function.name}", threads=LOGIN_THREADS)
         pool = self._pool(function)
         address, user = (work.address, caller.user) if function.queue else ("", 0)
         dropped = pool.waiting.push(address, user, _Job(function, work, caller, note))
@@ -124,10 +129,16 @@ class BackgroundWork:
             return None, refusal
         except BaseException as failure:  # including SystemExit, which would end the thread without a result
             what = f"{function.name} of plugin {function.plugin} {function.version} failed in the background"
-            incident = self._on_incident(what, failure)
+            incident = self._on_incident(what, _without_message(failure) if work.is_login else failure)
             return None, ClientError("plugin_error", f"{function.name} failed", incident=incident)
 
     def _finish(self, pool: _Pool, job: _Job, value: Value, error: ClientError | None) -> None:
         pool.idle_threads += 1
         self._start_next(pool)
         self._on_result(job.work, job.caller, value, error)
+
+
+def _without_message(failure: BaseException) -> Exception:
+    """HTTP libraries quote the URL in their exceptions, and that of a login often contains its token."""
+    text = f"{type(failure).__name__}, whose message is omitted because it may contain credentials"
+    return Exception(text).with_traceback(failure.__traceback__)

@@ -525,9 +525,13 @@ class RunContext(Context):
         """Resolve `then` to a method. Raises TypeError or ValueError if it cannot receive a result."""
         if then is None:
             return None
-        if self.me is None:
+        # Without `me`, only a login handler can wait, and its `then`, which takes a result.
+        if self.me is None and not (self.method is self.plugins.login or self.method.signature.takes_result):
             raise ValueError("`then` runs on `me`, and this callback has no `me`; omit `then`")
         method = self.plugins.internal_of(then)
+        if (method.signature.me is None) != (self.me is None):
+            leading = "ctx, user: str" if self.me is None else "ctx, me"
+            raise TypeError(f"{method.name} cannot be `then` here: its parameters must begin with {leading}")
         if not method.signature.takes_result:
             raise TypeError(f"{method.name} cannot be used as `then`: add a parameter `result` to it")
         return method

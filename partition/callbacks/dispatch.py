@@ -44,12 +44,21 @@ from partition.callbacks.causes import Causes, is_payment, new_payment
 from partition.callbacks.context import RunContext
 from partition.callbacks.context_objects import NOBODY
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
-from partition.callbacks.effects import OPERATOR, SYSTEM_CALLER, Call, Caller, Outcome, any_durable
+from partition.callbacks.effects import (
+    OPERATOR,
+    SYSTEM_CALLER,
+    Background,
+    Call,
+    Caller,
+    Outcome,
+    any_durable,
+)
 from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People, Zones
 from partition.callbacks.hang_guard import HangGuard
 from partition.callbacks.http_results import without_envelope
 from partition.callbacks.incidents import Incidents
 from partition.callbacks.input_arguments import NO_KEYWORDS
+from partition.callbacks.login_handlers import bind_continuation
 from partition.callbacks.payments import mark_payment
 from partition.callbacks.plugin_table import HttpRoute, Method, PluginTable, is_client_call
 from partition.callbacks.rate_limits import MethodRates
@@ -441,20 +450,28 @@ class Dispatcher:
             self._run(method, partition, None, caller, now, positional, keywords, stale_reads=True)
         )
 
-    def login(self, oid: int, fields: Message, now: float) -> Outcome:
+    def login(
+        self, oid: int, fields: Message, now: float, finished: tuple[Background, Result] | None = None
+    ) -> Outcome:
         """Execute the `@plugin.login` callback: the result is `{"roles": […]}`, or the client's error.
 
         `oid`: the id of the user's object, which may not exist yet. `fields`: those of the `login` message.
+        `finished`: the work for which the callback has waited, and its result. Its `then` runs instead.
         """
         method = self.plugins.login
         if method is None:
             reason = "no attached plugin has a @plugin.login callback, which this server requires"
             return Outcome(error=ClientError("unauthorized", reason))
         try:
-            positional, keywords = method.signature.bind(fields)
+            if finished is None:
+                positional, keywords = method.signature.bind(fields)
+            else:
+                method, positional, keywords = bind_continuation(self.plugins, fields["user"], *finished)
         except ClientError as error:
             return Outcome(error=error)
-        outcome = self._run(method, partition_of(oid), None, SYSTEM_CALLER, now, positional, keywords)
+        outcome = self._run(
+            method, partition_of(oid), None, SYSTEM_CALLER, now, positional, keywords, runs_again=True
+        )
         return _refusing_login(_with_stored_cause(outcome))
 
     def admit(self, method: Method, name: str, now: float) -> Outcome:

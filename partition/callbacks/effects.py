@@ -179,6 +179,7 @@ class Background(Struct, frozen=True, kw_only=True):
     """`ctx.background(…)`: runs a function in a thread, and then `then` with the result on object `oid`.
 
     `deferred`: as in `Call`. `question`: the request that waits for it, added by the group.
+    `is_login`: that request waits to be authenticated.
     `address`: `ctx.address` of the callback that started it. This effect is never stored.
     `call`: if set, this call takes the place of the function, because its `then` has sensitive arguments.
     `runs_again`: it is deferred, and its request is repeated after a crash. Any other waiting request is
@@ -192,6 +193,7 @@ class Background(Struct, frozen=True, kw_only=True):
     then: str
     deferred: bool = False
     question: Any = None
+    is_login: bool = False
     address: str = ""
     call: Call | None = None
     runs_again: bool = False

@@ -40,9 +40,11 @@ from partition.group.scheduling.scheduler import Scheduler
 from partition.group.sessions.builtins import describe_builtins
 from partition.group.sessions.client_calls import ClientCalls
 from partition.group.sessions.held_calls import HeldCalls
+from partition.group.sessions.logins import LoginMustWait
 from partition.group.sessions.missed_outputs import ALL_OUTPUTS
 from partition.group.sessions.people import People
 from partition.group.sessions.services import SessionServices
+from partition.group.sessions.waiting_logins import WaitingLogins
 from partition.group.sync.state_sync import StateSync
 from partition.group.transactions.borrowers import Borrowers
 from partition.group.turn import TURN_BYTES, Turn
@@ -119,6 +121,7 @@ class Group:
         self.inputs = InputRequests(
             core.rooms, self.input_runs, self.held, dispatcher, core.turn, limits, self.worlds.inputs.run
         )
+        self._logins = WaitingLogins(self, background)
         self.sync = StateSync(core)
         self.room_services = RoomServices(core, self.input_runs, self.sync.shared, room_idle_s, secret)
         self.session_services = SessionServices(
@@ -132,6 +135,7 @@ class Group:
             rooms=self.room_services,
             sessions=self.session_services,
             worlds=self.worlds,
+            waiting_logins=self._logins,
             inputs=self.input_runs,
             held_calls=self.held,
             http_answers=self._http_answers,
@@ -294,25 +298,30 @@ class Group:
         """Execute one item of a gateway's stream. `kind` is a RequestKind."""
         if now != self.turn.now:
             self.set_time(now)
-        if kind == _CALL:
-            self.client_calls.receive(gateway, connection, sequence, body)
-        elif kind == RequestKind.INPUT:
-            self.inputs.receive(gateway, connection, body)
-        elif kind == RequestKind.PLAIN_UPDATES:
-            self.sync.room_states.use_plain_updates(str(unpack(body)["room"]), (gateway, connection))
-        elif kind == RequestKind.LOGIN:
-            login = read_login(body)
-            with self.people.request_from(login.address):
-                self.session_services.logins.login(gateway, connection, sequence, login)
-        elif kind == RequestKind.RESUME:
-            self.session_services.connections.resume(gateway, connection, sequence, unpack(body))
-        elif kind == RequestKind.HTTP:
-            self.http.request((gateway, connection, sequence), body)
-        elif kind == RequestKind.REJECTED:
-            self.turn.output(gateway, [connection], _REPLY, body, sequence)
-        elif kind == RequestKind.GONE:
-            self.held.drop((gateway, connection))
-            self.session_services.connections.on_closed(gateway, connection)
+        if self._logins.waits and self._logins.holds((gateway, connection), kind, sequence, body):
+            return
+        try:
+            if kind == _CALL:
+                self.client_calls.receive(gateway, connection, sequence, body)
+            elif kind == RequestKind.INPUT:
+                self.inputs.receive(gateway, connection, body)
+            elif kind == RequestKind.PLAIN_UPDATES:
+                self.sync.room_states.use_plain_updates(str(unpack(body)["room"]), (gateway, connection))
+            elif kind == RequestKind.LOGIN:
+                login = read_login(body)
+                with self.people.request_from(login.address):
+                    self.session_services.logins.login(gateway, connection, sequence, login)
+            elif kind == RequestKind.RESUME:
+                self.session_services.connections.resume(gateway, connection, sequence, unpack(body))
+            elif kind == RequestKind.HTTP:
+                self.http.request((gateway, connection, sequence), body)
+            elif kind == RequestKind.REJECTED:
+                self.turn.output(gateway, [connection], _REPLY, body, sequence)
+            elif kind == RequestKind.GONE:
+                self.held.drop((gateway, connection))
+                self.session_services.connections.on_closed(gateway, connection)
+        except LoginMustWait as must_wait:
+            self._logins.begin((gateway, connection), kind, sequence, body, must_wait)
         self.router.deliver_local()
 
     def outbox_message(
@@ -326,6 +335,7 @@ class Group:
         """Handle a gateway's new connection to this worker."""
         self.sync.room_states.gateway_connected(gateway)
         self.room_services.downtime.gateway_connected(gateway)
+        self._logins.drop_gateway(gateway)
         self.inputs.gateway_connected(gateway)
         self.worlds.gateway_connected(gateway)
 
@@ -333,6 +343,7 @@ class Group:
         """Handle a gateway that is presumed dead: disconnect its sessions and drop its outputs."""
         self.set_time(now)
         self.session_services.missed_outputs.dropped(gateway, ALL_OUTPUTS)
+        self._logins.drop_gateway(gateway)
         self.inputs.gateway_lost(gateway)
         self.session_services.connections.gateway_lost(gateway)
 
@@ -395,6 +406,8 @@ class Group:
         with self.event(now):
             if work.job:
                 self.jobs.finish(work.job, result)
+            elif work.is_login:
+                self._logins.finish(work, result)
             else:
                 self._background.finish(work, caller, result)
 

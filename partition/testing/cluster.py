@@ -483,6 +483,8 @@ class Cluster:
         for client in list(self.clients.values()):
             if client.token and client.connected and self.group_of(client.oid) == number:
                 self._rebind(client)
+            elif LOGIN in client.unanswered and client.connected and self.group_of(client.oid) == number:
+                self._repeat(client)
         self.http.worker_crashed(number)
         self._resend()
 

@@ -14,6 +14,7 @@ from partition.group.scheduling.ticks import Ticks
 from partition.group.scheduling.timers import TimerRuns
 from partition.group.sessions.held_calls import HeldCalls
 from partition.group.sessions.services import SessionServices
+from partition.group.sessions.waiting_logins import WaitingLogins
 from partition.group.sync.state_sync import StateSync
 from partition.group.worlds.services import WorldServices
 
@@ -29,6 +30,7 @@ class Scheduler:
         rooms: RoomServices,
         sessions: SessionServices,
         worlds: WorldServices,
+        waiting_logins: WaitingLogins,
         inputs: InputRuns,
         held_calls: HeldCalls,
         http_answers: HttpAnswers,
@@ -55,9 +57,10 @@ class Scheduler:
                 sessions.erasures,
                 sync.publishing,
                 sessions.token_roles,
+                waiting_logins,
                 expiry,
                 http_answers,
                 self.delayed_writes,
             ],
-            slow=(rooms.downtime, expiry, http_answers),
+            slow=(rooms.downtime, waiting_logins, expiry, http_answers),
         )

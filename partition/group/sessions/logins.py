@@ -9,11 +9,12 @@ from connserver.cluster.messages import OutputKind
 from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
 from connserver.limits import NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
+from connserver.plugin.results import Result
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message, Value
-from connserver.protocol.records import convert
+from connserver.protocol.records import convert, replace
 from connserver.runtime.rate_limits import AddressLimit
-from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.effects import SYSTEM_CALLER, Background
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.erasures import Erasures
 from partition.group.sessions.pending_requests import PendingRequest, pack_reply
@@ -32,6 +33,15 @@ class LoginGrant(NamedTuple):
     roles: frozenset[str] = frozenset()
     until: float = inf
     claims: Message = {}  # noqa: RUF012  # never changed
+
+
+class LoginMustWait(Exception):
+    """The login handler has returned the Reply of this background work; see `waiting_logins`."""
+
+    def __init__(self, login: LoginRequest, work: Background) -> None:
+        super().__init__(work.function)
+        self.login = login
+        self.work = work
 
 
 LOGINS_HZ = 0.1
@@ -75,6 +85,8 @@ class Logins:
         self._erasures = erasures
         self._by_plugin = by_plugin
         self._new_users = new_users
+        self.finished: tuple[LoginRequest, Background, Result] | None = None
+        """While a request runs again after LoginMustWait: its login, the work, and the result."""
 
     def login(self, gateway: int, connection: int, sequence: int, login: LoginRequest) -> None:
         """Open a session for a user. A repeated login gets the session that the first one opened."""
@@ -117,11 +129,15 @@ class Logins:
         if session.name not in (body.get("user"), *_names_in(body.get("other_names"))):
             reason = f"this connection is already logged in as {session.name}: use a new connection"
             raise ClientError("conflict", reason)
+        login = convert(body, LoginRequest)
         # Rate-limited, or a client could use its session to guess passwords.
-        error = self._outcomes.dispatcher.too_often(session.oid, "login", LOGINS_HZ, self._outcomes.now)
-        if error is not None:
-            raise error
-        grant, error = self.authenticate(session.user, session.name, convert(body, LoginRequest))
+        too_often, now = self._outcomes.dispatcher.too_often, self._outcomes.now
+        if (
+            self._result_for(login) is None
+            and (limited := too_often(session.oid, "login", LOGINS_HZ, now)) is not None
+        ):
+            raise limited
+        grant, error = self.authenticate(session.user, session.name, login)
         if error is not None:
             raise error
         self._sessions.logged_in_again(session, grant.claims)
@@ -133,7 +149,10 @@ class Logins:
     def authenticate(
         self, user: int, name: str, login: LoginRequest
     ) -> tuple[LoginGrant, ClientError | None]:
-        """Return what a login grants, and the error if a plugin or the limit on new users refuses it."""
+        """Return what a login grants, and the error if a plugin or the limit on new users refuses it.
+
+        Raises LoginMustWait, so the request must not have had an effect yet.
+        """
         address, now = login.address, self._outcomes.now
         is_new = self._outcomes.dispatcher.user_name(user) is None
         if is_new and (limited := self._new_users.refusal(address, now)) is not None:
@@ -151,10 +170,22 @@ class Logins:
         )
         error: ClientError | None = None
         if self._by_plugin and login.proof is not None:
-            outcome = self._outcomes.dispatcher.login(user, {**login.proof, "user": name}, self._outcomes.now)
+            fields = {**login.proof, "user": name}
+            outcome = self._outcomes.dispatcher.login(
+                user, fields, self._outcomes.now, self._result_for(login)
+            )
+            if outcome.deferred:
+                (work,) = outcome.effects
+                assert isinstance(work, Background)
+                self._outcomes.apply_images(outcome)
+                raise LoginMustWait(login, replace(work, address=login.address))
             self._outcomes.apply(outcome, SYSTEM_CALLER)
             grant, error = _grant_in(outcome.result), outcome.error
         return grant, error or self._refusal(name)
+
+    def _result_for(self, login: LoginRequest) -> tuple[Background, Result] | None:
+        """A request can release other held requests, which must not be authenticated by its result."""
+        return self.finished[1:] if self.finished is not None and self.finished[0] == login else None
 
     def _refusal(self, name: str) -> ClientError | None:
         """Return why an authenticated user may not log in, such as a ban or an erasure in progress."""
