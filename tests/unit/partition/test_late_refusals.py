@@ -6,6 +6,7 @@ import pytest
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result, sensitive
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.parts import Accounts
 from connserver.testing import Client, TestWorld
 from partition.group.messaging.late_refusals import REPEAT_S
 
@@ -100,6 +101,15 @@ def test_a_guest_who_leaves_causes_no_incident() -> None:
     with world.hold():
         ann.start("game.take", to=bob.oid, steps=["write"])
         ann.start("logout")
+    world.check()
+
+
+@pytest.mark.slow
+def test_a_wrong_password_causes_no_incident_although_it_is_counted() -> None:
+    game = Plugin("game", "1.0")
+    Accounts(game, "account")
+    world = TestWorld([game])
+    assert world.guest("phone").call("account.enter", name="ann", password="not the one")["code"] == "wrong"
     world.check()
 
 

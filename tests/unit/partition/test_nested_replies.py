@@ -212,15 +212,15 @@ def test_a_room_passes_results_on() -> None:
 
 
 @pytest.mark.slow(after=1)
-@pytest.mark.parametrize("corner", [(490, 20), (20, 490), (490, 490)])
-def test_results_follow_an_entity_to_another_zone(corner: tuple[int, int]) -> None:
-    chain = Chain("think")
+@pytest.mark.parametrize("groups", [1, 2])
+def test_results_follow_an_entity_to_another_zone(groups: int) -> None:
+    chain = Chain("think", groups)
     world, view = chain.world, chain.ann.world("land")
     world.place(view, at=(20, 20))
     for method_name, fields in [("land.ask", {"to": chain.dan.oid}), ("land.ask", {}), ("land.think", {})]:
         with world.hold(chain.ann.group):
             reply = chain.ann.start(method_name, room="land", **fields)
-            world.place(view, at=corner)
+            world.place(view, at=(490, 490))
         assert reply()["result"] == len(PASSWORD)
         world.place(view, at=(20, 20))
     assert world.fields(view)["answers"] == 1
