@@ -470,7 +470,15 @@ class Dispatcher:
         except ClientError as error:
             return Outcome(error=error)
         outcome = self._run(
-            method, partition_of(oid), None, SYSTEM_CALLER, now, positional, keywords, runs_again=True
+            method,
+            partition_of(oid),
+            None,
+            SYSTEM_CALLER,
+            now,
+            positional,
+            keywords,
+            runs_again=True,
+            stale_reads=True,
         )
         return _refusing_login(_with_stored_cause(outcome))
 

@@ -47,6 +47,7 @@ from partition.group.sessions.services import SessionServices
 from partition.group.sessions.waiting_logins import WaitingLogins
 from partition.group.sync.state_sync import StateSync
 from partition.group.transactions.borrowers import Borrowers
+from partition.group.transactions.loans import RequestMustWait
 from partition.group.turn import TURN_BYTES, Turn
 from partition.group.worlds.services import WorldServices
 from partition.objects.store import Store
@@ -322,6 +323,8 @@ class Group:
                 self.session_services.connections.on_closed(gateway, connection)
         except LoginMustWait as must_wait:
             self._logins.begin((gateway, connection), kind, sequence, body, must_wait)
+        except RequestMustWait as lent:
+            self._logins.await_loan((gateway, connection), kind, sequence, body, lent.body)
         self.router.deliver_local()
 
     def outbox_message(

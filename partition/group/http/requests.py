@@ -99,9 +99,7 @@ class HttpRequests:
         if (elsewhere := self._elsewhere(http_call, target)) is not None:
             send(source, pack({"msg": HTTP, "status": 0, **elsewhere}), reads=False)
             return
-        if target.me in self._group.store.lent and not self._group.loans.is_stalled(target.me):
-            self._group.loans.retry(target.me, source, lambda guard: self.request(source, body))
-            return
+        self._group.loans.hold_request(target.me or 0)
         slot = _slot(http_call, route, key, target)
         request = PendingRequest(*slot, source, HTTP, None, key.kept_s, key.content)
         # A gateway's repetition was authenticated the first time, and may itself have revoked its token.

@@ -97,6 +97,8 @@ class Logins:
         if session is None and login.other_names and self._outcomes.dispatcher.user_name(user) is None:
             turn.message(gateway, connection, OutputKind.OTHER_NAME, {}, sequence)
             return
+        if session is None:
+            self._outcomes.loans.hold_request(user)
         grant, error = self.authenticate(user, name, login) if session is None else (LoginGrant(), None)
         if session is None and error is None:
             error = self._admit(user, name)
@@ -130,6 +132,7 @@ class Logins:
             reason = f"this connection is already logged in as {session.name}: use a new connection"
             raise ClientError("conflict", reason)
         login = convert(body, LoginRequest)
+        self._outcomes.loans.hold_request(session.user)
         # Rate-limited, or a client could use its session to guess passwords.
         too_often, now = self._outcomes.dispatcher.too_often, self._outcomes.now
         if (

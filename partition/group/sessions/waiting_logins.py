@@ -2,7 +2,7 @@
 
 Authentication precedes every effect of a request, be it a login, a token renewal or an HTTP request.
 `LoginMustWait` therefore abandons the request, and it runs again with the function's result at hand, so that
-bans and limits are checked when it takes effect.
+bans and limits are checked when it takes effect. These requests wait in the same way for a lent object.
 
 Invariant: nothing here is stored. A gateway resends its unanswered requests whenever it connects to a worker.
 """
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from connserver.cluster.messages import RequestKind
 from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
-from connserver.limits import LOGIN_LIMIT, LOGIN_WAIT_S
+from connserver.limits import LOGIN_LIMIT, LOGIN_WAIT_S, STALLED_LOAN_S
 from connserver.plugin.results import Result
 from connserver.runtime.rate_limits import AddressLimit
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller
@@ -34,14 +34,24 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, repr=False)
 class _Wait:
-    """`requests`: sequence → (kind, body), beginning with the one that waits for `work`."""
+    """`requests`: sequence → (kind, body), beginning with the one that waits.
+
+    For `finished`, see `Logins`.
+    """
 
     binding: Binding
+    deadline: float
+    requests: dict[int, tuple[int, bytes]]
+    finished: tuple[LoginRequest, Background, Result] | None
+
+
+@dataclass(slots=True, repr=False)
+class _WorkWait(_Wait):
+    """A wait for background work, rather than for a lent object."""
+
     login: LoginRequest
     work: Background
-    deadline: float
     is_http: bool
-    requests: dict[int, tuple[int, bytes]]
 
 
 class WaitingLogins:
@@ -60,7 +70,8 @@ class WaitingLogins:
     ) -> None:
         """Hold a request, and start the work that it waits for."""
         now, work, is_http = self._group.now, must_wait.work, kind == RequestKind.HTTP
-        wait = _Wait(binding, must_wait.login, work, now + LOGIN_WAIT_S, is_http, {sequence: (kind, body)})
+        requests = {sequence: (kind, body)}
+        wait = _WorkWait(binding, now + LOGIN_WAIT_S, requests, None, must_wait.login, work, is_http)
         self.waits[binding] = wait
         if not self._group.scheduler.ticks.crash_guard.allows(_crash_key(binding), "login", "", ""):
             self._refuse(wait, ClientError("quarantined", "this connection's requests have crashed workers"))
@@ -69,12 +80,19 @@ class WaitingLogins:
         else:
             self._submit(replace(work, question=wait, is_login=True), SYSTEM_CALLER)
 
+    def await_loan(self, binding: Binding, kind: int, sequence: int, body: bytes, lent: int) -> None:
+        """Hold a request until the loan of an object ends or stalls."""
+        group, finished = self._group, self._group.session_services.logins.finished
+        wait = _Wait(binding, group.now + STALLED_LOAN_S, {sequence: (kind, body)}, finished)
+        self.waits[binding] = wait
+        group.loans.retry(lent, ("request", binding), lambda guard: self._continue(wait))
+
     def holds(self, binding: Binding, kind: int, sequence: int, body: bytes) -> bool:
         """Hold a request if it is behind a waiting login, and return whether it is."""
         wait = self.waits.get(binding)
         if wait is not None and kind == RequestKind.GONE:
             self._drop(wait)
-            if wait.is_http:
+            if isinstance(wait, _WorkWait) and wait.is_http:
                 self._abandoned.count(wait.work.address, self._group.now)
         elif wait is not None and sequence and kind != RequestKind.INPUT:  # others get no reply
             wait.requests.setdefault(sequence, (kind, body))
@@ -92,33 +110,39 @@ class WaitingLogins:
 
     def finish(self, work: Background, result: Result) -> None:
         """Continue the login that started this work, unless it has timed out or lost its connection."""
-        wait: _Wait = work.question
-        if self.waits.get(wait.binding) is wait:
-            self._continue(wait, work, result)
+        wait: _WorkWait = work.question
+        wait.finished = wait.login, work, result
+        self._continue(wait)
 
-    def _refuse(self, wait: _Wait, error: ClientError) -> None:
+    def _refuse(self, wait: _WorkWait, error: ClientError) -> None:
         """Fail a login without running its `then`, which could wait again."""
-        self._continue(wait, replace(wait.work, then=""), Result.of(None, error))
+        wait.finished = wait.login, replace(wait.work, then=""), Result.of(None, error)
+        self._continue(wait)
 
-    def _continue(self, wait: _Wait, work: Background, result: Result) -> None:
+    def _continue(self, wait: _Wait) -> None:
+        if self.waits.get(wait.binding) is not wait:
+            return
         group, requests = self._group, wait.requests
         logins = group.session_services.logins
         self._drop(wait)
-        logins.finished = wait.login, work, result
+        logins.finished = wait.finished
         for sequence, (kind, body) in requests.items():
             group.scheduler.ticks.crash_guard.enter(_crash_key(wait.binding))
             group.request(*wait.binding, kind, sequence, body, group.now)
-            if logins.finished is not None and wait.binding in self.waits:
+            if logins.finished is not None and isinstance(self.waits.get(wait.binding), _WorkWait):
                 self.waits[wait.binding].deadline = wait.deadline  # `then` waits for another function
             logins.finished = None
             group.turn.end_if_large()
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Refuse the logins that have waited for too long."""
+        """End the waits that have taken too long."""
         for wait in list(self.waits.values()):
             if wait.deadline <= self._group.now:
-                reason = f"{wait.work.function} has not checked the login in {LOGIN_WAIT_S} s; try again"
-                self._refuse(wait, ClientError("unavailable", reason, retry_after_ms=1000))
+                if isinstance(wait, _WorkWait):
+                    reason = f"{wait.work.function} has not checked the login in {LOGIN_WAIT_S} s; try again"
+                    self._refuse(wait, ClientError("unavailable", reason, retry_after_ms=1000))
+                else:
+                    self._continue(wait)
                 if not has_time_left():
                     return
 

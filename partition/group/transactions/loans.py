@@ -65,6 +65,14 @@ class Waiter(StoredRecord):
     operation: bytes
 
 
+class RequestMustWait(Exception):
+    """A login or an HTTP request, which has had no effect yet, needs a lent object; see `waiting_logins`."""
+
+    def __init__(self, body: int) -> None:
+        super().__init__(body)
+        self.body = body
+
+
 class Lock(Struct):
     """An object that is lent or has waiters. `loan` is its latest loan, which has ended if `record` is 0.
 
@@ -184,6 +192,11 @@ class Loans:
         return lock is not None and bool(lock.record) and self._turn.world_time - lock.since > STALLED_LOAN_S
 
     # --- waiting ---
+
+    def hold_request(self, body: int) -> None:
+        """Raise RequestMustWait if an object is lent, unless its loan has stalled."""
+        if body in self._lent and not self.is_stalled(body):
+            raise RequestMustWait(body)
 
     def wait(self, body: int, operation: Operation) -> None:
         """Store an operation until an object has returned."""

@@ -119,6 +119,11 @@ def idle():
     return None
 
 
+@plugin.background(durable=True, retries=9)
+def unreachable():
+    raise Refused("later", retry_after_ms=60_000)
+
+
 @plugin.on_join
 def joined(ctx: Context, me: Player):
     if "watched" in ctx.roles:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from connserver import Context, Login, Plugin, Result
 from connserver.errors import ClientError
 from connserver.limits import STALLED_LOAN_S
 from tests.unit.partition.group.transactions import market
@@ -43,6 +44,7 @@ def test_calls_timers_and_hooks_wait_in_order_through_a_restart():
     eve = login_in(world, bob.group, "eve")
     plain(bob, lambda ctx, me: ctx.timer("t").set(market.note, after_s=0.1, text="timer"))
     with lent(world, ann, bob):
+        world.advance(STALLED_LOAN_S + 0.1)  # until then, the login itself waits
         world.login(bob.user, ["watched"]).call("logout")
         plain(eve, lambda ctx, me: [ctx.call(bob.oid, market.note, text=text) for text in "ab"])
         world.restart(0)
@@ -97,6 +99,44 @@ def test_an_http_request_waits():
         lend, lambda: world.advance(0.5) or world.http("POST", "/call/market.gold", user=bob)
     )
     assert answer.json() == 9
+
+
+def test_a_login_waits_and_asks_its_service_once():
+    gate, asked = Plugin("gate", "1.0"), []
+
+    @gate.background
+    def verify():
+        asked.append(True)
+
+    @gate.internal
+    def verified(ctx: Context, user: str, result: Result):
+        if player := ctx.objects.get(ctx.objects.user(user)):
+            market.note(ctx, player, "login")
+        return Login()
+
+    @gate.login
+    def login(ctx: Context, user: str):
+        return ctx.background(verify, then=verified)
+
+    world, ann, bob = start(plugins=[market.plugin, gate])
+
+    def lend():
+        with world.hold(ann.group):
+            with world.hold(bob.group):  # the service answers after the loan has begun
+                world.advance(0.2)
+                bob.start("market.deposit", vault=name_in(world, ann.group, "vault"))
+            world.advance(1)
+
+    asked.clear()
+    world.together(lend, lambda: world.advance(0.1) or world.login(bob.user))
+    assert (world.fields(bob)["log"], asked) == (["login with 9"], [True])
+
+
+def test_a_session_goes_on_while_its_transaction_awaits_a_job():
+    _, ann, bob = start()
+    SCRIPTS["run"] = lambda ctx, me, other: market.move(other, me, 1) or ctx.background(market.unreachable)
+    ann.start("market.run", other=bob)
+    assert ann.call("market.gold")["result"] == 11
 
 
 def test_a_periodic_task_runs_after_the_loan():
