@@ -105,7 +105,7 @@ class Signature(Struct, frozen=True):
 
     def bind(self, fields: Mapping[str, Value]) -> tuple[list[Any], dict[str, Any]]:
         """Convert a client's fields to (positional, keyword) arguments; ClientError `bad_argument`."""
-        positional, keywords, used = self._bind_declared(fields)
+        positional, keywords, used = self._bind_declared(self.parameters, fields)
         if used != len(fields):
             self._bind_rest(fields, keywords)
         return positional, keywords
@@ -118,7 +118,7 @@ class Signature(Struct, frozen=True):
         The same arguments go to the called method and to its `then`, and each uses those that it declares, so
         unknown ones are ignored here.
         """
-        positional, keywords, _ = self._bind_declared(arguments)
+        positional, keywords, _ = self._bind_declared(self.parameters, arguments)
         if self.takes_result:
             if result is None:
                 raise ClientError(
@@ -127,11 +127,13 @@ class Signature(Struct, frozen=True):
             keywords[RESULT] = result
         return positional, keywords
 
-    def _bind_declared(self, fields: Mapping[str, Value]) -> tuple[list[Any], dict[str, Any], int]:
+    def _bind_declared(
+        self, parameters: Iterable[Parameter], fields: Mapping[str, Value]
+    ) -> tuple[list[Any], dict[str, Any], int]:
         positional: list[Any] = []
         keywords: dict[str, Any] = {}
         used = 0
-        for parameter in self.parameters:
+        for parameter in parameters:
             value = fields.get(parameter.name, _MISSING)
             if value is _MISSING:
                 value = parameter.default
@@ -153,7 +155,8 @@ class Signature(Struct, frozen=True):
 
     def convert(self, parameter: Parameter, fields: Mapping[str, Value]) -> Any:
         """Convert one argument; ClientError `bad_argument`."""
-        return replace(self, parameters=(replace(parameter, keyword=False),))._bind_declared(fields)[0][0]
+        positional, keywords, _ = self._bind_declared((parameter,), fields)
+        return keywords[parameter.name] if parameter.keyword else positional[0]
 
     def unbind(self, positional: Iterable[Any], keywords: Mapping[str, Any]) -> Message:
         """Return the fields that `bind` converts to these arguments."""

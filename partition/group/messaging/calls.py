@@ -25,7 +25,7 @@ from connserver.world import Entity
 from partition.callbacks.effects import Call, Caller, Outcome
 from partition.callbacks.http_results import is_body, is_error_response
 from partition.callbacks.missing_objects import name_missing_object
-from partition.callbacks.plugin_table import Method
+from partition.callbacks.plugin_table import Method, is_client_call
 from partition.group.http.progress import compensates, footprint_of, has_committed
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.late_refusals import LateRefusals
@@ -89,7 +89,9 @@ class Calls:
         """Called for a missing target. Returns whether it has taken the call, because that is an entity."""
         self.on_other_result: Callable[[Return], None] = lambda result: None
         """Called with a result that is not addressed to a continuation."""
-        self.begin_transaction: Callable[[Method, CallObject, Call], None] = lambda *_: None
+        self.begin_transaction: Callable[[Method, CallObject, Call, PendingRequest | None], None] = (
+            lambda *_: None
+        )
         """Takes a call whose method borrows objects."""
         self._store = outcomes.dispatcher.store
         router.handle(CallObject, self._on_call)
@@ -110,6 +112,9 @@ class Calls:
     def send(self, call: Call, caller: Caller, request: PendingRequest | None) -> None:
         """Send a call; if its result is needed, store a continuation first."""
         question = request if call.deferred else None
+        if is_client_call(call.method):  # a transaction, which replies by itself
+            self._send(call, caller, 0, question)
+            return
         stored = {name: value for name, value in call.arguments.items() if name not in call.sensitive}
         oid = self.wait(call.origin, call.then, stored, caller, question)
         self._send(call, caller, oid)
@@ -127,14 +132,16 @@ class Calls:
         self._in_memory[oid] = on_result
         self._send(call, caller, oid)
 
-    def _send(self, call: Call, caller: Caller, continuation: int) -> None:
+    def _send(
+        self, call: Call, caller: Caller, continuation: int, question: PendingRequest | None = None
+    ) -> None:
         sensitive = tuple(sorted(call.sensitive)) if call.sensitive else ()
         operation = CallObject(
             call.target, call.method, call.arguments, caller, continuation, call.named, sensitive
         )
         method = self._outcomes.plugins.called(call.method)
         if method is not None and method.signature.borrows:
-            self.begin_transaction(method, operation, call)
+            self.begin_transaction(method, operation, call, question)
         else:
             self._router.send(call.target, operation)
 
@@ -189,9 +196,9 @@ class Calls:
         else:
             self.finish(call, outcome)
 
-    def finish(self, call: CallObject, outcome: Outcome) -> None:
-        """Apply the outcome of a call, and return its result."""
-        request = PendingRequest.of_call(call.continuation) if call.continuation else None
+    def finish(self, call: CallObject, outcome: Outcome, question: PendingRequest | None = None) -> None:
+        """Apply the outcome of a call, and return its result to its continuation or to `question`."""
+        request = PendingRequest.of_call(call.continuation) if call.continuation else question
         if outcome.deferred and self._outcomes.dispatcher.level < FeatureLevel.CLUSTER_TIME:
             outcome.deferred = False  # like the previous release, whose workers could not answer the request
         self._outcomes.apply(outcome, call.caller, request)

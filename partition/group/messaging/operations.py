@@ -552,7 +552,8 @@ class Borrow(Operation, tag="borrow"):
     """A call that collects its objects. `origin` is the calling object; `is_awaited`: a client waits.
 
     `wanted` has the possible kinds of each object except the target, `seen` the IDs under which objects were
-    last found, and `copies` those that are lent to the call.
+    last found, and `copies` those that are lent to the call. If the method is a client's, `question` is
+    the request, and there is no continuation.
     """
 
     ticket: Ticket
@@ -563,6 +564,7 @@ class Borrow(Operation, tag="borrow"):
     wanted: dict[int, tuple[str, ...]] = field(default_factory=dict)
     seen: dict[int, int] = field(default_factory=dict)
     copies: list[Copy] = field(default_factory=list)
+    question: PendingRequest | None = None
 
     @property
     def called(self) -> str:

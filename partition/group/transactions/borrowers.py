@@ -18,6 +18,7 @@ from partition.callbacks.effects import Call, Outcome
 from partition.callbacks.plugin_table import Method, is_client_call
 from partition.group.core import Core
 from partition.group.messaging.operations import Address, Borrow, CallObject, TransactionEnded, WriteBack
+from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.transactions.addresses import Addresses
 from partition.group.transactions.lending import Lending, owner_of
 from partition.objects.copies import Copy, pack_transients
@@ -41,10 +42,10 @@ class Borrowers:
         core.router.handle(Borrow, self._advance)
         core.calls.begin_transaction = self._begin
 
-    def _begin(self, method: Method, call: CallObject, effect: Call) -> None:
+    def _begin(self, method: Method, call: CallObject, effect: Call, question: PendingRequest | None) -> None:
         ticket = self._turn.now, self._dispatcher.random.getrandbits(62)
         is_awaited = effect.deferred and bool(call.caller.session or call.caller.http)
-        borrow = Borrow(ticket, call, Address(call.target), effect.origin, is_awaited)
+        borrow = Borrow(ticket, call, Address(call.target), effect.origin, is_awaited, question=question)
         try:
             if self._dispatcher.level < FeatureLevel.CLUSTER_TIME:
                 raise Refused("upgrading", "transactions are available once the server's upgrade is finished")
@@ -205,11 +206,15 @@ class Borrowers:
             else:
                 self._loans.postpone(replace(self._release(borrow), to=at_me))
             return
-        if (method := plugins.called(call.method)) is not None and method.signature.fits(call.arguments):
-            wanted = self._wanted(method, call)
-            if wanted.keys() != borrow.wanted.keys():  # a reload has changed the parameters
-                self._send(replace(self._release(borrow), wanted=wanted), at_me)
-                return
+        method = plugins.called(call.method)
+        try:
+            wanted = borrow.wanted if method is None else self._wanted(method, call)
+        except ClientError as error:
+            self._end(borrow, Outcome(error=error, failed=True))
+            return
+        if wanted.keys() != borrow.wanted.keys():  # a reload has changed the parameters
+            self._send(replace(self._release(borrow), wanted=wanted), at_me)
+            return
         if method is not None and method.room:
             self._turn.send_postponed()  # a newcomer must get the room's state from before this call
         with self._store.unlocked(
@@ -245,7 +250,7 @@ class Borrowers:
         self._release(borrow, outcome)
         if call.caller.session and is_client_call(call.method):
             self._router.send_volatile(call.caller.session, TransactionEnded(call.caller.session))
-        self._calls.finish(call, outcome)
+        self._calls.finish(call, outcome, borrow.question)
 
     def _release(self, borrow: Borrow, outcome: Outcome | None = None) -> Borrow:
         """Return all loans, with the edits of `outcome`."""
