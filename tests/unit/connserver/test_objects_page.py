@@ -39,3 +39,17 @@ def test_players_donate_to_one_guild(world: TestWorld) -> None:
     bob = world.login("bob", apart_from=ann)
     assert [client.call("guild.donate", guild="red", gold=60)["result"] for client in (ann, bob)] == [60, 120]
     assert ann.call("guild.donate", guild="red", gold=60)["code"] == "bad_amount"
+
+
+def test_a_gift_changes_both_bags_or_neither(world: TestWorld) -> None:
+    ann = world.login("ann")
+    bob = world.login("bob", apart_from=ann)
+    world.put(ann, bag={"seed": 2})
+    world.put(bob, bag={"sword": 19})
+    assert [ann.call("bag.give", to=to, item="seed").get("code") for to in (ann, bob, bob)] == [
+        None,
+        None,
+        "bag_full",
+    ]
+    assert (ann.shared()["bag"], bob.shared()["bag"]) == ({"seed": 1}, {"sword": 19, "seed": 1})
+    assert [event["item"] for event in bob.events() if event["msg"] == "bag.received"] == ["seed"]

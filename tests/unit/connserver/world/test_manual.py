@@ -42,7 +42,7 @@ def test_the_wolf_bites_once_a_second() -> None:
     world.check()
 
 
-def test_a_refused_gift_is_refunded() -> None:
+def test_a_refused_gift_changes_nothing() -> None:
     world = start(MARKET)
     ann, bob = (world.login(name).world("market") for name in ("ann", "bob"))
     replies = [ann.call("market.give", to=bob.me["id"], gold=40) for _ in range(2)]

@@ -7,9 +7,7 @@ import pytest
 from tests.support.docs import python_blocks
 
 GAME, *TESTS = python_blocks("testing-games.md")
-FIXED = GAME.replace("    return ctx.call", "    me.gold -= 10\n    return ctx.call").replace(
-    "if result.ok:\n        me.gold -= 10", "if not result.ok:\n        me.gold += 10"
-)
+RACY = GAME.partition("@plugin.method")[0] + TESTS.pop(2)
 
 
 def examples(game: str) -> dict[str, Any]:
@@ -29,17 +27,18 @@ def failing_seeds(game: str) -> list[int]:
 
 
 @pytest.mark.parametrize("name", ["test_a_gift_costs_gold", "test_a_crash_loses_no_gold"])
-def test_a_double_spend_passes_without_overlap(name: str) -> None:
+def test_both_games_pass_without_overlap(name: str) -> None:
     examples(GAME)[name]()
+    examples(RACY)[name]()
 
 
 def test_some_seeds_find_the_double_spend() -> None:
-    seeds = failing_seeds(GAME)
+    seeds = failing_seeds(RACY)
     assert 4 in seeds and len(seeds) < 20, "the page names seed 4"
 
 
-def test_the_fixed_game_passes_all_seeds() -> None:
-    assert failing_seeds(FIXED) == []
+def test_the_first_game_passes_all_seeds() -> None:
+    assert failing_seeds(GAME) == []
 
 
 def test_the_first_world_passes_its_test() -> None:
