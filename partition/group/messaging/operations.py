@@ -16,6 +16,7 @@ from connserver.limits import BOT_ROLE
 from connserver.protocol.records import Record, Row, field, record_reader
 from partition.callbacks.effects import SYSTEM_CALLER, Caller
 from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.sessions.reply_cache import RequestKey
 from partition.group.sync.grid import Point, View
 from partition.objects.copies import Copy
 from partition.objects.edits import Edit
@@ -583,9 +584,10 @@ class WriteBack(Operation, tag="write-back"):
 
 
 class TransactionEnded(Operation, tag="session.proceed"):
-    """Lets the calls run that a session has sent after a borrowing one. It is volatile."""
+    """Lets the calls run that a session has sent after the borrowing request `key`. It is volatile."""
 
     session: int
+    key: RequestKey
 
 
 # --- worlds ---------------------------------------------------------------------------------------------

@@ -111,7 +111,8 @@ class ClientCalls:
 
     def _on_transaction_ended(self, ended: TransactionEnded) -> None:
         session = self._group.sessions.get(ended.session)
-        if session is not None:
+        # The session may have stopped waiting for that transaction, and begun another.
+        if session is not None and session.transaction and session.transaction[0] == ended.key:
             session.transaction = None
             if session.binding in self._group.held.calls:
                 self._retry_held(session.binding, 0)

@@ -61,7 +61,8 @@ class Borrowers:
     def _wanted(self, method: Method, call: CallObject) -> dict[int, tuple[str, ...]]:
         wanted = wanted_objects(method, call.arguments, self._dispatcher.plugins)
         wanted.pop(call.target, None)
-        return wanted
+        # In a common order, transactions queue at their first object instead of restarting each other.
+        return dict(sorted(wanted.items()))
 
     def _find(self, borrow: Borrow) -> dict[int, int]:
         """Return the objects of a transaction that are in this group."""
@@ -248,8 +249,8 @@ class Borrowers:
     def _end(self, borrow: Borrow, outcome: Outcome) -> None:
         call = borrow.call
         self._release(borrow, outcome)
-        if call.caller.session and is_client_call(call.method):
-            self._router.send_volatile(call.caller.session, TransactionEnded(call.caller.session))
+        if (session := call.caller.session) and borrow.question is not None:
+            self._router.send_volatile(session, TransactionEnded(session, borrow.question.key))
         self._calls.finish(call, outcome, borrow.question)
 
     def _release(self, borrow: Borrow, outcome: Outcome | None = None) -> Borrow:

@@ -4,6 +4,9 @@ When a loan ends, everything that needs the object only for a moment runs before
 then take turns by user, and the object's owner gets every second turn. A flood of transactions that name one
 player therefore delays each of that player's calls by about one loan.
 
+A handler can use several objects of its partition. If it resumes and meets another lent one, the first is
+*reserved*: transactions without loans must wait for it too, or the two might never be here together.
+
 Invariant: an object is in `Store.lent` from the start of its loan until the operations that waited have run,
 so that later ones cannot overtake them.
 """
@@ -88,11 +91,6 @@ class Lock(Struct):
     holders: deque[int] = field(default_factory=deque)
     borrowers: dict[int, deque[int]] = field(default_factory=dict)
 
-    @property
-    def has_waiters(self) -> bool:
-        """Whether anything waits."""
-        return bool(self.operations or self.retries or self.holders or self.borrowers)
-
     def next_borrower(self) -> int:
         """Remove and return the waiter whose turn it is."""
         user, loan = next(iter(self.borrowers)), self.loan
@@ -123,6 +121,10 @@ class Loans:
         self._turn = turn
         self._returned: dict[int, None] = {}
         """The objects whose waiters can resume."""
+        self._reserved: dict[int, int] = {}
+        """For each reserved object, the one for which its handlers now wait."""
+        self._awaited = 0
+        """The object for which the resumed work has to wait next, or 0."""
         self._ready: dict[Hashable, Retry] = {}
         self._postponed: deque[tuple[float, int]] = deque()
 
@@ -169,6 +171,7 @@ class Loans:
         if lock is None:
             send(None)
             return
+        self._reserved.pop(body, None)
         loan, waiting = lock.loan if lock.record else None, replace(lock)
         lock.operations, lock.retries, lock.holders, lock.borrowers = deque(), {}, deque(), {}
         if loan is not None:
@@ -208,6 +211,9 @@ class Loans:
         lock = self.locks.setdefault(body, Lock())
         if not isinstance(operation, Borrow):
             lock.operations.append(record)
+            self._awaited = body
+            if isinstance(operation, CallEntity) and operation.call.is_quiet:
+                self._lent[body] = True  # see `defer`
         elif operation.copies:
             lock.holders.append(record)
         else:
@@ -221,13 +227,14 @@ class Loans:
             return False
         name = self._dispatcher.plugins.call_name(method)
         self.wait(body, CallEntity(CallObject(entity.oid, name, arguments, caller, 0, is_quiet=True), body))
-        self._lent[body] = True
         return True
 
     def retry(self, body: int, key: Hashable, work: Retry) -> None:
         """Call `work` once an object has returned, or soon if it is not lent. Each key waits only once."""
         lock = self.locks.get(body)
         (self._ready if lock is None else lock.retries)[key] = work
+        if body in self._lent:
+            self._awaited = body
 
     def postpone(self, borrow: Borrow) -> None:
         """Store a transaction that has no loans, and start it again after a while."""
@@ -248,6 +255,8 @@ class Loans:
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Resume waiters, until the time slice ends."""
+        if self._reserved:
+            self._end_reservations()
         while self.next_due() <= self._turn.now and has_time_left():
             if self._ready:
                 self._ready.pop(next(iter(self._ready)))(guard)
@@ -261,8 +270,7 @@ class Loans:
 
     def _resume_next(self, body: int, guard: CrashGuard) -> None:
         lock = self.locks[body]
-        del self._returned[body]
-        has_deferred = self._lent.pop(body, False)
+        has_deferred, self._awaited = self._lent.pop(body, False), 0
         if lock.operations:
             self._resume(lock.operations.popleft(), body, guard)
         elif lock.retries:
@@ -272,7 +280,24 @@ class Loans:
         if self.locks.get(body) is lock:  # unless the entity has left
             if lock.operations:
                 self._lent[body] = has_deferred
+            if self._awaited not in (0, body) and partition_of(self._awaited) == partition_of(body):
+                # It stays first, or two returned objects would pass their waiters back and forth forever.
+                self._reserve(body, self._awaited)
+            else:
+                self._returned.pop(body, None)
             self._update(body, lock)
+        self._end_reservations()
+
+    def _reserve(self, body: int, awaited: int) -> None:
+        earlier = [each for each, other in self._reserved.items() if other == body]
+        self._reserved |= dict.fromkeys([*earlier, body], awaited)
+
+    def _end_reservations(self) -> None:
+        for body, awaited in list(self._reserved.items()):
+            lock = self.locks.get(awaited)
+            if lock is None or not (lock.operations or lock.retries) or self.is_stalled(awaited):
+                del self._reserved[body]
+                self._update(body, self.locks[body])
 
     def _update(self, body: int, lock: Lock) -> None:
         """Schedule the waiters of an object that is not lent, or forget it if there are none."""
@@ -282,10 +307,12 @@ class Loans:
             self._lent.setdefault(body, False)
         else:
             self._lent.pop(body, None)
-        if lock.has_waiters:
+        is_reserved = body in self._reserved
+        if lock.operations or lock.retries or lock.holders or (lock.borrowers and not is_reserved):
             self._returned[body] = None
-        else:
-            self._returned.pop(body, None)
+            return
+        self._returned.pop(body, None)
+        if not is_reserved:
             del self.locks[body]
 
     def _resume(self, record: int, body: int, guard: CrashGuard) -> None:
@@ -308,9 +335,10 @@ class Loans:
         return read_operation(waiter.operation)
 
     def check_invariants(self) -> None:
-        """Assert that every lock has a stored loan or scheduled waiters."""
+        """Assert that every lock has a stored loan, scheduled waiters or a reservation."""
         assert self._lent.keys() == {
             body for body, lock in self.locks.items() if lock.record or lock.operations
         }
         for body, lock in self.locks.items():
-            assert lock.record in self._dispatcher.store if lock.record else body in self._returned
+            is_known = body in self._returned or body in self._reserved
+            assert lock.record in self._dispatcher.store if lock.record else is_known
