@@ -104,6 +104,7 @@ class ActivePrimary(Struct, frozen=True):
         self.primary.group.use(new.table)
         self.background.functions = new.table.backgrounds
         self.deadline.limit_s = new.time_limits.shortest
+        _watch_routes(self.primary.group, self.delivery)
 
     def stop(self) -> None:
         """Execute and send nothing more."""
@@ -220,7 +221,16 @@ def _start_delivery(services: WorkerServices, primary: Primary) -> OutboxDeliver
     )
     for target in sorted({target for target, _, _ in primary.group.outbox.unconfirmed()} - {services.group}):
         delivery.open(target)
+    primary.group.outbox.unserved_s = delivery.unserved_s
+    _watch_routes(primary.group, delivery)
     return delivery
+
+
+def _watch_routes(group: Group, delivery: OutboxDelivery) -> None:
+    """Let even the first transaction know which groups are down."""
+    methods = (*group.plugins.internals.values(), *group.plugins.client_methods())
+    if len(group.router.groups) > 1 and any(method.signature.borrows for method in methods):
+        delivery.watch(range(len(group.router.groups)))
 
 
 def _deliver(

@@ -11,7 +11,7 @@ transactions. The only exception is an object that exceeds a size limit, which i
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import groupby
 from typing import Any, ClassVar, Final
 
@@ -25,7 +25,7 @@ from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.group.system_objects import StoredRecord, SystemObjects
 from partition.group.transient_pages import PagedSnapshot, PartKey, StoredPart, join_parts
-from partition.objects.conversion import TransientValues
+from partition.objects.conversion import Conversion, TransientValues
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
 from partition.objects.store import describe_reset
 
@@ -54,6 +54,8 @@ class Transients:
         self._dispatcher = dispatcher
         self._store = dispatcher.store
         self.unsaved = self._store.unsaved_transients
+        self.defer_image: Callable[[int, Conversion], bool] = lambda oid, conversion: False
+        """Returns whether an object's image must stay unconverted for now, because the object is lent."""
         self._unpaged: dict[int, int] = {}
         """Object id → id of its snapshot, if that is one object."""
         self._paged: dict[int, PagedSnapshot] = {}
@@ -109,7 +111,7 @@ class Transients:
         conversion, image = store.take_converted(oid), store.image(oid)
         if conversion is None or image is None:
             return {}
-        if conversion.image is not None:
+        if conversion.image is not None and not self.defer_image(oid, conversion):
             self._objects.place(conversion.image)
         store.restore_transients(oid, conversion.values)
         if store.transients_of(oid) is None:

@@ -47,6 +47,7 @@ class TransientValues(Struct, frozen=True):
 class Conversion(Struct):
     """The result of `convert`."""
 
+    former: TransientValues
     values: dict[str, Any] = field(default_factory=dict)
     """The object's transient fields in the new version."""
     image: Image | None = None
@@ -70,7 +71,7 @@ def image_in_schema(kind: Kind, image: Image) -> Image:
 
 def convert(kind: Kind, image: Image, transients: TransientValues) -> Conversion:
     """Convert an object for this kind; PluginLoadError if its stored fields cannot be read."""
-    result = Conversion()
+    result = Conversion(transients)
     stored = kind.read(image)
     try:
         values = _migrate(kind, image, transients)

@@ -254,6 +254,8 @@ class Store:
         self.put(image)
         if state is not None:
             self.restore_transients(image.oid, state[1])
+            if image.oid not in self._live:  # these plugins cannot read the new image
+                self.restore_later(image.oid, TransientValues(state[1], self.schema_of(state[0])))
         return live
 
     @contextmanager

@@ -7,7 +7,7 @@ mesh of connections. When the target group gets a new primary, a new stream rese
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from connserver.cluster.messages import RouteEntry
 from connserver.transport import sockets
@@ -66,6 +66,7 @@ class OutboxDelivery:
         self._used_at: dict[int, float] = {}
         self._targets: set[int] = set()
         """Groups that need a stream, also those whose route is not known yet."""
+        self._unserved_since: dict[int, float] = {}
         self._timer: asyncio.Handle | None = None
 
     def send(self, target: int, outbox_messages: list[tuple[int, bytes]]) -> None:
@@ -86,10 +87,23 @@ class OutboxDelivery:
         if entry is not None and entry.state == "ready":
             self._connect(entry)
 
+    def watch(self, groups: Iterable[int]) -> None:
+        """Follow the routes of these groups before anything is sent to them."""
+        self.routed([entry for entry in map(self._route, groups) if entry is not None])
+
+    def unserved_s(self, target: int) -> float | None:
+        """Return for how long a group has been known to have no primary, or None."""
+        since = self._unserved_since.get(target)
+        return None if since is None else self._loop.time() - since
+
     def routed(self, entries: list[RouteEntry]) -> None:
         """Connect or reconnect the streams whose routes have changed."""
         for entry in entries:
-            if entry.group not in self._targets or entry.state != "ready":
+            if entry.state != "ready":
+                self._unserved_since.setdefault(entry.group, self._loop.time())
+                continue
+            self._unserved_since.pop(entry.group, None)
+            if entry.group not in self._targets:
                 continue
             stream = self._streams.get(entry.group)
             if stream is None or (stream.route.grant, stream.route.endpoint) != (entry.grant, entry.endpoint):

@@ -538,7 +538,15 @@ class Address(Row, omit_defaults=True):
         return self.body or self.oid
 
 
-class Loan(Record):
+class Unconverted(Row):
+    """The packed transient `values` of a lent object before a reload, and the names that it has `removed`."""
+
+    values: bytes
+    schema: int
+    removed: list[str]
+
+
+class Loan(Record, omit_defaults=True):
     """The object `oid` of the user `owner` is lent to a call of `method` on `target`, caused by `user`."""
 
     oid: int
@@ -547,6 +555,7 @@ class Loan(Record):
     method: str
     target: int
     user: int
+    unconverted: Unconverted | None = None
 
 
 class Borrow(Operation, tag="borrow"):

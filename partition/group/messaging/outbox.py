@@ -14,6 +14,7 @@ for this handshake.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 from msgspec import Struct, field
 
@@ -46,6 +47,8 @@ class Outbox:
     """A group's unconfirmed outgoing messages, and its cursors for incoming ones."""
 
     def __init__(self, objects: SystemObjects, partition: int) -> None:
+        self.unserved_s: Callable[[int], float | None] = lambda target: None
+        """For how long the routing table has had no primary for a group, or None if it has one."""
         self._objects = objects
         self._partition = partition
         self._targets: dict[int, _Target] = {}
@@ -132,8 +135,14 @@ class Outbox:
         """Whether the target has confirmed all messages."""
         return target not in self._targets or not self._targets[target].unconfirmed
 
+    def is_unreachable(self, target: int) -> bool:
+        """Whether a message would have to wait, perhaps only for a failover."""
+        return self.unserved_s(target) is not None or self.is_stalled(target)
+
     def is_stalled(self, target: int) -> bool:
         """Whether the target seems to be down."""
+        if (self.unserved_s(target) or 0.0) > STALLED_LOAN_S:
+            return True
         now = self._objects.turn.world_time
         return not self.is_confirmed(target) and now - self._targets[target].silent_since > STALLED_LOAN_S
 

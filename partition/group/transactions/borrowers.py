@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, PluginLoadError, Refused
-from connserver.limits import BORROWED_BYTES, WAITING_TRANSACTIONS
+from connserver.limits import BORROWED_BYTES, STALLED_LOAN_S, WAITING_TRANSACTIONS
 from connserver.plugin.rooms import RoomObject
-from connserver.protocol.ids import format_oid
+from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.objects import Object
 from connserver.protocol.records import replace
 from connserver.world import Entity
@@ -23,6 +23,14 @@ from partition.group.transactions.addresses import Addresses
 from partition.group.transactions.lending import Lending, owner_of
 from partition.objects.copies import Copy, pack_transients
 from partition.objects.kinds import Kind
+from partition.objects.stored_form import DamagedObject
+
+
+class _Unreadable(Exception):
+    """An object exists, but its plugin is detached or has another schema."""
+
+    def __init__(self, body: int) -> None:
+        self.body = body
 
 
 class Borrowers:
@@ -32,6 +40,7 @@ class Borrowers:
         self._addresses = Addresses(core)
         self._lending = Lending(core, self._addresses)
         self._calls = core.calls
+        self._first_partition = core.first_partition
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._loans = core.loans
@@ -84,7 +93,13 @@ class Borrowers:
             return
         held = {copy.oid for copy in borrow.copies}
         needed = {oid: body for oid, body in here.items() if oid not in held}
-        if (error := self._router.quarantined or self._refusal(borrow, needed)) is not None:
+        try:
+            error = self._router.quarantined or self._refusal(borrow, needed)
+        except _Unreadable as unreadable:
+            reason = f"the running plugins cannot read object {format_oid(unreadable.body)}"
+            self._postpone(borrow, unreadable.body, reason)
+            return
+        if error is not None:
             self._end(borrow, Outcome(error=error))
             return
         absent = [oid for oid in borrow.wanted if oid not in here and oid not in held]
@@ -96,7 +111,7 @@ class Borrowers:
             self._run(borrow, here)
 
     def _refusal(self, borrow: Borrow, needed: dict[int, int]) -> ClientError | None:
-        """Return why these objects cannot be borrowed."""
+        """Return why these objects cannot be borrowed, or raise _Unreadable."""
         me = borrow.call.target
         size = sum(copy.size for copy in borrow.copies if copy.oid != me)
         for oid, body in needed.items():
@@ -106,6 +121,10 @@ class Borrowers:
                 return _not_found(borrow, oid)
             if oid == me:
                 continue
+            if live is None and (image := self._store.image(body)) and image.kind in borrow.wanted[oid]:
+                if self._store.is_damaged(body):
+                    return DamagedObject(image).refusal()
+                raise _Unreadable(body)
             if live is None or kind is None or kind.name not in borrow.wanted[oid]:
                 return _not_found(borrow, oid)
             if isinstance(live, RoomObject) or not (live.named or isinstance(live, Entity)):
@@ -171,13 +190,17 @@ class Borrowers:
 
     def _is_unreachable(self, address: Address) -> bool:
         oid = address.stored_id
-        return not self._router.is_local(oid) and self._outbox.is_stalled(self._router.groups.of(oid))
+        return not self._router.is_local(oid) and self._outbox.is_unreachable(self._router.groups.of(oid))
 
     def _send(self, borrow: Borrow, address: Address) -> None:
         """Send a transaction on. Towards a group that is down, it fails or goes without its loans."""
         if self._is_unreachable(address):
             if borrow.is_awaited:
-                self._give_up(borrow, f"the server of object {format_oid(address.oid)} is not responding")
+                reason = f"the server of object {format_oid(address.oid)} is not responding"
+                if self._outbox.is_stalled(self._router.groups.of(address.stored_id)):
+                    self._give_up(borrow, reason)
+                else:
+                    self._postpone(borrow, address.stored_id, reason)  # probably a failover
                 return
             borrow = self._release(borrow)
         self._router.send(address.stored_id, replace(borrow, to=address))
@@ -201,26 +224,22 @@ class Borrowers:
         at_me = Address(call.target, here.pop(call.target))
         # An object that is here is used directly, even if it was lent to this transaction.
         copies = {copy.oid: copy for copy in borrow.copies if copy.oid not in (call.target, *here)}
-        if misfit := next((copy for copy in copies.values() if not self._fits(copy)), None):
-            if borrow.is_awaited:
-                self._give_up(borrow, f"a reload is changing the kind {misfit.image.kind}")
-            else:
-                self._loans.postpone(replace(self._release(borrow), to=at_me))
-            return
+        own = [here.get(copy.oid, at_me.body) for copy in borrow.copies if copy.oid not in copies]
         method = plugins.called(call.method)
         try:
             wanted = borrow.wanted if method is None else self._wanted(method, call)
         except ClientError as error:
             self._end(borrow, Outcome(error=error, failed=True))
             return
-        if wanted.keys() != borrow.wanted.keys():  # a reload has changed the parameters
-            self._send(replace(self._release(borrow), wanted=wanted), at_me)
+        if wanted.keys() != borrow.wanted.keys() or not all(self._is_usable(body, borrow) for body in own):
+            self._send(replace(self._release(borrow), wanted=wanted), at_me)  # start over after a reload
+            return
+        if method and (misfit := next((copy for copy in copies.values() if not self._fits(copy)), None)):
+            self._postpone(borrow, misfit.image.oid, f"a reload is changing the kind {misfit.image.kind}")
             return
         if method is not None and method.room:
             self._turn.send_postponed()  # a newcomer must get the room's state from before this call
-        with self._store.unlocked(
-            self._loans.bodies.get(copy.oid, 0) for copy in borrow.copies if copy.oid not in copies
-        ):
+        with self._store.unlocked(own):
             outcome = self._dispatcher.internal(
                 call.method,
                 call.arguments,
@@ -239,6 +258,20 @@ class Borrowers:
     def _fits(self, copy: Copy) -> bool:
         kind = self._dispatcher.plugins.kinds.by_name.get(copy.image.kind)
         return kind is not None and copy.fits(kind)
+
+    def _is_usable(self, body: int, borrow: Borrow) -> bool:
+        """Whether no recovery has lost a transaction's loan, and no reload awaits its end."""
+        loan = self._loans.loan_of(body)
+        return loan is not None and loan.ticket == borrow.ticket and loan.unconverted is None
+
+    def _postpone(self, borrow: Borrow, obstacle: int, reason: str) -> None:
+        """Return all loans and try again soon. A client waits only as long as for a stalled loan."""
+        if borrow.is_awaited and abs(self._turn.now - borrow.ticket[0]) > STALLED_LOAN_S:
+            self._give_up(borrow, reason)
+            return
+        at = borrow.to.stored_id
+        partition = partition_of(at) if self._router.is_local(at) else self._first_partition
+        self._loans.postpone(self._release(borrow), obstacle, partition)
 
     def _give_up(self, borrow: Borrow, reason: str) -> None:
         # `overloaded` lets a client repeat its request, which is wrong once a calling handler has committed.

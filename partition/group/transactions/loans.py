@@ -76,6 +76,16 @@ class RequestMustWait(Exception):
         self.body = body
 
 
+class Postponed(Struct, frozen=True):
+    """The `Waiter` of a call of `method` that began at `since`, and cannot use the object `obstacle` yet."""
+
+    due: float
+    record: int
+    method: str = ""
+    since: float = 0.0
+    obstacle: int = 0
+
+
 class Lock(Struct):
     """An object that is lent or has waiters. `loan` is its latest loan, which has ended if `record` is 0.
 
@@ -126,7 +136,7 @@ class Loans:
         self._awaited = 0
         """The object for which the resumed work has to wait next, or 0."""
         self._ready: dict[Hashable, Retry] = {}
-        self._postponed: deque[tuple[float, int]] = deque()
+        self.postponed: deque[Postponed] = deque()
 
     def load(self) -> None:
         """Load the loans and waiters. IDs ascend within a partition, so waiters keep their order."""
@@ -137,7 +147,7 @@ class Loans:
             if waiter.body:
                 self._enqueue(waiter.body, record, read_operation(waiter.operation))
             else:
-                self._postponed.append((0.0, record))
+                self.postponed.append(Postponed(0.0, record))
 
     # --- loans ---
 
@@ -155,6 +165,17 @@ class Loans:
         self.bodies[loan.oid], self._lent[body] = body, False
         self._returned.pop(body, None)
         return lock
+
+    def loan_of(self, body: int) -> Loan | None:
+        """Return an object's loan, if it is lent."""
+        lock = self.locks.get(body)
+        return lock.loan if lock is not None and lock.record else None
+
+    def amend(self, body: int, loan: Loan) -> None:
+        """Replace the record of a loan."""
+        lock = self.locks[body]
+        lock.loan = loan
+        self._objects.put(lock.record, StoredLoan(body, loan))
 
     def end(self, body: int) -> None:
         """Delete a loan, and let the waiters resume."""
@@ -236,11 +257,12 @@ class Loans:
         if body in self._lent:
             self._awaited = body
 
-    def postpone(self, borrow: Borrow) -> None:
+    def postpone(self, borrow: Borrow, obstacle: int, partition: int) -> None:
         """Store a transaction that has no loans, and start it again after a while."""
-        record = self._objects.allocate(partition_of(borrow.to.stored_id))
+        record = self._objects.allocate(partition)
         self._objects.put(record, Waiter(0, pack_record(borrow)))
-        self._postponed.append((self._turn.now + POSTPONED_S, record))
+        due = self._turn.now + POSTPONED_S
+        self.postponed.append(Postponed(due, record, borrow.called, borrow.ticket[0], obstacle))
 
     # --- resuming ---
 
@@ -248,9 +270,9 @@ class Loans:
         """Return when `run` is next needed."""
         if self._returned or self._ready:
             return 0.0
-        if not self._postponed:
+        if not self.postponed:
             return inf
-        due = self._postponed[0][0]
+        due = self.postponed[0].due
         return due if due <= self._turn.now + POSTPONED_S else 0.0  # or the clock has gone back
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
@@ -263,7 +285,7 @@ class Loans:
             elif self._returned:
                 self._resume_next(next(iter(self._returned)), guard)
             else:
-                self._resume(self._postponed.popleft()[1], 0, guard)
+                self._resume(self.postponed.popleft().record, 0, guard)
             self._router.deliver_local()  # while the crash guard still has its key
             guard.enter(0)
             self._turn.end_if_large()
