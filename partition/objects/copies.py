@@ -5,30 +5,30 @@ Invariant: a handler cannot tell a copy from a borrowed object of its own group.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
-import msgspec
-
 from connserver.cluster.messages import Image
-from connserver.limits import NEARBY_BYTES, OBJECT_BYTES
+from connserver.limits import OBJECT_BYTES
 from connserver.protocol.objects import Object
-from connserver.protocol.packing import map_header, reusable_packer
+from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import Row, pack_record, replace
-from partition.objects.edits import Edit, find_edit, unpack
+from partition.objects.copied_values import CopiedValue, split_map
+from partition.objects.drafts import Draft
+from partition.objects.edits import Edit, unpack
 from partition.objects.exact_form import PACK_ERRORS
-from partition.objects.invisible import Parts, stored_value
+from partition.objects.invisible import Parts
 from partition.objects.kinds import Field, Kind
+from partition.objects.small_values import LARGE_MAP_BYTES
 from partition.objects.storing import check_fields
 
 _pack = reusable_packer()
-_split_fields = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class Copy(Row):
     """A lent object. `oid` is its ID, which for an entity can differ from that of its `image`.
 
     `transients` is the packed map of its transient fields, and `declaration` is that of its lender's kind.
+    `has_invisible` says that TypedDicts in it have invisible members.
     """
 
     oid: int
@@ -56,97 +56,110 @@ def pack_transients(kind: Kind, live: Object) -> bytes:
     return _pack({name: live.__dict__[name] for name in kind.transients})
 
 
-def check_writable(kind: Kind, changed: Iterable[str]) -> None:
-    """Raise ValueError unless a transaction may change these fields of an object that it has borrowed."""
-    for name in changed:
-        if name in kind.unique or name in kind.transients:
-            what = "unique" if name in kind.unique else "fast or transient"
-            raise ValueError(
-                f"kind {kind.name}: the field {name!r} is {what}, so it is read-only in a borrowed object; "
-                "make that object `me`, or change the field with ctx.call"
-            )
+def check_writable(kind: Kind, draft: Draft) -> None:
+    """After `Draft.check`, raise ValueError if read-only fields of a borrowed object have changed."""
+    unique = [name for name in kind.unique if draft.live.__dict__[name] != draft.before[name]]
+    for name in (*unique, *(draft.transients or ())):
+        what = "unique" if name in unique else "fast or transient"
+        raise ValueError(
+            f"kind {kind.name}: the field {name!r} is {what}, so it is read-only in a borrowed object; "
+            "make that object `me`, or change the field with ctx.call"
+        )
 
 
 class CopyDraft:
-    """The `Draft` of a copy. Large lists and maps are unpacked only if the handler uses them.
+    """The draft of a copy: an ordinary `Draft`, except that each large list or map is a `CopiedValue`.
 
     After `check`, `edits` has the changes, or is None if the object was deleted.
     """
 
     def __init__(self, kind: Kind, copy: Copy) -> None:
         self.kind = kind
-        self.used: dict[str, bytes] = {}
-        """The lists and maps that the handler has used, as they were packed before."""
         self.edits: dict[str, Edit] | None = {}
-        image = copy.image
-        self._stored: dict[str, Any] = _split_fields(image.data or b"")
+        image = self._image = copy.image
+        self._stored = split_map(image.data or b"")
         is_checked = copy.declaration == kind.declaration and not copy.has_invisible
-        postponed = {name: msgspec.Raw(empty) for name, empty in self._large_fields()} if is_checked else {}
-        if postponed:
-            image = replace(image, data=pack_record(self._stored | postponed))
+        self._large = self._large_values() if is_checked else {}
+        if self._large:
+            empty: dict[str, Any] = {
+                name: [] if kind.fields[name].type.is_list else {} for name in self._large
+            }
+            image = replace(image, data=pack_record(self._stored | empty))
         self.live = kind.load(image)
         attributes = self.live.__dict__
-        for name in postponed:
-            del attributes[name]
+        attributes.update(self._large)
         for name, value in unpack(copy.transients).items():
             if name in kind.transients:
                 attributes[name] = kind.fields[name].adapted(value)[0]
-        self._before = attributes.copy()
+        self._draft = Draft(self.live, attributes.copy(), {})
+        self.used = self._draft.used
         self.live._draft = self
 
-    def _large_fields(self) -> Iterable[tuple[str, bytes]]:
-        """Yield the large lists and maps, each with its empty value. None of them can be a `nearby` field."""
-        for name in self.kind.containers:
-            type_ = self.kind.fields[name].type
-            if len(self._stored.get(name, b"")) > NEARBY_BYTES and (type_.is_list or type_.values):
-                yield name, _pack([] if type_.is_list else {})
+    def _large_values(self) -> dict[str, CopiedValue]:
+        kind, large = self.kind, {}
+        for name in kind.containers:
+            if len(self._stored.get(name, b"")) >= LARGE_MAP_BYTES and name not in kind.public:
+                field = kind.fields[name]
+                if field.type.is_list or field.type.values:
+                    large[name] = CopiedValue(field, self._stored[name])
+        return large
 
     def use(self, field: Field) -> None:
         """Record the first use of a list or map."""
-        name, attributes = field.name, self.live.__dict__
-        if name in self._before:
-            self.used[name] = _pack(self._before[name])
+        name = field.name
+        if name not in self._large:
+            self._draft.use(field)
             return
-        stored = bytes(self._stored[name])
-        value = attributes[name] = self._before[name] = field.type.from_stored(unpack(stored))
-        self.used[name] = _pack(value) if field.type.has_defaults else stored
+        value = self._draft.before[name] = self._large[name].load()
+        if name in self.live.__dict__:
+            self.live.__dict__[name] = value
+        self.used[name] = None
 
     def check(self, known: Parts | None) -> bool:
         """Find and check the changes, and return whether there are any; see `Draft.check`."""
-        kind, attributes, before = self.kind, self.live.__dict__, self._before
+        kind, draft = self.kind, self._draft
         if self.edits is None:
             return True
-        if attributes.keys() != before.keys():
-            check_fields(kind, self.live, before)
-        for name in [name for name in before if name in self.used or attributes[name] is not before[name]]:
-            try:
-                edit = self._edit(name, known)
-            except PACK_ERRORS:
-                check_fields(kind, self.live, [name])  # explains the error, or makes nested maps plain
-                edit = self._edit(name, known)
-            if edit is not None:
-                self.edits[name] = edit
-        check_writable(kind, self.edits)
+        if not draft.used and self.live.__dict__ == draft.before:
+            return False
+        if draft.check(kind, known):
+            self.edits = self._edit_whole_fields(known) if known else self._edit_entries()
+        check_writable(kind, draft)
         if not self.edits.keys().isdisjoint(kind.public):
             kind.check_public_size(self.live)
-        size = sum(len(_pack(name)) + len(value) for name, value in self._stored.items())
-        if size + len(map_header(len(self._stored))) > OBJECT_BYTES:
-            raise kind.too_large(bytes(size))
         return bool(self.edits)
 
-    def _edit(self, name: str, known: Parts | None) -> Edit | None:
-        type_, value = self.kind.fields[name].type, self.live.__dict__[name]
-        packed = _pack(value)
-        is_same = packed == (self.used.get(name) or _pack(self._before[name]))
-        stored = bytes(self._stored.get(name, b""))
-        if known and name in self.kind.containers:
-            type_.check(value)
-            own = self.live._invisible.parts.get(name, ()) if self.live._invisible else ()
-            packed = self._stored[name] = _pack(stored_value(value, own, known))
-            return None if packed == stored else Edit(packed)
-        if is_same:
-            return None
-        edit, part = find_edit(stored, value, packed)
-        type_.check(part if type_.is_list or type_.values else value)
-        self._stored[name] = packed
-        return edit
+    def _edit_entries(self) -> dict[str, Edit]:
+        kind, draft, attributes = self.kind, self._draft, self.live.__dict__
+        edits, size = {}, len(self._image.data or b"")
+        for name in kind.stored:
+            if name in self._large and name in self.used:
+                edit = self._edit_large(name)
+            elif draft.updates and name in draft.updates:
+                edit = Edit(draft.updates[name].stored)
+            elif name not in self.used and attributes[name] is not draft.before[name]:
+                edit = Edit(_pack(attributes[name]))
+            else:
+                continue
+            if edit is not None:
+                edits[name] = edit
+                size += self._large[name].size if name in self._large else len(edit.value)
+                size += -len(self._stored[name]) if name in self._stored else len(_pack(name))
+        if size > OBJECT_BYTES:
+            raise kind.too_large(bytes(size))
+        return edits
+
+    def _edit_large(self, name: str) -> Edit | None:
+        try:
+            return self._large[name].find_edit(self.live.__dict__[name])
+        except PACK_ERRORS:
+            check_fields(self.kind, self.live, [name])  # raises the error with its explanation
+            raise
+
+    def _edit_whole_fields(self, known: Parts) -> dict[str, Edit]:
+        """Return the edits in a transaction with invisible members, which can have moved to any field."""
+        for name in self._large.keys() - self.used.keys():
+            self.use(self.kind.fields[name])
+        change = self._draft.store(self.kind, self._image, known)
+        fields = split_map(change.image.data or b"") if change else {}
+        return {name: Edit(bytes(value)) for name, value in fields.items() if value != self._stored.get(name)}

@@ -6,10 +6,8 @@ change. Edits name fields instead of bytes, because a handover rewrites the imag
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from itertools import takewhile
-from operator import eq
-from typing import Any, Final
+from collections.abc import Mapping
+from typing import Any
 
 import msgspec
 
@@ -17,11 +15,6 @@ from connserver.cluster.messages import Image
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import Row
 from partition.objects.stored_form import read_fields
-
-LARGE_BYTES: Final = 512
-"""A smaller value is replaced as a whole."""
-
-_ABSENT: Final = object()
 
 _pack = reusable_packer()
 unpack = msgspec.msgpack.Decoder().decode
@@ -49,28 +42,6 @@ class Edit(Row, omit_defaults=True):
         else:
             return value
         return current
-
-
-def find_edit(stored: bytes, value: Any, packed: bytes) -> tuple[Edit, Any]:
-    """Return the edit from a stored value to `value`, which packs to `packed`, and the part that is new."""
-    former = unpack(stored) if len(stored) >= LARGE_BYTES else None
-    part: Any
-    if type(former) is dict and type(value) is dict:
-        part = {key: item for key, item in value.items() if former.get(key, _ABSENT) != item}
-        edit = Edit(_pack(part), removed=sorted(former.keys() - value.keys()))
-    elif type(former) is list and type(value) is list:
-        head = _common(former, value)
-        tail = _common(reversed(former[head:]), reversed(value[head:]))
-        part = value[head : len(value) - tail]
-        edit = Edit(_pack(part), span=(head, len(former) - tail))
-    else:
-        return Edit(packed), value
-    # Equal values can differ in their types, as 1 and True do, or in the order of their keys.
-    return (edit, part) if _pack(edit.apply(former, part)) == packed else (Edit(packed), value)
-
-
-def _common(first: Iterable[Any], second: Iterable[Any]) -> int:
-    return sum(takewhile(bool, map(eq, first, second)))
 
 
 def edited_image(image: Image, edits: Mapping[str, Edit] | None) -> Image:

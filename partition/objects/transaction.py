@@ -272,9 +272,7 @@ class Transaction:
             if isinstance(draft, CopyDraft):
                 is_edited |= draft.check(known)
             elif draft.transients is not None:
-                kind, attributes = self._kind_of(draft.live), draft.live.__dict__
-                unique = [name for name in kind.unique if attributes[name] != draft.before[name]]
-                check_writable(kind, [*unique, *draft.transients])
+                check_writable(self._kind_of(draft.live), draft)
         return is_edited
 
     def edits(self) -> dict[int, dict[str, Edit] | None]:

@@ -60,7 +60,9 @@ class Lending:
         loan = Loan(live.oid, owner_of(live), borrow.ticket, call.method, call.target, call.caller.user)
         self._loans.begin(body, loan)
         self._outcomes.save_transients(body)  # a failover must not roll back what the handler has read
-        return Copy(live.oid, image, pack_transients(kind, live), kind.declaration, bool(live._invisible))
+        return Copy(
+            live.oid, image, pack_transients(kind, live), kind.declaration, _has_invisible_members(live)
+        )
 
     def _on_write_back(self, back: WriteBack) -> None:
         body = self._loans.bodies.get(back.to.oid)
@@ -87,9 +89,10 @@ class Lending:
                     transaction.delete(body)
                     return transaction.finish()
                 is_current = kind is not None and kind.schema == image.schema and unconverted is None
-                if live and kind and is_current and live._invisible is None:
+                if live and kind and is_current and not _has_invisible_members(live):
                     _edit(live, kind, edits)
-                    return transaction.finish()
+                    if images := transaction.finish():  # which ignores a mere change from 1 to 1.0
+                        return images
         except (*MISFIT_ERRORS, LookupError, ClientError, PluginLoadError):
             if transaction.is_applied:
                 raise
@@ -144,6 +147,10 @@ class Lending:
 def owner_of(live: Object) -> int:
     """Return the user of an avatar, and otherwise the object's own ID."""
     return live.user.oid if isinstance(live, Avatar) else live.oid
+
+
+def _has_invisible_members(live: Object) -> bool:
+    return live._invisible is not None and bool(live._invisible.parts)
 
 
 def _edit(live: Object, kind: Kind, edits: Mapping[str, Edit]) -> None:
