@@ -1,4 +1,4 @@
-"""Trades between partition groups in `plugins/world`, while processes are killed.
+"""Trades between partition groups by `ctx.call` and `then`, while processes are killed.
 
 `judge_trades` checks that no gold or thing was lost or duplicated. No call may be pending ten seconds after
 the last trade.
@@ -23,7 +23,7 @@ from tests.failures.trial import DRAIN_S, READY_S
 from tests.failures.wire import BOTH
 from tests.failures.workloads import GOLD, home, things
 
-WORLD: Final = ROOT / "plugins" / "world"
+WORLD: Final = ROOT / "tests" / "support" / "chained_trade"
 TRADERS: Final = 20
 ROUND: Final = 8
 FULL_S: Final = 180.0

@@ -120,7 +120,7 @@ def test_a_backup_starts_a_different_cluster(tmp_path: Path) -> None:
         new_cluster(nodes=1, groups=3, plugins=[]) as first,
         new_cluster(nodes=1, groups=2, plugins=[]) as second,
     ):
-        shutil.copytree(ROOT / "plugins" / "world", first.folder / "world")
+        shutil.copytree(ROOT / "tests/support/chained_trade", first.folder / "world")
         (first.folder / "web").mkdir()
         (first.folder / "web" / "index.html").write_text("<h1>world</h1>")
         more = '[gateway]\nfiles = "web"\n[storage]\nhistory_days = 1\n[[plugins]]\npath = "world"\n'
@@ -152,7 +152,7 @@ def test_a_backup_starts_a_different_cluster(tmp_path: Path) -> None:
 
         second.up("--from", str(file))
         assert about(second) == known
-        assert pack(second.folder / "world") == pack(ROOT / "plugins" / "world")
+        assert pack(second.folder / "world") == pack(ROOT / "tests/support/chained_trade")
         assert (second.folder / "web" / "index.html").read_text() == "<h1>world</h1>"
         second.ask("object", "put", lamp, json.dumps({"zone": "z0", "name": "torch"}), "--kind", "thing")
         *restored, renamed = second.ask("object", "history", lamp)["changes"]

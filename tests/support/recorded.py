@@ -23,7 +23,7 @@ from partition.group.turn import Turn
 from partition.serving.entry_encoding import causes_of
 from partition.testing import cluster, world
 
-SAMPLE = Path(__file__).resolve().parents[2] / "plugins" / "world"
+SAMPLE = Path(__file__).resolve().with_name("chained_trade")
 GROUPS = 2
 DAYS = 36_500
 """The time of a `TestWorld` is long ago."""

@@ -1,4 +1,4 @@
-"""The trade of the `world` sample between two groups, with a crash before each of its effects.
+"""A trade by `ctx.call` and `then` between two groups, with a crash before each of its effects.
 
 A run without faults shows which effects a trade has. Then there is one run for each effect, in which the
 worker, or its whole node, is killed right before it. In all runs no coin and no item is lost or doubled, and
@@ -29,7 +29,7 @@ from tests.simulation.whole.failpoints import Failpoints
 from tests.simulation.whole.processes import Process
 from tests.simulation.whole.world import WholeNode, WholeWorld
 
-SAMPLE = Path(__file__).resolve().parents[3] / "plugins" / "world"
+SAMPLE = Path(__file__).resolve().parents[2] / "support" / "chained_trade"
 SEED = 4
 GOLD = 100
 PRICE = 30
