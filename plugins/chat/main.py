@@ -4,6 +4,9 @@ and moderators.
 It works alongside any game, because it leaves the game's user objects (`me: Object`) alone and keeps its own
 data in a `Profile` in the same partition. Messages of the channel `tea` are sent through the room `chat:tea`,
 so all members receive them in the same order, and get the ones they missed when they resume their session.
+
+Neither a `Profile`, which has no name, nor a channel or nickname that does not exist yet can be borrowed for
+a transaction. They are reached with calls, which arrive in order, and the profile lists those in flight.
 """
 
 import re
@@ -13,7 +16,7 @@ from connserver import Bounds, Context, Object, Plugin, Ref, Refused, Reply, Res
 from connserver.parts import Moderation
 from connserver.plugin import Room
 
-plugin = Plugin("chat", version="2.1.0")
+plugin = Plugin("chat", version="2.2.0")
 moderation = Moderation(plugin, "moderation")
 
 MAX_TEXT_CHARS = 2000
@@ -44,6 +47,8 @@ class Profile(Object):
     ignored: list[str] = []
     mail: list[Mail] = []
     sessions: int = 0
+    joining: dict[str, str] = {}  # the joins in flight: a random ID → the channel
+    claiming: list[str] = []  # the nicknames whose claims are in flight, in lower case
 
 
 @plugin.kind("chat-channel")
@@ -69,9 +74,11 @@ class Nick(Object):
 def join(ctx: Context, me: Object, room: str) -> Reply:
     room = channel_name(room)
     profile = profile_of(ctx, me)
-    if room not in profile.channels and len(profile.channels) >= MAX_CHANNELS:
+    if len({room, *channels_of(profile)}) > MAX_CHANNELS:
         raise Refused("chat.too_many", f"you can be in at most {MAX_CHANNELS} channels; leave one first")
-    return ctx.call(channel(ctx, room), enter, user=me, name=ctx.user_name, room=room, then=entered)
+    join_id = ctx.random.randbytes(8).hex()
+    profile.joining[join_id] = room
+    return ctx.call(channel(ctx, room), enter, user=me, name=ctx.user_name, join_id=join_id, then=entered)
 
 
 @plugin.internal(create=True)
@@ -85,9 +92,10 @@ def enter(ctx: Context, me: Channel, user: Ref[Object], name: str) -> dict[str, 
 
 
 @plugin.internal
-def entered(ctx: Context, me: Object, result: Result, room: str) -> Result:
-    if result.ok:
-        profile = profile_of(ctx, me)
+def entered(ctx: Context, me: Object, result: Result, join_id: str) -> Result:
+    profile = profile_of(ctx, me)
+    room = profile.joining.pop(join_id, None)  # None if the user has left or logged out meanwhile
+    if result.ok and room:
         if room not in profile.channels:
             profile.channels.append(room)
         room_of(ctx, room).join(me)
@@ -100,6 +108,7 @@ def leave(ctx: Context, me: Object, room: str) -> Reply:
     profile = profile_of(ctx, me)
     require_member(profile, room)
     profile.channels.remove(room)
+    profile.joining = {join_id: other for join_id, other in profile.joining.items() if other != room}
     room_of(ctx, room).leave(me)
     return ctx.call(channel(ctx, room), leave_channel, user=me)
 
@@ -203,6 +212,7 @@ def nick(ctx: Context, me: Object, nick: str) -> Reply:
             "chat.bad_nick",
             "a nickname has at most 24 letters, digits, '_' and '-', and begins with a letter",
         )
+    profile_of(ctx, me).claiming.append(nick.lower())
     return ctx.call(nick_of(ctx, nick), claim, user=me, nick=nick, then=claimed)
 
 
@@ -215,9 +225,11 @@ def claim(ctx: Context, me: Nick, user: Ref[Object]) -> None:
 
 @plugin.internal
 def claimed(ctx: Context, me: Object, result: Result, nick: str) -> Result:
+    profile = profile_of(ctx, me)
+    profile.claiming.remove(nick.lower())
     if result.ok:
-        profile = profile_of(ctx, me)
-        if profile.nick.lower() not in ("", nick.lower()):
+        # If the user is changing back, a release would arrive after that claim and free a nickname in use.
+        if profile.nick.lower() not in ("", nick.lower(), *profile.claiming):
             ctx.call(nick_of(ctx, profile.nick), release, user=me)
         profile.nick = nick
     return result
@@ -257,9 +269,9 @@ def end_session(ctx: Context, me: Object) -> None:
     profile = profile_of(ctx, me)
     profile.sessions = max(0, profile.sessions - 1)
     if profile.sessions == 0:
-        for room in profile.channels:
+        for room in channels_of(profile):
             ctx.call(channel(ctx, room), leave_channel, user=me)
-        profile.channels.clear()
+        profile.channels, profile.joining = [], {}
 
 
 # --- helpers ---
@@ -268,6 +280,11 @@ def end_session(ctx: Context, me: Object) -> None:
 def profile_of(ctx: Context, me: Object) -> Profile:
     profiles = ctx.objects.where(Profile, user=me)
     return profiles[0] if profiles else ctx.objects.create(Profile, near=me, user=me)
+
+
+def channels_of(profile: Profile) -> list[str]:
+    """Return the channels that a user is in or is joining."""
+    return sorted({*profile.channels, *profile.joining.values()})
 
 
 def channel(ctx: Context, room: str) -> Ref[Channel]:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from connserver.protocol.ids import named_id
 from partition.testing import Client, TestWorld
 
 PLUGINS = Path(__file__).parents[2] / "plugins"
@@ -167,3 +168,57 @@ def test_a_second_session_is_in_the_same_channels_and_the_last_one_leaves_them(w
     assert ok(bob.call("chat.who", room="lobby"))["members"] == ["ann", "bob"]
     ok(ann.call("logout"))
     assert ok(bob.call("chat.who", room="lobby"))["members"] == ["bob"]
+
+
+def distant_names(world: TestWorld, client: Client, kind: str) -> list[str]:
+    """Return names whose objects are in another group than the client."""
+    names = (f"n{number}" for number in range(20))
+    return [name for name in names if world.group_of(named_id(kind, name)) != client.group]
+
+
+@pytest.mark.parametrize("roles", [[], ["guest"]])
+def test_a_user_who_logs_out_while_joining_is_no_member(world: TestWorld, roles: list[str]) -> None:
+    visitor = world.login("visitor", roles=roles)
+    room = distant_names(world, visitor, "chat-channel")[0]
+    with world.hold():
+        visitor.start("chat.join", room=room)
+        visitor.start("logout")
+    assert ok(world.login("bob").call("chat.join", room=room))["members"] == ["bob"]
+    assert code(world.login("visitor").call("chat.say", room=room, text="hi")) == "chat.not_a_member"
+
+
+def test_a_member_who_leaves_while_joining_again_is_no_member(world: TestWorld) -> None:
+    ann = world.login("ann")
+    room = distant_names(world, ann, "chat-channel")[0]
+    ok(ann.call("chat.join", room=room))
+    world.advance(1)
+    with world.hold():
+        ann.start("chat.join", room=room)
+        ann.start("chat.leave", room=room)
+    assert code(ann.call("chat.say", room=room, text="hi")) == "chat.not_a_member"
+
+
+def test_joins_in_flight_count_towards_the_limit(world: TestWorld) -> None:
+    ann = world.login("ann")
+    first, second, *_ = distant_names(world, ann, "chat-channel")
+    (profile,) = world.all("chat-profile")
+    world.put(profile, channels=[str(number) for number in range(31)])
+    with world.hold():
+        ann.start("chat.join", room=first)
+        world.advance(1)
+        reply = ann.start("chat.join", room=second)
+    assert code(reply()) == "chat.too_many"
+
+
+def test_a_nickname_that_is_changed_back_during_an_outage_stays_taken(world: TestWorld) -> None:
+    ann, bob = world.login("ann"), world.login("bob")
+    first, second, *_ = distant_names(world, ann, "chat-nick")
+    ok(ann.call("chat.nick", nick=first))
+    with world.hold():
+        for nick in (second, first):
+            world.advance(1.1)  # the method's rate limit
+            reply = ann.start("chat.nick", nick=nick)
+    ok(reply())
+    assert code(bob.call("chat.nick", nick=first)) == "chat.nick_taken"
+    world.advance(1.1)
+    ok(bob.call("chat.nick", nick=second))
