@@ -2,18 +2,18 @@
 
 It does not use `connserver.world`: a "zone" here is only a named place with a room for its events.
 
-Players and zones can be in different partitions, so a thing passes between them by a call: it is removed from
-the giver, sent as an argument, and given back if the receiver refuses. Since calls run exactly once, no thing
-and no gold is lost or duplicated, even if a machine crashes in between.
+Players and zones can be on different servers. Each exchange is one transaction over both sides, so no thing
+and no gold is lost or duplicated, even if a machine crashes. A zone is always `me` and borrows the player,
+because many players use it at once.
 """
 
 import re
 from typing import Any
 
-from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result, RoomObject, transient
+from connserver import Context, Object, Plugin, Ref, Refused, Reply, RoomObject, transient
 from connserver.plugin import Room
 
-plugin = Plugin("world", version="2.0.0")
+plugin = Plugin("world", version="2.1.0")
 
 BAG_SIZE = 64
 GROUND_SIZE = 1000
@@ -111,29 +111,27 @@ def inventory(ctx: Context, me: Player) -> dict[str, object]:
 
 @plugin.method("world.take")
 def take(ctx: Context, me: Player, thing: str) -> Reply:
-    check_bag_space(me)
-    return ctx.call(zone_of(ctx, me), lift, thing=thing, then=taken)
+    return ctx.call(zone_of(ctx, me), pick_up, player=me, thing=thing)
 
 
-@plugin.internal(create=True)
-def lift(ctx: Context, me: Zone, thing: str) -> None:
+@plugin.internal(create=True)  # clients cannot call this
+def pick_up(ctx: Context, me: Zone, player: Player, thing: str) -> None:
+    add(player, thing)
     if thing not in me.ground:
-        raise Refused("world.not_here")
+        raise Refused("world.not_here")  # rolls back the player too
     me.ground.remove(thing)
     room_of(ctx, me.named).send(event="taken", thing=thing)
 
 
-@plugin.internal
-def taken(ctx: Context, me: Player, result: Result, thing: str) -> Result:
-    if result.ok:
-        me.bag.append(thing)
-    return result
-
-
 @plugin.method("world.drop")
 def drop(ctx: Context, me: Player, thing: str) -> Reply:
-    remove(me, thing)
-    return ctx.call(zone_of(ctx, me), lay, thing=thing, then=back_if_refused)
+    return ctx.call(zone_of(ctx, me), put_down, player=me, thing=thing)
+
+
+@plugin.internal(create=True)
+def put_down(ctx: Context, me: Zone, player: Player, thing: str) -> None:
+    remove(player, thing)
+    lay(ctx, me, thing)
 
 
 @plugin.internal(create=True)
@@ -145,23 +143,10 @@ def lay(ctx: Context, me: Zone, thing: str) -> None:
 
 
 @plugin.method("world.give")
-def give(ctx: Context, me: Player, to: Ref[Player], thing: str) -> Reply:
+def give(ctx: Context, me: Player, to: Player, thing: str) -> None:
     remove(me, thing)
-    return ctx.call(to, receive, thing=thing, then=back_if_refused)
-
-
-@plugin.internal
-def receive(ctx: Context, me: Player, thing: str) -> None:
-    check_bag_space(me)
-    me.bag.append(thing)
-    ctx.tell(me, "world.received", thing=thing, giver=ctx.user_name)
-
-
-@plugin.internal
-def back_if_refused(ctx: Context, me: Player, result: Result, thing: str) -> Result:
-    if not result.ok:
-        me.bag.append(thing)
-    return result
+    add(to, thing)
+    ctx.tell(to, "world.received", thing=thing, giver=ctx.user_name)
 
 
 # --- trade ---
@@ -194,28 +179,14 @@ def list_offers(ctx: Context, me: Player) -> dict[str, object]:
 
 
 @plugin.method("trade.buy")
-def buy(ctx: Context, me: Player, seller: Ref[Player], thing: str, price: int) -> Reply:
+def buy(ctx: Context, me: Player, seller: Player, thing: str, price: int) -> None:
     if not 0 <= price <= me.gold:
         raise Refused("trade.too_poor")
-    me.gold -= price  # committed together with the call; `settle` returns it if the seller refuses
-    return ctx.call(seller, hand_over, thing=thing, price=price, then=settle)
-
-
-@plugin.internal  # clients cannot call this
-def hand_over(ctx: Context, me: Player, thing: str, price: int) -> None:
-    if me.offers.get(thing) != price:
+    if seller.offers.pop(thing, None) != price:
         raise Refused("trade.gone")
-    del me.offers[thing]
-    me.gold += price
-
-
-@plugin.internal
-def settle(ctx: Context, me: Player, result: Result, thing: str, price: int) -> Result:
-    if result.ok:
-        me.bag.append(thing)
-    else:
-        me.gold += price
-    return result
+    me.gold -= price
+    seller.gold += price
+    me.bag.append(thing)
 
 
 # --- builders and NPCs ---
@@ -262,12 +233,13 @@ def check_name(name: str) -> None:
         )
 
 
-def check_bag_space(me: Player) -> None:
-    if len(me.bag) >= BAG_SIZE:
+def add(player: Player, thing: str) -> None:
+    if len(player.bag) >= BAG_SIZE:
         raise Refused("world.bag_full")
+    player.bag.append(thing)
 
 
-def remove(me: Player, thing: str) -> None:
-    if thing not in me.bag:
+def remove(player: Player, thing: str) -> None:
+    if thing not in player.bag:
         raise Refused("world.not_yours")
-    me.bag.remove(thing)
+    player.bag.remove(thing)

@@ -1,5 +1,7 @@
-// The trading sample in C++, with the same methods and stored objects, so each can replace the other on a running
-// cluster. The comments in plugins/world/main.py explain the rules.
+// The trading sample of plugins/world in C++, with the same client methods and stored objects.
+//
+// A native plugin cannot borrow objects, so a thing travels as the argument of a call, and returns if the receiver
+// refuses. Nothing is lost, but overlapping requests can overfill a bag. Write trades in Python where you can.
 
 #include <algorithm>
 #include <cmath>

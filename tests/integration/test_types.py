@@ -14,10 +14,12 @@ from click.testing import CliRunner
 from connserver.cli import group
 from connserver.devtools.game_types.csharp import write_csharp
 from connserver.devtools.game_types.description import read_game
+from connserver.devtools.game_types.gdscript import write_gdscript
 from connserver.devtools.game_types.python import write_python
 from connserver.devtools.game_types.shapes import ANY
 from connserver.devtools.game_types.typescript import write_typescript
 from connserver.devtools.scaffold import CLIENT_FILES, Game, scaffold
+from connserver.testing import TestWorld
 from tests.integration import npm
 from tests.integration.client_drivers import HERE, LIBRARY
 
@@ -274,3 +276,37 @@ def test_a_deferred_reply_can_have_any_fields(tmp_path: Path) -> None:
     scaffold(Game(name="gems", gateway_port=9000), tmp_path / "gems")
     results = {method.name: method.result for method in read_game([tmp_path / "gems" / "plugin"]).methods}
     assert results["best.top"] == ANY
+
+
+BORROWING = """\
+from connserver import Object, Plugin, Ref, RoomObject, method, shared
+from connserver.world import Avatar, TileMap, World
+plugin = Plugin("game", "1.0")
+@plugin.kind("player")
+class Player(Object):
+    gold: int = shared(0)
+@plugin.method("game.pay")
+def pay(ctx, me: Player, one: TYPE, many: list[TYPE], maybe: TYPE | None = None) -> None: ...
+@plugin.room("table")
+class Table(RoomObject):
+    @method("table.pay")
+    def pay(self, ctx, member, to: TYPE) -> None: ...
+@World(plugin, "realm", TileMap.empty(8, 8)).avatar("hero")
+class Hero(Avatar):
+    @method("realm.pay")
+    def pay(self, ctx, to: "TYPE") -> None: ...
+"""
+
+
+def test_clients_see_a_borrowing_parameter_as_an_object_id(tmp_path: Path) -> None:
+    def descriptions(folder: Path, annotation: str) -> list[object]:
+        folder.mkdir()
+        manifest = 'name = "game"\nversion = "1.0"\nlanguage = "python"\nentry = "main.py"\n'
+        (folder / "plugin.toml").write_text(manifest)
+        (folder / "main.py").write_text(BORROWING.replace("TYPE", annotation))
+        game, methods = read_game([folder]), TestWorld([folder]).login("ann").call("methods")
+        assert "game.pay" in str(methods)
+        writers = write_typescript, write_csharp, write_gdscript
+        return [methods, write_python(game), *(write(game, "Game") for write in writers)]
+
+    assert descriptions(tmp_path / "borrowed", "Player") == descriptions(tmp_path / "plain", "Ref[Player]")
