@@ -150,17 +150,19 @@ class InvalidName(ValueError):
 
 
 class WrongPartition(ConnServerError):
-    """A handler accessed an object in another partition.
+    """A handler accessed an object in another partition, or more than the fields of a borrowed object.
 
-    A handler is a transaction on a single partition. Use `ctx.call` to reach objects elsewhere:
+    To read or change such an object, [borrow](transactions.md) it by annotating a parameter with its kind:
 
-        @plugin.method("friend.greet")
-        def greet(ctx: Context, me: Object, friend: Ref[Object]) -> None:
-            ctx.call(friend, greeted, by=me.named)  # `ctx.objects.get(friend)` can raise WrongPartition
+        @plugin.kind("player")
+        class Player(Object):
+            likes: int = 0
 
-        @plugin.internal
-        def greeted(ctx: Context, me: Object, by: str) -> None:
-            ctx.tell(me, "friend.greets", name=by)
+        @plugin.method("friend.like")
+        def like(ctx: Context, me: Player, friend: Player) -> None:  # not `Ref[Player]` and `ctx.objects.get`
+            friend.likes += 1
+
+    For its timers, its guards or the objects in its partition, run a method on it with `ctx.call`.
     """
 
 

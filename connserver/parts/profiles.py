@@ -145,6 +145,7 @@ class Profiles(Part):
 
     def of(self, ctx: Context, me: Any) -> dict[str, str]:
         """Return a user's `name` and `picture`, from a handler running on that user's object, `me`."""
+        ctx.refuse_borrowed(me, "Profiles.of")
         return self._profile(ctx, me)
 
     def check(self, ctx: Context, name: str) -> str:

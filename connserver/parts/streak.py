@@ -46,6 +46,7 @@ class Streak(Part):
         The first claim returns 1, a claim in the following period returns 2, and so on. `me` is the user
         object that the handler is running on. If the handler fails, the claim is rolled back.
         """
+        ctx.refuse_borrowed(me, "Streak.claim")
         stored = ctx.objects.where(self._Claims, player=me.named)
         schedule, period = self._schedule, self._schedule.last(ctx.now)
         if not stored:

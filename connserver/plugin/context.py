@@ -1,7 +1,7 @@
 """The context (`ctx`) through which a handler reads and writes objects, sends events and makes calls.
 
-Invariant: a handler is one transaction on one partition. If it returns, all of its changes and messages take
-effect atomically; if it raises, none of them do.
+Invariant: a handler is one transaction over its partition and the objects that it borrows. If it returns, all
+of its changes and messages take effect atomically; if it raises, none of them do.
 """
 
 from __future__ import annotations
@@ -33,8 +33,9 @@ as a string: `"plugin.function"` or `"plugin.room.method"`.
 class Context(ABC):
     """The first argument of a handler: its access to objects, rooms, timers and the calling client.
 
-    A handler runs as one transaction on one partition. If it returns, all of its changes and messages take
-    effect atomically; if it raises, none of them do. The context is valid only until the handler returns.
+    A handler is one transaction over the partition of `me` and the objects that it borrows (see
+    `Plugin.method`). If it returns, all of its changes and messages take effect atomically; if it raises,
+    none of them do. The context is valid only until the handler returns.
 
     Example:
 
@@ -73,7 +74,7 @@ class Context(ABC):
     @property
     @abstractmethod
     def partition(self) -> int:
-        """The number of the partition whose objects this handler can read and write."""
+        """The number of the partition in which this handler runs, and which `objects` searches."""
 
     @property
     @abstractmethod
@@ -143,7 +144,15 @@ class Context(ABC):
         """Run the guards that attached plugins have declared for `topic` (`@plugin.guard`) on a user object.
 
         Raises the `Refused` of the first guard that objects. Each guard receives those `arguments` that it
-        declares as parameters.
+        declares as parameters. Raises `WrongPartition` for a borrowed user.
+        """
+
+    @abstractmethod
+    def refuse_borrowed(self, target: Target, what: str) -> None:
+        """Raise `WrongPartition` if this handler has borrowed `target`. `what` names the caller in the error.
+
+        Call it first in a function that searches `ctx.objects` for a user's data. The data of a borrowed user
+        is in another partition, so the search would silently find nothing.
         """
 
     @abstractmethod
@@ -275,6 +284,10 @@ class Context(ABC):
         The call runs exactly once, after this handler succeeds. Invalid arguments raise immediately, in the
         calling handler.
 
+        The called method is a separate transaction, whose refusal does not roll this handler back. To move
+        something of value, let that method borrow the other side and make both changes:
+        `ctx.call(guild, deposit, donor=me)`; see `Plugin.internal`.
+
         `then` is an internal method that runs on `me` when the call completes. It receives the `Result` as
         `result`, plus any of the `arguments` that it declares as parameters.
 
@@ -353,7 +366,7 @@ class Objects(ABC):
     def get(self, target: Target, kind: type[Any] | None = None) -> Any:
         """Return the object, or None if it does not exist or is not an instance of `kind`.
 
-        Raises `WrongPartition` if the object is in another partition; use `ctx.call` to reach it.
+        Raises `WrongPartition` if the object is in another partition, unless the handler has borrowed it.
         """
 
     @abstractmethod
@@ -375,7 +388,7 @@ class Objects(ABC):
 
     @abstractmethod
     def delete(self, target: Target, /) -> None:
-        """Delete an object in this partition. Does nothing if the object does not exist."""
+        """Delete an object in this partition, or a borrowed one. Does nothing if it does not exist."""
 
     @abstractmethod
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:

@@ -251,6 +251,10 @@ class Plugin:
           `cs-cluster undo` leaves its changes alone, and `@plugin.on_payment` handlers run. It does not
           prevent a receipt from being redeemed twice; `Purchases` does.
 
+        A parameter that is annotated with a kind, such as `seller: Player`, *borrows* that object from any
+        partition: the client sends its ID, and the method changes all its objects or none. See
+        [Transactions](transactions.md). A `Ref[Player]` parameter receives only the ID.
+
         If the method returns a dict, its items become the fields of the reply; any other value is sent in the
         field `result`. A dict whose keys are data, such as user names, must be nested in a field:
         `return {"scores": me.scores}`.
@@ -286,6 +290,9 @@ class Plugin:
         Internal methods are invoked with `ctx.call`, as a `then` continuation, or by a timer. With
         `create=True`, calling the method on a named object that does not exist (see `ctx.objects.named`)
         first creates the object with default values.
+
+        A method that `ctx.call` runs can borrow objects as in `Plugin.method`: `def deposit(ctx, me: Guild,
+        donor: Player)` changes both in one transaction. A `then` and a timer's method cannot borrow.
         """
 
         def declare(function: F) -> F:

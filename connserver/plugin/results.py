@@ -97,22 +97,21 @@ class Result:
 
         @plugin.kind("player")
         class Player(Object):
-            gold: int = 10
+            accepts_duels: bool = True
 
-        @plugin.method("gift.give")
-        def give(ctx: Context, me: Player, to: Ref[Player]) -> Reply:
-            me.gold -= 1
-            return ctx.call(to, take, then=settle)
-
-        @plugin.internal
-        def take(ctx: Context, me: Player) -> None:
-            me.gold += 1
+        @plugin.method("duel.challenge")
+        def challenge(ctx: Context, me: Player, rival: Ref[Player]) -> Reply:
+            return ctx.call(rival, notify, then=report)
 
         @plugin.internal
-        def settle(ctx: Context, me: Player, result: Result) -> Result:
-            if not result.ok:
-                me.gold += 1
-            return result
+        def notify(ctx: Context, me: Player) -> None:
+            if not me.accepts_duels:
+                raise Refused("no_duels")
+            ctx.tell(me, "duel.challenged", by=ctx.user_name)
+
+        @plugin.internal
+        def report(ctx: Context, me: Player, result: Result) -> dict[str, bool]:
+            return {"delivered": result.ok}
     """
 
     value: Value = None

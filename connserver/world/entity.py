@@ -31,8 +31,9 @@ WANDER_ATTEMPTS: Final = 4
 class Entity(Object):
     """The base class of everything that has a position in a `World`. Subclass it and apply `@world.entity`.
 
-    Positions are in tiles. A handler can change only its own entity and those that it spawns. It sees others
-    as read-only copies with their position and `nearby` fields, and reaches them with `Entity.send` or
+    Positions are in tiles. A handler changes its own entity, those that it spawns, and the stored fields of
+    those that it [borrows](transactions.md) with a parameter such as `loot: Loot`. It sees others as
+    read-only copies with their position and `nearby` fields, and reaches them with `Entity.send` or
     `ctx.call`. Game code is therefore the same whether or not they are on the same server.
 
     Any method with the signature `(self, ctx, …)` can be the target of a timer, `ctx.call`, `then` or
@@ -195,7 +196,7 @@ class Entity(Object):
         """Run a method of an entity within sight, cheaply and without a result: `self.send(foe, foe.hurt)`.
 
         The message is not committed. It is lost if the target is out of sight, and a failover can lose it or
-        roll back its sender. Use `ctx.call` for anything of value.
+        roll back its sender. Move anything of value in a [transaction](transactions.md).
         """
         running.get().entities.send(self, target, method, arguments)
 

@@ -207,7 +207,6 @@ class RunContext(Context):
         return me._oid if me is not None and me.oid == oid else oid
 
     def refuse_borrowed(self, target: Target, what: str) -> None:
-        """Raise WrongPartition for a borrowed object, of which a transaction has only the fields."""
         if self.transaction.borrowed and oid_of(target) in self.transaction.borrowed:
             raise WrongPartition(
                 f"{what} does not work on a borrowed object; make that object `me`, or use ctx.call"
@@ -260,6 +259,7 @@ class RunContext(Context):
 
     def _local_user(self, user: Target, function: str, member_attribute: str) -> int:
         """Return a user's ID. Raises WrongPartition if the user's sessions are in another partition."""
+        self.refuse_borrowed(user, function)
         oid = oid_of(user)
         if oid >> 48 != self.transaction.partition:
             raise WrongPartition(

@@ -27,7 +27,7 @@ NOBODY: Final = named_id(USER, "")
 
 ENTITY_ACCESS: Final = (
     "ctx.objects cannot reach entities, because they move between partitions: use spawn, find and neighbors "
-    "of an entity, or ctx.call"
+    "of an entity, a parameter that is annotated with its kind, or ctx.call"
 )
 
 
@@ -54,7 +54,8 @@ class RunObjects(Objects):
         ):
             raise WrongPartition(
                 "an entity moves between partitions, so its handlers cannot read other objects or set their "
-                "timers: use ctx.call, or find and neighbors for entities"
+                "timers: use ctx.call, or find and neighbors for entities, or borrow the object with a "
+                "parameter that is annotated with its kind"
             )
         live = self._transaction.get(oid)
         if (
@@ -67,8 +68,10 @@ class RunObjects(Objects):
 
     def create(self, kind: type[K], /, *, near: Target | None = None, **fields: Any) -> K:
         self._context.require_open()
-        if near is not None and oid_of(near) >> 48 != self._transaction.partition:
-            self._transaction.get(oid_of(near))
+        if near is not None:
+            self._context.refuse_borrowed(near, "ctx.objects.create(near=…)")
+            if oid_of(near) >> 48 != self._transaction.partition:
+                self._transaction.get(oid_of(near))
         return cast(K, self._transaction.create(self._new_kind(kind), with_references(fields)))
 
     def create_named(self, kind: type[K], name: str, /, **fields: Any) -> K:

@@ -204,14 +204,14 @@ def _read_only_class(cls: type[Entity], kind: Kind, public: tuple[str, ...]) -> 
     def refuse_change(self: Entity, name: str, value: object) -> None:
         raise AttributeError(
             f"this {kind.name} is another entity, so it is read-only here; change it in one of its own "
-            "methods, with self.send or ctx.call"
+            "methods, with self.send or ctx.call, or borrow it with a parameter annotated with its kind"
         )
 
     def hidden(name: str) -> property:
         def refuse_read(self: Entity) -> None:
             raise AttributeError(
                 f"other entities cannot see the field {name!r} of a {kind.name}; declare it with nearby(), "
-                "or ask the entity with ctx.call"
+                "or borrow the entity with a parameter that is annotated with its kind"
             )
 
         return property(refuse_read)

@@ -186,7 +186,8 @@ class Transaction:
     def _raise_wrong_partition(self, oid: int) -> None:
         raise WrongPartition(
             f"{format_oid(oid)} is in partition {oid >> 48}, and this callback may only use partition "
-            f"{self.partition}: call a method of the object with ctx.call"
+            f"{self.partition}: borrow the object with a parameter that is annotated with its kind, or "
+            "call a method of the object with ctx.call"
         )
 
     def has_created(self, oid: int) -> bool:

@@ -24,7 +24,7 @@ class Step:
     * `number`: the position of the commit, counted from 1 across all groups.
     * `group`: the number of the group.
     * `causes`: the handlers whose changes the commit contains, in order, such as `"trade.buy"` or
-      `"world.hand_over"`. If no handler ran, it names the operation instead: `"login"`, `"room.send"`, or
+      `"world.pick_up"`. If no handler ran, it names the operation instead: `"login"`, `"room.send"`, or
       `"confirmed"` when another group acknowledged a call.
 
     Example:

@@ -339,7 +339,7 @@ class TestWorld:
         """Arrange for a worker to crash immediately after a future commit.
 
         An integer `step` counts commits from now, so 1 is the next commit. A string selects the next commit
-        with that cause: a handler (`"trade.buy"`, `"world.hand_over"`) or another operation (`"login"`,
+        with that cause: a handler (`"trade.buy"`, `"world.pick_up"`) or another operation (`"login"`,
         `"room.send"`). `TestWorld.steps` shows the names.
 
         The crash happens before the commit's outputs are sent. Another worker takes over from the committed

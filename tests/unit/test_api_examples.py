@@ -19,7 +19,7 @@ from typing import Any, get_origin, get_type_hints
 import pytest
 
 import connserver.client as clients
-from connserver import Plugin, Ref
+from connserver import Object, Plugin, Ref
 from connserver.client import Client, ClientError, Loss, shell
 from connserver.testing import TestWorld
 from tests.support import fake_gateway
@@ -154,12 +154,16 @@ def use(plugin: Plugin, until_s: float) -> None:
     world.check()
 
 
+def takes_id(hint: Any) -> bool:
+    return get_origin(hint) is Ref or (isinstance(hint, type) and issubclass(hint, Object))
+
+
 def arguments(function: Callable[..., Any], user: str, given: int = 2) -> dict[str, Any]:
     """What a client sends to a method: its arguments without a default, after the `given` first ones."""
     parameters = [*inspect.signature(function).parameters.values()][given:]
     hints = get_type_hints(function)
     return {
-        one.name: user if get_origin(hints[one.name]) is Ref else ARGUMENTS[hints[one.name]]
+        one.name: user if takes_id(hints[one.name]) else ARGUMENTS[hints[one.name]]
         for one in parameters
         if one.default is one.empty and one.kind is not one.VAR_KEYWORD
     }

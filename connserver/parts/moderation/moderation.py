@@ -92,6 +92,7 @@ class Moderation(Part):
 
         Otherwise, record the text as evidence in case the player is reported.
         """
+        ctx.refuse_borrowed(me, "Moderation.check_speech")
         ctx.check("speech", me)
         self._reject_newcomer(ctx, me)
         self._evidence.record_speech(ctx, me, text[:MAX_LINE_CHARS])
