@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import typing
 from collections.abc import Mapping, Sequence
+from functools import partial
 from types import GenericAlias, NoneType, UnionType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -104,19 +105,21 @@ def with_objects(
     """Return a handler's arguments with objects in place of their IDs. Equal IDs yield one instance."""
     objects = {oid: transaction.borrow(source) for oid, source in borrowed.items()}
     objects[me.oid] = me
-
-    def resolve(value: Any, cls: type[Object] | None) -> Any:
-        if cls is None or value is None:
-            return value
-        if not isinstance(value, Ref):
-            return [resolve(item, cls) for item in value]
-        if not isinstance(objects.get(value.oid), cls):
-            raise ClientError("not_found", f"{signature.label}: {value} is not a {cls.__name__}")
-        return objects[value.oid]
-
+    resolve = partial(_resolve, signature.label, objects)
     classes = [parameter.borrowed for parameter in signature.parameters if not parameter.keyword]
     classes[:0] = [None] * (len(positional) - len(classes))  # a room's `member`
     by_name = {
         each.name: resolve(keywords[each.name], each.borrowed) for each in signature.borrows if each.keyword
     }
     return list(map(resolve, positional, classes)), {**keywords, **by_name}
+
+
+def _resolve(label: str, objects: Mapping[int, Object], value: Any, cls: type[Object] | None) -> Any:
+    if cls is None or value is None:
+        return value
+    if not isinstance(value, Ref):
+        return [_resolve(label, objects, item, cls) for item in value]
+    live = objects.get(value.oid)
+    if not isinstance(live, cls):
+        raise ClientError("not_found", f"{label}: {value} is not a {cls.__name__}")
+    return live

@@ -129,6 +129,10 @@ class CopyDraft:
             kind.check_public_size(self.live)
         return bool(self.edits)
 
+    def close(self) -> None:
+        """Break the reference cycle, or thousands of copies would wait for the next garbage collection."""
+        self.live._draft = None
+
     def _edit_entries(self) -> dict[str, Edit]:
         kind, draft, attributes = self.kind, self._draft, self.live.__dict__
         edits, size = {}, len(self._image.data or b"")

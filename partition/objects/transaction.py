@@ -272,6 +272,7 @@ class Transaction:
         for draft in self.borrowed.values():
             if isinstance(draft, CopyDraft):
                 is_edited |= draft.check(known)
+                draft.close()
             elif draft.transients is not None:
                 check_writable(self._kind_of(draft.live), draft)
         return is_edited
@@ -358,6 +359,9 @@ class Transaction:
         for drafts in (self._touched, self._deleted):
             for oid, draft in drafts.items():
                 draft.roll_back(self._kinds.by_class.get(type(draft.live)), self._store.image(oid))
+        for borrowed in self.borrowed.values():
+            if isinstance(borrowed, CopyDraft):
+                borrowed.close()
         if self._id_mark is not None:
             self._store.reset_ids(self.partition, self._id_mark)
 

@@ -113,7 +113,7 @@ class Borrowers:
     def _refusal(self, borrow: Borrow, needed: dict[int, int]) -> ClientError | None:
         """Return why these objects cannot be borrowed, or raise _Unreadable."""
         me = borrow.call.target
-        size = sum(copy.size for copy in borrow.copies if copy.oid != me)
+        size = sum(copy.size for copy in borrow.copies)
         for oid, body in needed.items():
             live, kind = self._read(body) or (None, None)
             # The ID of an entity's body is refused, because two IDs of one object would yield two copies.

@@ -60,6 +60,8 @@ class Lending:
         loan = Loan(live.oid, owner_of(live), borrow.ticket, call.method, call.target, call.caller.user)
         self._loans.begin(body, loan)
         self._outcomes.save_transients(body)  # a failover must not roll back what the handler has read
+        if live.oid == call.target:  # only reserved: the handler will run on the object itself
+            return Copy(live.oid, replace(image, data=b""), b"", {}, False)
         return Copy(
             live.oid, image, pack_transients(kind, live), kind.declaration, _has_invisible_members(live)
         )

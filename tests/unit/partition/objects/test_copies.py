@@ -1,6 +1,8 @@
 """A handler must have the same result with a borrowed copy as with an object of its own group."""
 
+import gc
 import json
+import weakref
 from enum import IntEnum
 from functools import lru_cache
 from random import Random
@@ -292,3 +294,20 @@ def test_an_integer_can_become_an_equal_float():
 
 def test_repr_shows_values_that_are_still_packed():
     assert "'key99': 1" in compare([{}, LARGE], [lambda me, other: repr(other)])["reply"]["result"]
+
+
+@pytest.mark.parametrize("refuses", [False, True])
+def test_a_copy_is_freed_without_a_garbage_collection(refuses):
+    copies = []
+
+    def handler(me, other):
+        copies.append(weakref.ref(other))
+        if refuses:
+            raise Refused("no")
+
+    gc.disable()
+    try:
+        Game(2, [{}, {}]).run(handler)
+        assert copies[0]() is None
+    finally:
+        gc.enable()
