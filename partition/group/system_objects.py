@@ -6,7 +6,7 @@ loading the group reads it back. Plugins never see these objects.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from itertools import islice
 from typing import Any, ClassVar, TypeVar
@@ -58,6 +58,11 @@ def _read(image: Image, record: type[R]) -> R | None:
         return msgspec.convert(read_fields(image), record)
     except (DamagedObject, msgspec.ValidationError):
         return None
+
+
+def records_in(images: Iterable[Image], record: type[R]) -> Iterator[R]:
+    """Yield the undamaged records of one type among images of any kinds."""
+    return filter(None, (_read(image, record) for image in images if image.kind == record.KIND))
 
 
 class SystemObjects:

@@ -21,11 +21,10 @@ from connserver import telemetry
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid, from_bigint, to_bigint
 from connserver.storage.connection import BoundedConnection, Bounds
-from connserver.storage.outbox_state import CURSOR, OUTBOX_MESSAGE
 from connserver.storage.ranges import stored_groups
 from connserver.storage.view_schemas import IN_FLIGHT_VIEW, SNAPSHOT_VIEW, ViewSchemas
 from partition.sql_views.definitions import OBJECT_COLUMNS, View
-from partition.sql_views.in_flight import calls_in, entities_in, operations_in_flight
+from partition.sql_views.in_flight import KINDS, InFlight
 
 log = telemetry.get_logger(__name__)
 
@@ -39,8 +38,8 @@ BOUNDS: Final = Bounds(
 """Long, because the first refresh decodes every object. Replacing a view outwaits a console's query.
 `idle_ms` exceeds the longest pause between two refreshes."""
 IN_TRANSIT: Final = "0"
-"""The version of an entity that was decoded from a handover. No archived row has it, so the next refresh
-replaces the row, even if an earlier release performs it."""
+"""The version of a row that comes from a handover or a write-back. No archived row has it, so the next
+refresh replaces the row, even if an earlier release performs it."""
 BATCH_ROWS: Final = 5_000
 BATCH_BYTES: Final = 8 << 20
 
@@ -93,7 +92,7 @@ FULL JOIN ({decoded}) AS decoded USING (view, id)
 WHERE archived.version IS DISTINCT FROM decoded.version
 """
 READ_OBJECTS: Final = "SELECT oid, xmin::text, kind, schema, data FROM objects WHERE oid = ANY(%b::bigint[])"
-READ_OUTBOXES: Final = "SELECT oid, kind, schema, data FROM objects WHERE kind = ANY(%s)"
+READ_KINDS: Final = "SELECT oid, kind, schema, data FROM objects WHERE kind = ANY(%s)"
 
 
 class Difference(NamedTuple):
@@ -269,9 +268,12 @@ class Refresher:
 
     def _write_rows(self, view: View, differences: Sequence[Difference]) -> None:
         self._delete(view, [each.id for each in differences if each.has_row])
-        ids = [each.id for each in differences if each.size is not None]
-        archived = self._connection.execute(READ_OBJECTS, (ids,), binary=True).fetchall()
-        self._insert(view, ((Image(from_bigint(oid), *rest), version) for oid, version, *rest in archived))
+        self._insert(view, self._read([each.id for each in differences if each.size is not None]))
+
+    def _read(self, ids: Iterable[int]) -> list[tuple[Image, str]]:
+        """Return archived objects with their versions."""
+        archived = self._connection.execute(READ_OBJECTS, (list(ids),), binary=True).fetchall()
+        return [(Image(from_bigint(oid), *rest), version) for oid, version, *rest in archived]
 
     def _delete(self, view: View, ids: list[int]) -> None:
         if ids:
@@ -296,19 +298,18 @@ class Refresher:
 
     def _write_in_flight(self, views: Sequence[View]) -> None:
         connection, table = self._connection, self._table("in_flight")
-        rows = connection.execute(READ_OUTBOXES, ([OUTBOX_MESSAGE, CURSOR],), binary=True)
+        rows = connection.execute(READ_KINDS, (list(KINDS),), binary=True)
         images = [Image(from_bigint(oid), *rest) for oid, *rest in rows]
-        operations = list(operations_in_flight(images, stored_groups(connection)))
+        in_flight = InFlight(images, stored_groups(connection))
         connection.execute(SQL("DELETE FROM {}").format(table))
         with connection.cursor().copy(SQL("COPY {} FROM STDIN").format(table)) as copy:
-            for call in calls_in(operations):
+            for call in in_flight.calls():
                 copy.write_row(call)
-        entities = entities_in(operations)
+        overlay = in_flight.overlay(lambda oids: [image for image, _ in self._read(map(to_bigint, oids))])
         for view in views:
-            if shown := [image for image in entities if image.kind in view.stored_kinds]:
-                # If `recover` has rolled back only an entity's home, that has a body with the same ID.
+            if shown := [image for image in overlay if image.kind in view.stored_kinds]:
                 self._delete(view, [to_bigint(image.oid) for image in shown])
-                self._insert(view, ((image, IN_TRANSIT) for image in shown))
+                self._insert(view, ((image, IN_TRANSIT) for image in shown if image.data is not None))
 
     def _write_snapshot(self, as_of: datetime, views: Sequence[View]) -> None:
         counts: list[Composable] = [Literal(0)]

@@ -176,6 +176,10 @@ class Hero(Avatar):
     def bleed(self, ctx: Context):
         self.hp -= 1
 
+    @method("land.jump", fast=True)
+    def jump(self, ctx: Context, x: int):
+        self.teleport((x, 32))
+
     @method("land.gold")
     def count(self, ctx: Context):
         return self.gold
