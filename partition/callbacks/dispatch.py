@@ -670,7 +670,8 @@ class Dispatcher:
         outcome = Outcome(effects=context.effects, partition=transaction.partition)
         if value is not None:
             outcome.result, outcome.error, outcome.deferred = read_return_value(value, context, caller.http)
-        context.check_size()
+        if context.effects:
+            context.check_size()
         if caller.http and me:
             outcome.before = self.store.image(me) or Image(me, "", 0, None)
         outcome.images = transaction.finish(self.memory, begun=begun)

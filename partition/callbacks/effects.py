@@ -378,7 +378,7 @@ class Outcome(Struct, kw_only=True):
     @property
     def waits_for(self) -> int:
         """The lent object that has kept the callback from running, or 0."""
-        return self.error.oid if isinstance(self.error, ObjectLent) else 0
+        return self.error.oid if type(self.error) is ObjectLent else 0
 
     @property
     def is_durable(self) -> bool:

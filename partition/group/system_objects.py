@@ -11,12 +11,12 @@ from functools import cache
 from itertools import islice
 from typing import Any, ClassVar, TypeVar
 
-import msgpack
 import msgspec
 
 from connserver.cluster.messages import Image
 from connserver.errors import WireError
 from connserver.protocol.ids import ObjectId, object_id
+from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import Record, pack_record, record_reader
 from partition.group.turn import TurnBuilder
 from partition.objects.store import Store
@@ -26,6 +26,8 @@ PROGRESS_OBJECTS = 1_024
 """The number of objects between calls to `on_progress`: a few milliseconds of work."""
 
 Fields = dict[str, Any]
+
+_pack = reusable_packer()
 
 
 class StoredRecord(Record, omit_defaults=True):
@@ -75,7 +77,7 @@ class SystemObjects:
 
     def write(self, oid: int, kind: str, fields: Fields) -> None:
         """Create or replace an object."""
-        self._put(Image(oid, kind, 1, msgpack.packb(fields)))
+        self._put(Image(oid, kind, 1, _pack(fields)))
 
     def put(self, oid: int, record: StoredRecord) -> None:
         """Create or replace an object."""

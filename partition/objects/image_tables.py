@@ -129,7 +129,8 @@ class ImageTables:
         oid, data = image.oid, image.data
         table = self._table_of(oid)
         if table is None:
-            self.add_new((image,))
+            if data is not None:
+                self.add_new((image,))
             return None
         column = self._columns[table.kind][table.schema, oid >> 56]
         if table.snapshots != self._snapshots:
@@ -142,7 +143,8 @@ class ImageTables:
             self.size += growth
         else:
             self._remove(column, table, oid)
-            self.add_new((image,))
+            if data is not None:
+                self.add_new((image,))
         return Image(oid, table.kind, table.schema, former)
 
     def add_new(self, images: Iterable[Image]) -> list[Image]:

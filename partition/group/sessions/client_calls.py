@@ -136,7 +136,7 @@ class ClientCalls:
             outcome = group.dispatcher.call(
                 request.msg, arguments, me=session.user, caller=caller, now=group.turn.now
             )
-            if isinstance(outcome.error, ObjectLent):
+            if type(outcome.error) is ObjectLent:
                 raise outcome.error
             group.outcomes.apply(outcome, caller, request)
             return
