@@ -18,6 +18,12 @@ class Player(Object):
     offers: dict[str, int] = {}
 
 
+@plugin.kind("thing")
+class Thing(Object):
+    zone: str
+    name: str
+
+
 @plugin.kind("zone")
 class Zone(Object):
     ground: list[str] = []
