@@ -425,12 +425,16 @@ class GossipNode:
             digest=placement.digest,
             even=placement.even,
             divided=placement.divided,
+            level=self.peering.level,
         )
 
     def _receive_introduction(self, peer: str, message: Introduction, now: float) -> None:
         self.peering.introduced(peer, message)
         self._updates.changed(Urgency.STATE)
         if self.peering.accepts(peer):
+            # The placement lets workers serve, and can arrive before the first heartbeat with its level.
+            if self.peering.level < message.level <= self.identity.level:
+                self._activate_level(message.level)
             try:
                 self.node_placement.receive(message)
             except ValueError as error:

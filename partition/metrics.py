@@ -11,6 +11,7 @@ def primary_samples(group: int, active: ActivePrimary, archiver: Archiver) -> li
     """Return the samples for the group, its log, its archive and the durations of its callbacks."""
     primary, label = active.primary, (str(group),)
     executed, queue = primary.group, primary.queue
+    loans = executed.loans
     return [
         ("connserver_objects", label, len(executed.store)),
         ("connserver_sessions", label, len(executed.sessions)),
@@ -18,6 +19,10 @@ def primary_samples(group: int, active: ActivePrimary, archiver: Archiver) -> li
         ("connserver_committed_entries_total", label, queue.committed_entries),
         ("connserver_commit_seconds", label, queue.commit_times.value()),
         ("connserver_dropped_inputs_total", label, executed.input_runs.dropped),
+        ("connserver_lent_objects", label, len(loans.bodies)),
+        ("connserver_stalled_loans", label, sum(map(loans.is_stalled, loans.locks))),
+        ("connserver_loan_waiters", label, sum(lock.waiters for lock in loans.locks.values())),
+        ("connserver_postponed_transactions", label, len(loans.postponed)),
         ("connserver_uncommitted_bytes", label, queue.bytes),
         ("connserver_unarchived_entries", label, max(0, queue.commit - archiver.archived_op)),
         *(

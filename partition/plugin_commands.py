@@ -23,6 +23,7 @@ from connserver.cluster.admin_api.plugins import (
     PreloadPluginChange,
 )
 from connserver.cluster.admin_api.server import parse_request
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable, Unsupported
 from connserver.runtime.memory_needs import mebibytes, spare_for_plugins
@@ -54,6 +55,7 @@ class PluginCommands:
     * `refused(reason)` is called if this worker cannot load its group's plugin set.
     * `changed()` is called when the plugins have changed, so that a new report is sent.
     * `time_limit()` is entered while a new version is imported.
+    * `level()` returns the active feature level.
     """
 
     def __init__(
@@ -68,7 +70,9 @@ class PluginCommands:
         changed: Callable[[], None],
         memory: MemoryLimit | None = None,
         time_limit: Callable[[], AbstractContextManager[None]] = nullcontext,
+        level: Callable[[], int] = lambda: KNOWN,
     ) -> None:
+        self._level = level
         self._memory = memory
         self._time_limit = time_limit
         self._loop = loop
@@ -230,7 +234,7 @@ class PluginCommands:
         if not only_check and last is not None and last[0] == key and last[1].before == plan_input[0]:
             return last[1]  # the preceding check has tested this very change
         spare = self._memory.spare() if self._memory else None
-        plan = await asyncio.to_thread(self._versions.plan, change, plan_input, spare)
+        plan = await asyncio.to_thread(self._versions.plan, change, plan_input, spare, self._level)
         self._last_plan = key, plan
         return plan
 

@@ -8,6 +8,7 @@ from typing import Any
 from connserver.cluster.admin_api.players import ERASURE_PHASES, Erasure
 from connserver.cluster.messages import OperationRecord, WorkerReport
 from connserver.protocol.ids import format_oid
+from partition.group.transactions.waits import describe_waits
 from partition.objects.groups import reserved_groups
 from partition.objects.memory import MemoryLimit
 from partition.promotion import ActivePrimary
@@ -60,6 +61,7 @@ def report(
         held_timers=len(primary.group.timers.held) if primary else 0,
         failing=[{**row} for row in failing],
         damaged=[{"oid": format_oid(image.oid), "kind": image.kind} for image in damaged],
+        waits=describe_waits(primary.group) if primary else [],
         full_mb=full_mb,
         slow=[{**row} for row in slow],
         filling_mb=limit_mb if memory and memory.is_near and not full_mb else 0,

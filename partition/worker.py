@@ -190,6 +190,7 @@ class Worker:
             changed=lambda: self._gossip.report_now(),
             memory=self._memory,
             time_limit=nullcontext if self._config.local.debug else self._import_time_limit,
+            level=lambda: self._role.level,
         )
         self._attachment = Attachment(self._group, os.getpid(), self._listener.endpoint)
         self._gossip = WorkerGossipLink(

@@ -52,7 +52,7 @@ def recover_command(
     once a stopped node is started, or if this node is cut off from all others.
 
     If all groups are recovered from PostgreSQL, they resume from the same point in time, so no call between
-    groups is left half done.
+    groups is left half done. Otherwise the command also releases the objects that lost transactions hold.
 
     If the database belongs to another cluster, --all also takes it over, unless a process of that cluster is
     still connected to it.
@@ -94,6 +94,8 @@ def _print_result(result: Recovered, as_json: bool) -> None:
     for group in result.groups:
         primary = f"with its primary on {group.primary}" if group.primary else "not served yet"
         echo(f"group {group.group} is in era {group.era}, {primary}")
+    for loan in result.released:
+        echo(f"released {loan.oid} unchanged; {loan.method} on {loan.target} may be half applied")
 
 
 def _describe_plan(config: ClusterConfig, plan: RecoveryPlan) -> list[str]:
@@ -103,6 +105,11 @@ def _describe_plan(config: ClusterConfig, plan: RecoveryPlan) -> list[str]:
         lines.append(f"group {source.group} from {source.description}{loss}.")
     if plan.rewind.explanation:
         lines.append(plan.rewind.explanation)
+    if plan.can_tear_transactions:
+        lines.append(
+            "If changes are lost, a transaction across groups can be torn: some of its objects keep its "
+            "changes, and others do not. Objects that lost transactions still hold are released and listed."
+        )
     if plan.replaced_groups:
         lines.append(describe_deletion(config, plan.replaced_groups))
     return lines

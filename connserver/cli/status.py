@@ -28,11 +28,13 @@ from connserver.cluster.admin_api.status import (
     ReplicaStatus,
     Route,
     Status,
+    WaitStatus,
     describe_operation,
 )
 from connserver.errors import ClusterError
 from connserver.supervisor.events import LAST_LINE
 from connserver.supervisor.task_file import describe_failure
+from connserver.util.quantities import counted
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -117,6 +119,7 @@ def _report(cluster: Admin, status: Status) -> RenderableType:
         words(f"storage {storage.state}, {storage.lag_ops} operations not archived yet{storage_error}"),
         *([_alert_line(alert) for alert in status.alerts] or [words("no alerts", style="green")]),
         *map(_operation_line, status.operations),
+        *(_wait_line(group.id, wait) for group in status.groups for wait in group.waits),
         *([words(as_typed(f"last on this machine: {failure}"), style="yellow")] if failure else []),
         words(),
         _node_table(status.nodes),
@@ -139,6 +142,16 @@ def _operation_line(operation: OperationStatus) -> RenderableType:
     cancel = f". To cancel: `{operation.cancel}`" if operation.cancel else ""
     line = f"in progress: {describe_operation(operation)}{cancel}"
     return words(as_typed(line), style="yellow" if operation.problem else "cyan")
+
+
+def _wait_line(group: int, wait: WaitStatus) -> RenderableType:
+    calls = counted(wait.waiters, "call")
+    if wait.state == "lent":
+        text = f"holds {wait.kind} {wait.oid}, with {calls} queued"
+    else:
+        text = f"cannot use {wait.oid}, with {calls} postponed"
+    waited = f"has waited {wait.seconds} s for group {wait.waits_for_group}"
+    return words(f"group {group}: {wait.method} {waited} and {text}", style="yellow")
 
 
 def _node_table(nodes: Sequence[NodeStatus]) -> RenderableType:

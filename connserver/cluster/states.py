@@ -90,6 +90,8 @@ WarningAlertName = Literal[
     "worker-filling",
     "calls-parked",
     "timers-overdue",
+    "transactions-stalled",
+    "transactions-postponed",
     "ticks-late",
     "plugin-failing",
     "plugin-quarantined",

@@ -66,6 +66,12 @@ METRICS: Final[dict[str, Metric]] = {
         LATENCY_BUCKETS_S,
     ),
     "connserver_committed_entries_total": Metric("counter", "Entries committed by this worker.", ("group",)),
+    "connserver_lent_objects": Metric("gauge", "Objects that are lent to transactions.", ("group",)),
+    "connserver_stalled_loans": Metric("gauge", "Objects lent for over two seconds.", ("group",)),
+    "connserver_loan_waiters": Metric("gauge", "Calls that wait for lent objects.", ("group",)),
+    "connserver_postponed_transactions": Metric(
+        "gauge", "Transactions that wait for a reload or a failover.", ("group",)
+    ),
     "connserver_dropped_inputs_total": Metric(
         "counter", "Inputs dropped because the ticks of their room were late.", ("group",)
     ),

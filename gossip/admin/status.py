@@ -22,6 +22,7 @@ from connserver.cluster.admin_api.status import (
     StatusSummary,
     StorageStatus,
     TargetRoute,
+    WaitStatus,
 )
 from connserver.cluster.messages import (
     AlertRecord,
@@ -206,6 +207,7 @@ def _gateway(node: str, gateway: GatewayReport) -> GatewayStatus:
 def _group(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
     worker = cluster.worker(entry.node, entry.group) if entry.node else None
     commit = replica_status.group_commit(replica_status.positions(cluster, entry))
+    waits = worker.waits if worker and entry.state == "ready" else []
     return GroupStatus(
         id=entry.group,
         first_partition=entry.first_partition,
@@ -217,6 +219,7 @@ def _group(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
         commit=max(commit, worker.commit if worker else 0),
         archived=worker.archived if worker else 0,
         moving_to=entry.moving_to,
+        waits=convert(waits, list[WaitStatus], from_attributes=True),
         era=entry.era,
         grant=entry.grant,
         endpoint=entry.endpoint,

@@ -259,6 +259,24 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
             "plugin defines it. They fire as soon as the method is available."
         )
         yield Alert("timers-overdue", f"group:{row.group}", text)
+    yield from _transactions(row)
+
+
+def _transactions(row: WorkerRecord) -> Iterable[Alert]:
+    states = {wait.state for wait in row.waits}
+    if "lent" in states:
+        text = (
+            f"Objects of group {row.group} are held by stalled transactions. They are released when the "
+            "group that `cs-cluster status` names is served again. After a recovery, run "
+            "`cs-cluster recover --all`."
+        )
+        yield Alert("transactions-stalled", f"group:{row.group}", text)
+    if "postponed" in states:
+        text = (
+            f"Transactions are postponed in group {row.group} because its plugins cannot read their objects. "
+            "See `cs-cluster plugin list`, and give all groups the same version."
+        )
+        yield Alert("transactions-postponed", f"group:{row.group}", text)
 
 
 def _storage(cluster: ClusterState) -> Iterable[Alert]:

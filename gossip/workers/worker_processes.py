@@ -78,7 +78,9 @@ class WorkerProcess(Struct):
         )
         self.record = replace(before, **values)
         if len(pack_record(self.record)) > WORKER_RECORD_BYTES:
-            self.record = replace(self.record, plugins=[], quarantined=[], failing=[], damaged=[], slow=[])
+            self.record = replace(
+                self.record, plugins=[], quarantined=[], failing=[], damaged=[], slow=[], waits=[]
+            )
         if _state(before) != _state(self.record):
             return Urgency.STATE
         return Urgency.NONE if before == self.record else Urgency.NUMBERS
@@ -201,5 +203,5 @@ def _state(record: WorkerRecord) -> tuple[Any, ...]:
     return (
         record.state, record.storage, record.plugins, record.quarantined, record.failing,
         record.parked_calls > 0, record.held_timers > 0, record.damaged, record.full_mb,
-        record.slow, record.filling_mb, record.groups, record.reserved,
+        record.slow, record.filling_mb, record.groups, record.reserved, {wait.state for wait in record.waits},
     )  # fmt: skip

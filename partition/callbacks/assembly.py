@@ -178,6 +178,7 @@ class _Callbacks:
                 declared.source.refuse(f"{declared.name}: create=True cannot create an entity; spawn it")
             require_defaults(kind, declared.source, f"{declared.name} creates objects of kind {kind.name}")
         self._table.internals[declared.name] = method
+        self._table.declared_internals.append(method)
         self._table.by_function[declared.function] = method
 
     def _add_presence(self, declared: PresenceDeclaration) -> None:

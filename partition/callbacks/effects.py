@@ -329,6 +329,11 @@ class Caller(Record, kw_only=True, omit_defaults=True):
         """The user's name, or "" if the caller is the server or an operator."""
         return self.name if self.user else ""
 
+    @property
+    def is_operator(self) -> bool:
+        """Whether the cause is an operator's command."""
+        return not self.user and self.name.startswith(OPERATOR.name)
+
 
 SYSTEM_CALLER = Caller(user=0, session=0, name="", roles=frozenset())
 """The caller of timers, `@plugin.every` and logins, which no session caused."""

@@ -251,6 +251,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     internals: dict[str, Method] = field(default_factory=dict)
     by_function: dict[Any, Method] = field(default_factory=dict)
     """Internal methods by their function; those of rooms also by (class, function)."""
+    declared_internals: list[Method] = field(default_factory=list)
+    """Those with `@plugin.internal`. The methods of rooms and entities may be mere helpers."""
     periodic_tasks: dict[str, Every] = field(default_factory=dict)
     hooks: dict[Presence, list[Method]] = field(default_factory=dict)
     rooms: dict[str, RoomKind] = field(default_factory=dict)

@@ -47,6 +47,7 @@ class StoredData(Struct, frozen=True):
     * `key_scopes`: the scopes under which responses to idempotency keys may be stored.
     * `live`: objects with their transient fields.
     * `speeds`: see `kept_speeds`.
+    * `waiting`: the call names of the methods that hold or await loans.
     """
 
     images: Sequence[Image]
@@ -57,6 +58,7 @@ class StoredData(Struct, frozen=True):
     key_scopes: Sequence[str]
     live: Sequence[LiveSample] = ()
     speeds: Mapping[str, float] = {}
+    waiting: Sequence[str] = ()
 
 
 def stored_data(
@@ -144,6 +146,16 @@ def find_resets(new: PluginTable, stored: StoredData) -> list[ResetField]:
         if (kind := new.kinds.of_image(sample.image)) is not None:
             resets += resets_of_sample(kind, sample)
     return distinct(resets)
+
+
+def waiting_warnings(new: PluginTable, waiting: Iterable[str]) -> list[str]:
+    """Return a warning for each method that these plugins lack, although calls of it are waiting."""
+    return [
+        f"calls of {name.rpartition('/')[2]} are waiting for objects, and fail with unknown_method after "
+        "this change; to let them run, keep the method until `cs-cluster status` lists no waits"
+        for name in waiting
+        if new.called(name) is None
+    ]
 
 
 def _fields(

@@ -48,6 +48,7 @@ from partition.group.sessions.waiting_logins import WaitingLogins
 from partition.group.sync.state_sync import StateSync
 from partition.group.transactions.borrowers import Borrowers
 from partition.group.transactions.loans import RequestMustWait
+from partition.group.transactions.recall import Recall
 from partition.group.turn import TURN_BYTES, Turn
 from partition.group.worlds.services import WorldServices
 from partition.objects.store import Store
@@ -112,7 +113,8 @@ class Group:
         self.transients, self.rounds, self.outbox = core.transients, core.rounds, core.outbox
         self.router, self.outcomes, self.calls = core.router, core.outcomes, core.calls
         self.reply_sender, self.loans = core.reply_sender, core.loans
-        self._borrowers = Borrowers(core)
+        self.recall = Recall(core)
+        self._borrowers = Borrowers(core, self.recall)
 
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
         self.jobs = Jobs(core, background)

@@ -93,6 +93,7 @@ class TurnBuilder(Struct):
     * `end_if_large`: ends the turn if it is large. Long loops call it wherever they can safely commit.
     * `causes`: why objects have changed, or None if no history is recorded.
     * `writes`: the total number of images added, across all turns.
+    * `replies`: replies to admin requests.
     """
 
     now: float = 0.0
@@ -102,6 +103,7 @@ class TurnBuilder(Struct):
     absent_gateways: set[int] = field(default_factory=set)
     causes: Causes | None = None
     writes: int = 0
+    replies: list[AdminReply] = field(default_factory=list)
     _images: dict[int, Image] = field(default_factory=dict)
     _outputs: dict[int, OutputBatch] = field(default_factory=dict)
     _outbox_messages: list[tuple[int, int, bytes]] = field(default_factory=list)
@@ -216,6 +218,8 @@ class TurnBuilder(Struct):
         turn = Turn(
             entry, outputs, self._outbox_messages, list(self._confirmations.items()), reads=self._reads
         )
+        if self.replies:
+            turn.replies, self.replies = self.replies, []
         if self._after_commit:
             turn.after_commit, self._after_commit = self._after_commit, []
         self._images, self._outputs, self._outbox_messages, self._confirmations = {}, {}, [], {}

@@ -8,31 +8,34 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from functools import partial
 from heapq import nsmallest
 from itertools import islice
 from typing import Final
 
-from connserver.cluster.admin_api import objects, players, plugins, status, topology
+from connserver.cluster.admin_api import objects, players, plugins, recovery, status, topology
 from connserver.cluster.admin_api.base import Empty, Request
 from connserver.cluster.admin_api.server import Arguments, Handlers, parse_request
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import AdminRequest
-from connserver.errors import ClientError, ClusterError, NotFound, Unsupported
+from connserver.errors import ClientError, ClusterError, Unsupported
 from connserver.limits import ADMIN_ROWS, ROOM_WHO_PAGE
 from connserver.protocol.ids import Groups, format_oid, named_id, object_id, parse_oid, partition_of
 from connserver.protocol.model import Value
 from connserver.protocol.records import convert
 from connserver.system import PR_SET_PTRACER, prctl, used_memory
 from partition.callbacks.arguments import NAME_ARGUMENT
-from partition.callbacks.effects import Outcome, operator
+from partition.callbacks.effects import Call, Outcome, operator
 from partition.group.faults.quarantine import Quarantine
 from partition.group.group import Group
 from partition.group.rooms.room_requests import page_of
 from partition.group.sessions.roles import checked_roles
 from partition.objects.masking import Masking
 from partition.objects.text_search import TextSearch
+from partition.objects.transaction import ObjectLent
 from partition.serving import secret_requests, world_requests
 from partition.serving.primary import Primary
+from partition.serving.waiting_commands import StartsTransaction
 
 
 def operate_in_turn(
@@ -46,11 +49,10 @@ def operate_in_turn(
             if type(request) in PRIMARY_HANDLERS.request_types:
                 return PRIMARY_HANDLERS.run(request, primary, quarantine)
             return GROUP_HANDLERS.run(request, primary.group, clock())
-        except Unsupported:
+        except (Unsupported, ClientError):
             raise
-        except (ClientError, ValueError) as error:
-            is_missing = isinstance(error, ClientError) and error.error == "not_found"
-            raise (NotFound if is_missing else ClusterError)(str(error)) from None
+        except ValueError as error:
+            raise ClusterError(str(error)) from None
 
     primary.run_command(message.number, execute)
 
@@ -87,6 +89,8 @@ def _list_objects(request: objects.ListObjects, group: Group, now: float) -> obj
 def _put_object(request: objects.PutObject, group: Group, now: float) -> objects.ObjectWritten:
     oid = parse_oid(request.oid) if request.oid else None
     near = parse_oid(request.near) if request.near else object_id(group.first_partition, 0)
+    if oid is not None and oid in group.store.lent:
+        raise ObjectLent(oid)  # even if it has these values, which its borrower may have changed
     group.set_time(now)
     outcome = group.dispatcher.admin_put(oid, request.kind, request.fields, near, operator(request.operator))
     return convert(_apply(group, outcome, now), objects.ObjectWritten)
@@ -116,10 +120,18 @@ def _run_internal(
 ) -> Outcome:
     group.set_time(now)
     fields = request.fields | ({NAME_ARGUMENT: request.name} if request.name else {})
-    caller = operator(request.operator)
-    return group.dispatcher.internal(
-        request.method, fields, me=parse_oid(request.oid), caller=caller, now=now
-    )
+    caller, me = operator(request.operator), parse_oid(request.oid)
+    outcome = group.dispatcher.internal(request.method, fields, me=me, caller=caller, now=now)
+    awaited = [each.method for each in outcome.effects if isinstance(each, Call) and each.deferred]
+    if any(method and method.signature.borrows for method in map(group.plugins.called, awaited)):
+        raise StartsTransaction(me, caller, outcome, partial(_encode_returned, request))
+    return outcome
+
+
+def _encode_returned(request: objects.CallMethod | objects.CallMethodIfExists, value: Value) -> object:
+    if isinstance(request, objects.CallMethod):
+        return request.encode_result(value or {})
+    return request.encode_result(objects.MethodResult(value))
 
 
 def _apply(group: Group, outcome: Outcome, now: float) -> Value:
@@ -325,6 +337,11 @@ def _reserve_split(request: topology.ReserveSplit, group: Group, now: float) -> 
     return Empty()
 
 
+def _recall_loans(request: recovery.RecallLoans, group: Group, now: float) -> recovery.GroupLoans:
+    with group.event(now):
+        return group.recall.step(request.cutoff, release=request.release)
+
+
 def _get_usage(request: status.GetWorkerUsage, group: Group, now: float) -> status.WorkerUsage:
     dispatcher = group.dispatcher
     return status.WorkerUsage(
@@ -373,6 +390,7 @@ GROUP_HANDLERS: Final = Handlers[[Group, float]](
     players.ListMembers.handled_by(_list_members),
     players.CloseRoom.handled_by(_close_room),
     topology.ReserveSplit.handled_by(_reserve_split),
+    recovery.RecallLoans.handled_by(_recall_loans),
     status.GetWorkerUsage.handled_by(_get_usage),
     status.AllowProfiler.handled_by(_allow_profiler),
     *secret_requests.HANDLERS,

@@ -29,7 +29,7 @@ from connserver.cluster.messages import (
     OutboxBatch,
     Refused,
 )
-from connserver.errors import TRY_AGAIN, ClusterError, Retryable
+from connserver.errors import TRY_AGAIN, Retryable
 from connserver.limits import ENTRY_BYTES
 from connserver.protocol.ids import Groups
 from connserver.runtime.timers import ROUNDING_S
@@ -46,6 +46,7 @@ from partition.serving.intake import Intake
 from partition.serving.pending_split import PendingSplit
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
 from partition.serving.slice_queue import SlicedInput, SliceQueue
+from partition.serving.waiting_commands import COMMAND_WAIT_S, WaitingCommand
 
 TICK_S = 0.02
 """The tick interval while timed work is suspended."""
@@ -314,18 +315,17 @@ class Primary:
             self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
 
-        def execute() -> AdminReply:
-            try:
-                return AdminReply(number, operate(), "")
-            except ClusterError as error:
-                return AdminReply.failure(number, error)
-
+        command = WaitingCommand(self.group, number, operate)
         self._end_turn()
-        reply = self._intake.run(execute)
-        turn = self._finish_turn()
-        turn.replies.append(reply)
-        self.enqueue(turn)
+        self._intake.run(command.run)
+        self._end_turn()
         self._flush.mark()
+        if not command.is_answered:
+            self._loop.call_later(COMMAND_WAIT_S, partial(self._give_up, command))
+
+    def _give_up(self, command: WaitingCommand) -> None:
+        if not command.is_answered:
+            self._log.reply(command.give_up())
 
     # --- ticks ---
 

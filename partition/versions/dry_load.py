@@ -2,7 +2,7 @@
 
 Loading a plugin runs its code, which may crash, hang or exhaust memory, so a worker loads a new version only
 after this dry run. The process reads one MessagePack map from standard input. The last line of its standard
-output is JSON: {"error": the reason or "", "invisible": […], "resets": […], "kept_s": {…}, "warnings": […]}.
+output is JSON: "error" has the reason or "", and the other keys are the fields of `DryRunResult`.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.live_data import LiveSample
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.plugin_table import PluginTable
-from partition.callbacks.stored_data import Declared, StoredData, examine, find_resets
+from partition.callbacks.stored_data import Declared, StoredData, examine, find_resets, waiting_warnings
 from partition.versions.staging import StagedPlugin, with_source_paths
 
 MAX_STDERR_CHARS = 600
@@ -52,13 +52,15 @@ class DryRunResult(Struct, frozen=True):
     """What the plugins would do to the group's data.
 
     `invisible` lists the stored fields that they do not declare, and `resets` the fields that would lose
-    their values. `kept_s` says how long they keep the empty rooms of each kind.
+    their values. `kept_s` says how long they keep the empty rooms of each kind. `borrowers` names a
+    borrowing handler of each plugin that has one.
     """
 
     invisible: tuple[InvisibleField, ...]
     kept_s: dict[str, float]
     resets: tuple[ResetField, ...]
     warnings: tuple[str, ...] = ()
+    borrowers: dict[str, str] = {}
 
 
 class MemoryBudget(Struct, frozen=True):
@@ -91,6 +93,7 @@ def dry_load(
         "declared": [asdict(kind) for kind in stored.declared],
         "fixed": stored.fixed,
         "speeds": stored.speeds,
+        "waiting": stored.waiting,
         "now": stored.now,
         "key_scopes": stored.key_scopes,
         "needs_login": needs_login,
@@ -125,6 +128,7 @@ def dry_load(
         result.get("kept_s", {}),
         tuple(ResetField(**row) for row in result.get("resets", [])),
         tuple(with_source_paths(text, copies) for text in result.get("warnings", [])),
+        result.get("borrowers", {}),
     )
 
 
@@ -193,12 +197,18 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
     except PluginLoadError as error:
         return {"error": str(error)}
     kept_s = {name: kind.declared.kept_s for name, kind in table.rooms.items()}
+    handlers = *table.declared_internals, *table.client_methods()
     return {
         "error": "",
+        "borrowers": {method.plugin: method.name for method in handlers if method.signature.borrows},
         "invisible": [field.row() for field in invisible],
         "kept_s": kept_s,
         "resets": resets,
-        "warnings": [*warnings, *speed_warnings(table, request.get("speeds", {}))],
+        "warnings": [
+            *warnings,
+            *speed_warnings(table, request.get("speeds", {})),
+            *waiting_warnings(table, request.get("waiting", ())),
+        ],
     }
 
 

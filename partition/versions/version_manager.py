@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +30,7 @@ from connserver.cluster.admin_api.plugins import (
     PluginRow,
     ResetFieldRow,
 )
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
@@ -44,6 +45,7 @@ from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import StoredData, stored_data
 from partition.group.system_objects import SystemObjects
+from partition.group.transactions.waits import waiting_methods
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.versions.dry_load import MemoryBudget, dry_load
@@ -319,6 +321,7 @@ class VersionManager:
             remembered=plugin_set.fixed if plugin_set else {},
             now=time.time(),
         )
+        stored = replace(stored, waiting=sorted(filter(self.current.table.called, waiting_methods(store))))
         if plugin_set is None:
             return self.current.plugin_set, dict(self._configured_code), stored
         return plugin_set, read_code(store), stored
@@ -328,6 +331,7 @@ class VersionManager:
         change: PluginChange,
         plan_input: tuple[PluginSet, dict[str, bytes], StoredData],
         spare: int | None = None,
+        level: Callable[[], int] = lambda: KNOWN,
     ) -> PlannedChange:
         """Compute a change and test it in a separate process, where new code may use `spare` bytes.
 
@@ -348,6 +352,11 @@ class VersionManager:
         dry_run = dry_load(
             copies, stored, needs_login=self._loader.needs_login, running=running, budget=budget
         )
+        if plan.name in dry_run.borrowers and level() < FeatureLevel.CLUSTER_TIME:
+            raise PluginLoadError(
+                f"{dry_run.borrowers[plan.name]} borrows objects, which the previous release cannot do; "
+                "run `cs-cluster upgrade --finish` first"
+            )
         kept_s = {kind: room.declared.kept_s for kind, room in self.current.table.rooms.items()}
         shorter = [
             (kind, kept_s[kind], new) for kind, new in dry_run.kept_s.items() if new < kept_s.get(kind, 0)

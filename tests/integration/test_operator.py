@@ -154,7 +154,7 @@ def test_a_healthy_group_is_not_recovered(running: Cluster) -> None:
     wait_for("all replicas", lambda: whole(running), 30)
     done = running.cli("recover", "0", "--yes")
     assert done.returncode == 1 and "there is nothing to recover" in done.stderr
-    assert running.ask("recover", "--all", "--yes") == {"groups": []}
+    assert running.ask("recover", "--all", "--yes") == {"groups": [], "released": []}
 
 
 def test_settings_change_while_clients_play(running: Cluster) -> None:

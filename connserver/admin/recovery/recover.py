@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, operation
 from connserver.admin.polling import until
+from connserver.admin.recovery.loans import release_orphaned_loans
 from connserver.admin.recovery.rewind import RewindDecision, decide_rewind
 from connserver.admin.recovery.sources import RecoverySource
 from connserver.admin.recovery.survey import ARCHIVE_TIMEOUT_S, Survey, await_query
@@ -24,9 +25,11 @@ from connserver.cluster.admin_api.recovery import (
     ArchiveTaken,
     BeginEra,
     EraBegun,
+    OrphanedLoan,
     TakeArchive,
 )
 from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 
 TAKEOVER_TIMEOUT_S: Final = 660.0
@@ -42,6 +45,7 @@ class RecoveryPlan:
     sources: Sequence[RecoverySource]
     owner: ArchiveOwner | None
     rewind: RewindDecision
+    can_tear_transactions: bool = False
 
     @property
     def replaced_groups(self) -> list[int]:
@@ -62,9 +66,10 @@ class RecoveredGroup(AdminRecord):
 
 
 class Recovered(AdminRecord):
-    """The groups whose new era has begun."""
+    """The groups whose new era has begun, and the objects whose transactions were lost."""
 
     groups: list[RecoveredGroup]
+    released: list[OrphanedLoan] = field(default_factory=list)
 
 
 class PartlyRecovered(ClusterError):
@@ -99,13 +104,32 @@ def recover(
             "the archive has a different cluster id, and can only be taken over as a whole: use --all"
         )
     sources = survey.choose_sources(groups, node=node, from_archive=from_archive, is_foreign=is_foreign)
-    if not sources:
-        return Recovered(groups=[])
-    plan = RecoveryPlan(sources, owner, decide_rewind(admin, sources, newest=newest, is_foreign=is_foreign))
+    status = admin.call(GetStatus())
+    can_lend = status.level >= FeatureLevel.CLUSTER_TIME
+    if not sources:  # an earlier run may have ended before it released the loans
+        return _release_loans(admin, Recovered(groups=[]), warn) if can_lend else Recovered(groups=[])
+    rewind = decide_rewind(admin, sources, newest=newest, is_foreign=is_foreign)
+    plan = RecoveryPlan(sources, owner, rewind, can_lend and len(status.groups) > 1 and not rewind.rewinds)
     approve(plan)
     if is_foreign or plan.replaced_groups or plan.rewind.rewinds:
         _take_archive(admin, plan)
-    return _begin_eras(admin, sources)
+    result = _begin_eras(admin, sources)
+    return _release_loans(admin, result, warn) if can_lend and not rewind.rewinds else result
+
+
+def _release_loans(admin: Admin, result: Recovered, warn: Callable[[str], None]) -> Recovered:
+    """Add the orphaned loans to the result. Other groups may still be down, which is no failure."""
+    down = [group.id for group in admin.call(GetStatus()).groups if group.state == "unavailable"]
+    try:
+        if down:
+            raise ClusterError(f"group {down[0]} is not served")
+        result.released.extend(release_orphaned_loans(admin))
+    except ClusterError as error:
+        warn(
+            f"Objects of lost transactions may still be held: {error}. Run `cs-cluster recover --all` when "
+            "all groups are served."
+        )
+    return result
 
 
 def _take_archive(admin: Admin, plan: RecoveryPlan) -> None:

@@ -151,3 +151,31 @@ class BeginEra(Request[EraBegun | Pending]):
         """Only `Pending` has a tag, so msgspec cannot tell the two results apart."""
         is_pending = isinstance(result, dict) and "state" in result
         return convert(result, Pending) if is_pending else convert(result, EraBegun)
+
+
+class OrphanedLoan(AdminRecord):
+    """The object `oid` was lent to a call of `method` on `target`, whose outcome a recovery has lost."""
+
+    oid: str
+    method: str
+    target: str
+
+
+class GroupLoans(AdminRecord):
+    """A group's state in a recall; see `partition.group.transactions.recall`."""
+
+    newest: float
+    """When the latest transaction with a loan began, or 0."""
+    in_flight: int
+    """Its unconfirmed messages that carry or end a recalled loan."""
+    forwarded: int
+    released: list[OrphanedLoan]
+
+
+class RecallLoans(Request[GroupLoans]):
+    """Restart the transactions that began by `cutoff`. Needs `FeatureLevel.CLUSTER_TIME`."""
+
+    command = Command("worker.recall", RunsOn.PRIMARY, mutates=True)
+    group: int
+    cutoff: float
+    release: bool = False

@@ -124,6 +124,18 @@ class ReplicaStatus(AdminRecord):
     problem: str
 
 
+class WaitStatus(AdminRecord):
+    """Stalled or postponed transactions; see `WaitRecord`."""
+
+    state: str
+    oid: str
+    kind: str
+    method: str
+    waits_for_group: int
+    seconds: int
+    waiters: int
+
+
 class GroupSummary(AdminRecord):
     """A partition group."""
 
@@ -137,6 +149,7 @@ class GroupSummary(AdminRecord):
     commit: int
     archived: int
     moving_to: list[str] = fallback([])
+    waits: list[WaitStatus] = fallback([])
 
 
 class GroupStatus(GroupSummary, kw_only=True):

@@ -124,6 +124,22 @@ class GroupPosition(Row):
     waits: Text = ""
 
 
+class WaitRecord(Row):
+    """Transactions of `method` that have waited for another group for `seconds`.
+
+    * `state` "lent": one of them holds the object `oid`, for which `waiters` other calls wait.
+    * `state` "postponed": `waiters` of them hold nothing, and the oldest cannot use `oid`. `kind` is "".
+    """
+
+    state: Text
+    oid: Text
+    kind: Text
+    method: Text
+    waits_for_group: Number
+    seconds: Number
+    waiters: Number
+
+
 class WorkerRecord(Row):
     """The state of one of a node's workers.
 
@@ -139,6 +155,7 @@ class WorkerRecord(Row):
     * `groups`: the groups that the worker knows, as in `StreamOpened`.
     * `reserved`: in group 0, the first partition of each group after the latest split that was started.
     * `operations`: the long operations that it performs as the primary.
+    * `waits`: its oldest stalled transactions.
     """
 
     group: Number
@@ -162,6 +179,7 @@ class WorkerRecord(Row):
     groups: Rows[Number] = field(default_factory=list)
     reserved: Rows[Number] = field(default_factory=list)
     operations: Rows[OperationRecord] = field(default_factory=list)
+    waits: Rows[WaitRecord] = field(default_factory=list)
 
 
 class AlertRecord(Row):
@@ -256,6 +274,7 @@ class Introduction(Row, tag=64):
     * `digest`: a hash of the cluster's first placement, which is equal on all its nodes.
     * `even`: groups are kept balanced across the nodes.
     * `divided`: the number of groups that were created by splits; they come last.
+    * `level`: the active feature level.
     """
 
     cluster: str
@@ -268,6 +287,7 @@ class Introduction(Row, tag=64):
     digest: str = ""
     even: bool = False
     divided: Number = 0
+    level: Number = 1
 
 
 class Forward(Row, tag=65):

@@ -12,9 +12,10 @@ from __future__ import annotations
 from typing import Annotated, Final
 
 from connserver.cluster.messages.clocks import ClockReading
+from connserver.cluster.messages.nodes import WaitRecord
 from connserver.cluster.messages.routes import OperationRecord, Rows, StatusRow
 from connserver.cluster.states import ArchiveStateName, WorkerRoleName
-from connserver.protocol.records import Meta, Number, Row, fallback
+from connserver.protocol.records import Meta, Number, Row, fallback, field
 
 NO_STATE = -1
 """`applied` of a worker that has not loaded its group yet."""
@@ -99,6 +100,7 @@ class WorkerReport(Row, tag=32):
     reserved: Rows[Number] = fallback([])
     operations: Rows[OperationRecord] = fallback([])
     clock: ClockReading | None = None
+    waits: Rows[WaitRecord] = field(default_factory=list)
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

@@ -122,15 +122,19 @@ class Calls:
     def send_from_memory(
         self, call: Call, caller: Caller, on_result: Callable[[Result, Return], None]
     ) -> None:
-        """Send a call whose continuation is not stored, so a crash discards it.
+        """Send a call whose continuation is not stored, so a crash discards it."""
+        self._send(call, caller, self.wait_in_memory(call.origin, caller, on_result))
+
+    def wait_in_memory(self, origin: int, caller: Caller, on_result: Callable[[Result, Return], None]) -> int:
+        """Return the ID of a continuation that calls `on_result`.
 
         An empty continuation reserves the ID. Otherwise the next primary could assign it to another call,
         which would then receive this call's result.
         """
-        oid = self._objects.allocate(partition_of(call.origin))
-        self._objects.put(oid, Continuation(call.origin, "", {}, caller, None))
+        oid = self._objects.allocate(partition_of(origin))
+        self._objects.put(oid, Continuation(origin, "", {}, caller, None))
         self._in_memory[oid] = on_result
-        self._send(call, caller, oid)
+        return oid
 
     def _send(
         self, call: Call, caller: Caller, continuation: int, question: PendingRequest | None = None

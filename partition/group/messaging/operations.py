@@ -557,6 +557,11 @@ class Loan(Record, omit_defaults=True):
     user: int
     unconverted: Unconverted | None = None
 
+    @property
+    def called(self) -> str:
+        """The name that the plugin has given the method."""
+        return self.method.rpartition("/")[2]
+
 
 class Borrow(Operation, tag="borrow"):
     """A call that collects its objects. `origin` is the calling object; `is_awaited`: a client waits.

@@ -20,4 +20,6 @@ returns its own loans (wait-die), so there is no deadlock. It keeps its ticket, 
 * `lending`: making copies and applying write-backs.
 * `loans`: the loans of a group, and the work that waits for them.
 * `addresses`: finding an object that may be a moving entity.
+* `waits`: what operators see.
+* `recall`: ending the loans that a recovery has orphaned.
 """

@@ -21,6 +21,7 @@ from partition.group.messaging.operations import Address, Borrow, CallObject, Tr
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.transactions.addresses import Addresses
 from partition.group.transactions.lending import Lending, owner_of
+from partition.group.transactions.recall import Recall
 from partition.objects.copies import Copy, pack_transients
 from partition.objects.kinds import Kind
 from partition.objects.stored_form import DamagedObject
@@ -36,9 +37,10 @@ class _Unreadable(Exception):
 class Borrowers:
     """Starts transactions, and advances those that arrive. `here` maps IDs to those of local bodies."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, recall: Recall) -> None:
+        self._recall = recall
         self._addresses = Addresses(core)
-        self._lending = Lending(core, self._addresses)
+        self._lending = Lending(core, self._addresses, recall)
         self._calls = core.calls
         self._first_partition = core.first_partition
         self._dispatcher = core.dispatcher
@@ -53,7 +55,8 @@ class Borrowers:
 
     def _begin(self, method: Method, call: CallObject, effect: Call, question: PendingRequest | None) -> None:
         ticket = self._turn.now, self._dispatcher.random.getrandbits(62)
-        is_awaited = effect.deferred and bool(call.caller.session or call.caller.http)
+        has_client = call.caller.session or call.caller.http or call.caller.is_operator
+        is_awaited = bool(has_client and effect.deferred and (call.continuation or question))
         borrow = Borrow(ticket, call, Address(call.target), effect.origin, is_awaited, question=question)
         try:
             if self._dispatcher.level < FeatureLevel.CLUSTER_TIME:
@@ -87,6 +90,9 @@ class Borrowers:
     # --- one step ---
 
     def _advance(self, borrow: Borrow) -> None:
+        if self._recall.covers(borrow.ticket):
+            self._send(replace(self._release(borrow), ticket=self._recall.renewed(borrow.ticket)), borrow.to)
+            return
         here, me = self._find(borrow), borrow.call.target
         if borrow.to.oid not in here:
             self._pass_on(borrow, borrow.to)

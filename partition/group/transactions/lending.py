@@ -20,6 +20,7 @@ from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
 from partition.group.core import Core
 from partition.group.messaging.operations import Borrow, Loan, Unconverted, WriteBack
 from partition.group.transactions.addresses import Addresses
+from partition.group.transactions.recall import Recall
 from partition.objects.conversion import Conversion, TransientValues, convert
 from partition.objects.copies import Copy, pack_transients
 from partition.objects.edits import Edit, edited_image, unpack
@@ -36,7 +37,8 @@ _pack = reusable_packer()
 class Lending:
     """Lends the objects of a group."""
 
-    def __init__(self, core: Core, addresses: Addresses) -> None:
+    def __init__(self, core: Core, addresses: Addresses, recall: Recall) -> None:
+        self._recall = recall
         self._addresses = addresses
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
@@ -70,6 +72,7 @@ class Lending:
         body = self._loans.bodies.get(back.to.oid)
         if body is None:
             if (address := self._addresses.following(back.to)) is not None:
+                self._recall.note_forwarded(back.ticket)
                 self._router.send(address.stored_id, replace(back, to=address))
         elif (loan := self._loans.loan_of(body)) is not None and loan.ticket == back.ticket:
             is_changed = back.edits != {} or loan.unconverted is not None

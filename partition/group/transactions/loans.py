@@ -101,6 +101,11 @@ class Lock(Struct):
     holders: deque[int] = field(default_factory=deque)
     borrowers: dict[int, deque[int]] = field(default_factory=dict)
 
+    @property
+    def waiters(self) -> int:
+        """How many wait."""
+        return sum(map(len, (self.operations, self.retries, self.holders, *self.borrowers.values())))
+
     def next_borrower(self) -> int:
         """Remove and return the waiter whose turn it is."""
         user, loan = next(iter(self.borrowers)), self.loan

@@ -85,6 +85,10 @@ test("what happens to nodes, processes and gateways", () => {
 
 test("changes in progress", () => {
   assert.deepEqual(inProgress(status(["n1"])), []);
+  const waits = [{ state: "lent", oid: "7", kind: "player", method: "shop.buy", waits_for_group: 1, seconds: 5, waiters: 2 }];
+  assert.deepEqual(inProgress(status(["n1"], { groups: [{ id: 0, waits }] })), [
+    { title: "Transactions wait in group 0", lines: ["shop.buy has waited 5 s for group 1 and holds player 7, with 2 calls queued"] },
+  ]);
   const operations = [
     { kind: "move", subject: "group 1", step: 1, steps: 1, text: "to n2", problem: "", cancel: "" },
     { kind: "apply", subject: "settings", step: 2, steps: 3, text: "n2 is restarting", problem: "n1 is dead", cancel: "undo" },

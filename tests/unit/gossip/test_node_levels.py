@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.cluster.messages import GatewayAdvice, GatewayReport
+from connserver.cluster.messages import GatewayAdvice, GatewayReport, Heartbeat
+from connserver.protocol.records import replace
 from tests.unit.gossip.mesh import Mesh, serving
 
 OLD, NEWER = 1, 2
@@ -98,3 +99,23 @@ def test_a_new_cluster_starts_with_the_highest_level_that_all_know() -> None:
         mesh.start()
         mesh.run(2.0)
         assert levels(mesh) == [(min(known), min(known))] * 3
+
+
+@pytest.mark.slow
+def test_a_node_learns_the_level_with_the_placement(monkeypatch: pytest.MonkeyPatch) -> None:
+    mesh = Mesh()
+    for host in mesh.hosts.values():
+        host.level = NEWER
+    mesh.start(*mesh.names)
+    mesh.run(1.0)
+    mesh.kill("n3")
+    mesh.hosts["n3"].disk.placement, mesh.hosts["n3"].disk.level = None, OLD
+    give = mesh._give
+
+    def give_outdated(host, how, peer, message) -> None:
+        give(host, how, peer, replace(message, level=OLD) if isinstance(message, Heartbeat) else message)
+
+    monkeypatch.setattr(mesh, "_give", give_outdated)
+    mesh.start("n3")
+    mesh.run(2.0)
+    assert levels(mesh) == [(NEWER, NEWER)] * 3

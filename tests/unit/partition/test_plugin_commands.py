@@ -11,7 +11,7 @@ import pytest
 
 from connserver.cluster.activity_page import ActivityWriter
 from connserver.cluster.admin_api.plugins import ChangePlugin, CheckPluginChange, PreloadPluginChange
-from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import AdminReply, AdminRequest, Entry, Image
 from connserver.config import load_cluster
 from connserver.errors import ClusterError
@@ -112,6 +112,7 @@ class Primary:
             refused=Mock(),
             changed=Mock(),
             memory=self.memory,
+            level=lambda: self.group.dispatcher.level,
         )
         commands.execute(request)
         await reply
@@ -238,3 +239,18 @@ def test_an_index_that_exceeds_the_memory_limit_is_refused(
     )
     assert "indexes do not fit into the worker's 256 MiB" in reply.error
     assert not primary.reload(f"{FIRST_VERSION}    # other code").error
+
+
+@pytest.mark.slow
+def test_borrowing_handlers_need_a_finished_upgrade_but_helpers_do_not(tmp_path: Path) -> None:
+    primary = Primary(tmp_path)
+    primary.group.set_level(FeatureLevel.INPUTS)
+    helper = "        def show(self, ctx: Context, trophy: Trophy) -> None: ...\n"
+    assert primary.reload(FIRST_VERSION + helper).error == ""
+    for decorator in ("internal", "method('hockey.lift')"):
+        code = f"{FIRST_VERSION}    @plugin.{decorator}\n"
+        code += "    def lift(ctx: Context, me: Object, cup: Trophy): ...\n"
+        error = primary.reload(code).error
+        assert "hockey.lift borrows" in error and "upgrade --finish" in error
+    primary.group.set_level(FeatureLevel.CLUSTER_TIME)
+    assert primary.reload(code).error == ""

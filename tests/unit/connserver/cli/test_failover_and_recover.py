@@ -12,7 +12,9 @@ from click.testing import CliRunner, Result
 
 from connserver.cli import confirmation, group
 from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.recovery import GroupLoans, OrphanedLoan
 from connserver.cluster.admin_api.status import WorkerUsage
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
 from tests.support.admin import FakeAdmin, VirtualClock
 from tests.support.status import NODES, cluster_status, group_status, node_status, route
@@ -38,6 +40,7 @@ class FakeCluster(FakeAdmin):
             "behind_s": 0.0,
             "groups": 3,
         }
+        self.level = FeatureLevel.FIRST
         self.on: dict[str, Callable[..., Any]] = {}
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
@@ -51,7 +54,9 @@ class FakeCluster(FakeAdmin):
             return {"routes": self.routes, "version": 1}
         if command == "status":
             groups = [group_status(row["group"], state=row["state"], since=(1, 0)) for row in self.routes]
-            return cluster_status(nodes=[node_status(*node) for node in self.states.items()], groups=groups)
+            return cluster_status(
+                nodes=[node_status(*node) for node in self.states.items()], groups=groups, level=self.level
+            )
         if command == "worker.usage":
             return WorkerUsage(0, 0, 0, 0, 0, {}, {})
         if command == "recover.world":
@@ -192,6 +197,22 @@ class TestRecover:
         assert lost.requests("recover.begin") == [
             {"group": 1, "node": "n3", "above": (1, 4), "roster": (1, 0, [*NODES])}
         ]
+
+    @pytest.mark.parametrize("other", ["ready", "unavailable"])
+    def test_orphaned_loans_are_released_if_all_groups_are_served(
+        self, lost: FakeCluster, other: str
+    ) -> None:
+        lost.level, lost.routes[2]["state"] = FeatureLevel.CLUSTER_TIME, other
+        for row in lost.routes:
+            row["first_partition"] = row["group"]
+        orphans = {0: [OrphanedLoan("07", "shop.buy", "08")]}
+        lost.on["worker.recall"] = lambda group, cutoff, release=False: GroupLoans(
+            1.0, 0, 0, orphans.pop(group, []) if release else []
+        )
+        result = run("recover", "1", "--yes")
+        assert result.exit_code == 0 and "can be torn" in result.output
+        expected = "released 07 unchanged; shop.buy on 08" if other == "ready" else "group 2 is not served"
+        assert expected in result.output
 
     def test_an_isolated_node_recovers_nothing(self, lost: FakeCluster) -> None:
         lost.states |= dict.fromkeys(("n2", "n3"), "unreachable")

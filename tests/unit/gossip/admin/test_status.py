@@ -81,6 +81,7 @@ def test_status_has_exactly_the_keys_that_scripts_rely_on(mesh: Mesh) -> None:
     ]
     assert status["gateways"] == [{"node": "n1", "endpoint": "127.0.0.1:9000", "clients": 12}]
     assert status["groups"][1] == {
+        "waits": [],
         "id": 1,
         "first_partition": 16384,
         "last_partition": 32767,

@@ -83,6 +83,16 @@ def deposit(ctx: Context, me: Player, vault: str, payer: Ref[Player] | None = No
     return reply if awaited else None
 
 
+@plugin.method("market.bill")
+def bill(ctx: Context, me: Player, vault: str):
+    ctx.call(me, pay_bill, vault=vault)
+
+
+@plugin.internal
+def pay_bill(ctx: Context, me: Player, vault: str):
+    return deposit(ctx, me, vault)
+
+
 @plugin.internal(create=True)
 def collect(ctx: Context, me: Vault, payer: Player):
     move(payer, me, 1)

@@ -4,8 +4,11 @@ import pytest
 
 from connserver import Context, Object, Plugin, Ref, shared, transient
 from connserver.limits import STALLED_LOAN_S
+from connserver.protocol.model import pack
 from connserver.world import Avatar, TileMap, World, nearby
 from partition.callbacks.assembly import assemble
+from partition.group.transactions.waits import describe_waits
+from partition.objects.edits import Edit, edited_image
 from tests.unit.partition.group.transactions.market import check, place_in, start
 
 pytestmark = pytest.mark.filterwarnings("ignore:kind ")
@@ -190,6 +193,8 @@ def test_a_lasting_difference_fails_clients_and_postpones_other_calls(is_detache
     reply = ann.start("game.take", other=bob)
     world.advance(STALLED_LOAN_S + 1)
     assert reply()["code"] == "busy"
+    (wait,) = [wait for group in world._cluster.groups for wait in describe_waits(group)]
+    assert (wait.state, wait.oid, wait.method, wait.waiters) == ("postponed", bob.oid, "game.collect", 1)
     world.use([game(schema=2)])
     world.advance(1)
     assert (state(world, ann), state(world, bob)) == ((1100, 8, 0), (900, 8, 99))
@@ -203,3 +208,31 @@ def test_a_transaction_whose_plugin_is_detached_returns_its_loans():
         use_in(world, ann.group)
     assert reply()["error"] == "unknown_method"
     check(world)
+
+
+def test_a_handler_never_sees_its_own_reserved_object_unconverted():
+    world, ann, bob = begin()
+    with world.hold(ann.group):
+        ann.start("game.take", other=bob)
+        reply = bob.start("game.take", other=ann)
+        lender_down = world.hold(bob.group)
+        lender_down.__enter__()
+    with world.hold(ann.group):
+        lender_down.__exit__(None, None, None)
+        (lock,) = world._cluster.groups[bob.group].loans.locks.values()
+        assert lock.loan.user == lock.loan.owner
+        world.use([game(**MOVED)])
+    assert reply()["result"] == 8
+    check(world)
+
+
+def test_edits_that_no_longer_fit_are_an_incident():
+    world, ann, bob = begin()
+    with world.hold(ann.group):
+        ann.start("game.take", other=bob)
+        store = world._cluster.groups[bob.group].store
+        (body,) = store.lent
+        store.overwrite(edited_image(store.image(body), {"bag": Edit(pack({}))}))
+    (incident,) = world.incidents.values()
+    assert "lost its part of a transaction" in incident
+    assert state(world, bob) == (10, 8, 0) and not store.lent
