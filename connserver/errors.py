@@ -37,7 +37,7 @@ ERROR_CODES: Final = frozenset(
 """All values of `error` in replies (protocol 1)."""
 
 NOT_NOW: Final = frozenset({"rate_limited", "overloaded"})
-"""The errors after which a request can be retried with the same id: it did not run, and no reply is cached.
+"""The errors after which a request can be retried with the same id: it did not run, and its id stays free.
 """
 
 

@@ -41,8 +41,9 @@ class ClientCalls:
         """Whether this call has run or is in progress, so that it will not run again."""
         group = self._group
         session, request_id = group.sessions.at(gateway, connection), unpack_trusted(body).get("id")
-        key = request_key(request_id, (gateway, connection, sequence))
-        return session is not None and key in session.replies
+        source = gateway, connection, sequence
+        key = request_key(request_id, source)
+        return session is not None and session.replies.find(key, source) is not None
 
     def receive(self, gateway: int, connection: int, sequence: int, body: bytes) -> None:
         """Run a call, hold it, or repeat the stored reply if it has run before."""
@@ -60,19 +61,20 @@ class ClientCalls:
             if not group.session_services.connections.awaits_confirmation(gateway, connection):
                 self._reply_without_session(gateway, connection, sequence, msg, request_id)
             return
-        key = request_key(request_id, (gateway, connection, sequence))
-        if key in session.replies:
+        source = gateway, connection, sequence
+        key = request_key(request_id, source)
+        if (cached := session.replies.find(key, source)) is not None:
             # The gateway has resent the call after a failover, or the client after a reconnect.
-            group.reply_sender.repeat(session, key, (gateway, connection, sequence))
+            group.reply_sender.repeat(session, cached, source)
             if msg == "room.join":
                 group.session_services.memberships.join_repeated(
-                    session, session.replies[key], str(message.get("room"))
+                    session, session.replies[cached], str(message.get("room"))
                 )
             method = group.plugins.methods.get(msg)
-            if method is not None and method.signature.borrows and session.replies[key] is None:
+            if method is not None and method.signature.borrows and session.replies[cached] is None:
                 session.transaction = key, group.turn.world_time
             return
-        request = PendingRequest(session.oid, key, (gateway, connection, sequence), msg, request_id)
+        request = PendingRequest(session.oid, key, source, msg, request_id)
         # Its reply may have been evicted, so running the request could execute it twice.
         if session.replies.is_expired(key):
             error = ClientError(

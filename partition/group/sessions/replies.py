@@ -79,16 +79,16 @@ class ReplySender:
         """Cache a reply in its session, and send it.
 
         `is_sent` means that it has already been sent to the request's original source. `later` marks a
-        retryable error (NOT_NOW), which is not cached.
+        retryable error (NOT_NOW), after which the request's id can be used again.
         """
-        session = self._sessions.get(request.session)
-        if session is not None and later:
-            session.replies.forget(request.key)
-        elif session is not None:
-            session.replies.keep(request.key, body, durable=durable)
         source = request.source
         if self._repeated_from:
             source = self._repeated_from.pop((request.session, request.key), source)
+        session = self._sessions.get(request.session)
+        if session is not None and later:
+            session.replies.allow_retry(request.key, source, body)
+        elif session is not None:
+            session.replies.keep(request.key, body, durable=durable)
         if not is_sent or source != request.source:
             self.send(source, body, reads=reads)
         if source != request.source and source[:2] == request.source[:2]:

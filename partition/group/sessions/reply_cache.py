@@ -96,6 +96,12 @@ class ReplyCache:
             self._read()
         return sum(map(len, filter(None, self._replies.values())))
 
+    def find(self, key: RequestKey, source: RequestSource) -> RequestKey | None:
+        """Return the key under which a request is cached, which after `allow_retry` is its source."""
+        if self._unread:
+            self._read()
+        return key if key in self._replies else source if source in self._replies else None
+
     def is_expired(self, key: RequestKey) -> bool:
         """Whether this id is older than the cached replies, so that it is unknown whether it has run."""
         return isinstance(key, int) and key not in self and key <= self._floor
@@ -126,14 +132,22 @@ class ReplyCache:
         for other in moved:
             self._write(other, self._replies[other])
 
-    def forget(self, key: RequestKey) -> None:
-        """Remove a request that was not executed, so that it can be retried with the same id."""
+    def allow_retry(self, key: RequestKey, source: RequestSource, reply: bytes) -> None:
+        """Free the id of a request that was not executed, so that the client can send it again.
+
+        If it was logged as in progress, its reply stays under its source. After a failover, the gateway's
+        retransmission can cross that reply, and must not run what the client believes to have failed.
+        """
         if self._unread:
             self._read()
-        self._replies.pop(key, None)
-        count = self._slots.pop(key, None)
-        if count is not None:
-            self._objects.delete(self._first + count % MAX_CACHED_REPLIES, REPLY)
+        if key not in self._slots:
+            self._replies.pop(key, None)
+            return
+        # It keeps its slot and its place, because slots are reused in the order of eviction.
+        self._slots[source] = self._slots.pop(key)
+        entries = self._replies.items()
+        self._replies = OrderedDict((source, reply) if entry[0] == key else entry for entry in entries)
+        self._write(source, reply)
 
     def _drop_oldest(self, newest: RequestKey) -> list[RequestKey]:
         """Evict the oldest reply that the client has received, and return the logged keys that must be

@@ -80,7 +80,7 @@ def _() -> list[Patch]:
 @mutation("session_no_dedup", "a request that ran is run again", WHOLE)
 def _() -> list[Patch]:
     return [
-        (ReplyCache, "__contains__", lambda self, key: False),
+        (ReplyCache, "find", lambda self, key, source: None),
         (ReplyCache, "is_expired", lambda self, key: False),
     ]
 
