@@ -5,7 +5,7 @@ whole cluster. It reads only the archive, where `objects` is a consistent snapsh
 the plugins' code. Workers and archivers take no part, so they are neither slowed nor blocked by it.
 
 Start with `refresh`. `declared_kinds` loads the plugins, `definitions` maps their kinds to columns and their
-objects to rows, `names` chooses identifiers, and `in_flight` finds what is between two groups.
+objects to rows, `names` chooses identifiers, and `in_flight` adds what is between two groups.
 
 Invariant: a snapshot is decoded by the plugins stored in it. Nothing that writes the archive knows of the
 views.

@@ -1,4 +1,4 @@
-"""Finds what a snapshot has in flight: sent by one group, and not yet executed by another. Pure.
+"""Turns what a snapshot has in flight into rows of the views. Pure.
 
 An entity that is being handed over is stored only in its message, and so are the edits of a transaction that
 has committed. Both are certain to arrive, so they are laid over the stored objects. The outcome of a plain
@@ -7,104 +7,75 @@ call depends on its handler, so calls can only be listed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator
 
 import orjson
 
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups, format_oid
 from connserver.protocol.records import replace
-from connserver.storage.outbox_state import CURSOR, OUTBOX_MESSAGE
 from partition.group.messaging.operations import (
     CallEntity,
     CallObject,
     Handover,
-    Operation,
     Return,
     WriteBack,
-    read_operation,
 )
-from partition.group.system_objects import records_in
-from partition.group.transactions.loans import StoredLoan, Waiter
+from partition.in_flight import InFlight
 from partition.objects.edits import edited_image
-from partition.objects.stored_form import DamagedObject, readable
-
-KINDS: Final = (OUTBOX_MESSAGE, CURSOR, StoredLoan.KIND, Waiter.KIND)
-"""The objects that `InFlight` needs."""
+from partition.objects.stored_form import DamagedObject
 
 
-class InFlight:
-    """The `operations` that are on their way or wait for a lent object, given all objects of KINDS."""
+def overlay_of(in_flight: InFlight, read: Callable[[list[int]], Iterable[Image]]) -> list[Image]:
+    """Return the images that replace stored ones, which `read` supplies. A deleted object has no data.
 
-    def __init__(self, images: Collection[Image], groups: Groups) -> None:
-        waiting = (waiter.operation for waiter in records_in(images, Waiter))
-        self.operations: list[Operation] = [*map(read_operation, (*_unreceived(images, groups), *waiting))]
-        self._loans = list(records_in(images, StoredLoan))
+    An entity that is being handed over has the ID that it has at home.
+    """
+    images: dict[int, Image] = {}
+    bodies = {(each.loan.oid, each.loan.ticket): each.body for each in in_flight.loans}
+    for each in in_flight.operations:
+        if isinstance(each, Handover) and each.data is not None:
+            images[each.entity] = Image(each.entity, each.kind, each.schema, each.data)
+            if each.loan is not None:
+                bodies[each.entity, each.loan.ticket] = each.entity
+    # Like the lender, ignore a write-back without its loan, which `recover` can leave behind.
+    write_backs = {
+        bodies[each.to.oid, each.ticket]: each
+        for each in in_flight.operations
+        if isinstance(each, WriteBack) and each.edits != {} and (each.to.oid, each.ticket) in bodies
+    }
+    if stored := sorted(write_backs.keys() - images.keys()):
+        images.update((image.oid, image) for image in read(stored))
+    return [
+        _edited(image, write_backs[oid]) if oid in write_backs else image for oid, image in images.items()
+    ]
 
-    def overlay(self, read: Callable[[list[int]], Iterable[Image]]) -> list[Image]:
-        """Return the images that replace stored ones, which `read` supplies. A deleted object has no data.
 
-        An entity that is being handed over has the ID that it has at home.
-        """
-        images: dict[int, Image] = {}
-        bodies = {(each.loan.oid, each.loan.ticket): each.body for each in self._loans}
-        for each in self.operations:
-            if isinstance(each, Handover) and each.data is not None:
-                images[each.entity] = Image(each.entity, each.kind, each.schema, each.data)
-                if each.loan is not None:
-                    bodies[each.entity, each.loan.ticket] = each.entity
-        # Like the lender, ignore a write-back without its loan, which `recover` can leave behind.
-        write_backs = {
-            bodies[each.to.oid, each.ticket]: each
-            for each in self.operations
-            if isinstance(each, WriteBack) and each.edits != {} and (each.to.oid, each.ticket) in bodies
-        }
-        if stored := sorted(write_backs.keys() - images.keys()):
-            images.update((image.oid, image) for image in read(stored))
-        return [
-            _edited(image, write_backs[oid]) if oid in write_backs else image for oid, image in images.items()
-        ]
+def calls_in(in_flight: InFlight) -> Iterator[tuple[str | None, str | None, str]]:
+    """Yield each plain `ctx.call` with its target, method and numeric arguments, except sensitive ones.
 
-    def calls(self) -> Iterator[tuple[str | None, str | None, str]]:
-        """Yield each plain `ctx.call` with its target, method and numeric arguments, except sensitive ones.
-
-        A result on its way to the caller's `then` has neither target nor method. Clients' requests and the
-        inputs and hooks that wait are left out: nothing has been paid for them, so they must not count.
-        """
-        for operation in self.operations:
-            match operation:
-                case (CallObject() as call) | CallEntity(call=call, result=None, world="") if (
-                    not call.is_quiet
-                ):
-                    numbers = {
-                        name: value
-                        for name, value in call.arguments.items()
-                        if type(value) in (int, float) and name not in call.sensitive
-                    }
-                    yield format_oid(call.target), call.method, orjson.dumps(numbers).decode()
-                case Return() | CallEntity(result=Return()):
-                    yield None, None, "{}"
+    A result on its way to the caller's `then` has neither target nor method. Clients' requests and the
+    inputs and hooks that wait are left out: nothing has been paid for them, so they must not count.
+    """
+    for operation in in_flight.operations:
+        match operation:
+            case (CallObject() as call) | CallEntity(call=call, result=None, world="") if not call.is_quiet:
+                numbers = {
+                    name: value
+                    for name, value in call.arguments.items()
+                    if type(value) in (int, float) and name not in call.sensitive
+                }
+                yield format_oid(call.target), call.method, orjson.dumps(numbers).decode()
+            case Return() | CallEntity(result=Return()):
+                yield None, None, "{}"
 
 
 def overlaid_images(snapshot: Iterable[Image], groups: Groups) -> list[Image]:
     """Return all objects of a consistent snapshot as the views show them."""
     images = {image.oid: image for image in snapshot if image.data is not None}
-    overlay = InFlight(images.values(), groups).overlay(lambda oids: filter(None, map(images.get, oids)))
+    overlay = overlay_of(InFlight(images.values(), groups), lambda oids: filter(None, map(images.get, oids)))
     images.update((image.oid, image) for image in overlay)
     return [image for image in images.values() if image.data is not None]
-
-
-def _unreceived(images: Iterable[Image], groups: Groups) -> Iterator[bytes]:
-    outboxes = readable(image for image in images if image.kind in (OUTBOX_MESSAGE, CURSOR))
-    stored = [(image.kind, groups.of(image.oid), fields) for image, fields in outboxes]
-    executed = {
-        (fields["source"], group): fields["number"] for kind, group, fields in stored if kind == CURSOR
-    }
-    for kind, group, fields in stored:
-        # The sender keeps a message until its execution is confirmed.
-        if kind == OUTBOX_MESSAGE and fields["number"] > executed.get((group, fields["target"]), 0):
-            yield fields["body"]
 
 
 def _edited(image: Image, back: WriteBack) -> Image:

@@ -21,10 +21,10 @@ from connserver import telemetry
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid, from_bigint, to_bigint
 from connserver.storage.connection import BoundedConnection, Bounds
-from connserver.storage.ranges import stored_groups
 from connserver.storage.view_schemas import IN_FLIGHT_VIEW, SNAPSHOT_VIEW, ViewSchemas
+from partition.in_flight import read_in_flight
 from partition.sql_views.definitions import OBJECT_COLUMNS, View
-from partition.sql_views.in_flight import KINDS, InFlight
+from partition.sql_views.in_flight import calls_in, overlay_of
 
 log = telemetry.get_logger(__name__)
 
@@ -92,7 +92,6 @@ FULL JOIN ({decoded}) AS decoded USING (view, id)
 WHERE archived.version IS DISTINCT FROM decoded.version
 """
 READ_OBJECTS: Final = "SELECT oid, xmin::text, kind, schema, data FROM objects WHERE oid = ANY(%b::bigint[])"
-READ_KINDS: Final = "SELECT oid, kind, schema, data FROM objects WHERE kind = ANY(%s)"
 
 
 class Difference(NamedTuple):
@@ -298,14 +297,12 @@ class Refresher:
 
     def _write_in_flight(self, views: Sequence[View]) -> None:
         connection, table = self._connection, self._table("in_flight")
-        rows = connection.execute(READ_KINDS, (list(KINDS),), binary=True)
-        images = [Image(from_bigint(oid), *rest) for oid, *rest in rows]
-        in_flight = InFlight(images, stored_groups(connection))
+        in_flight = read_in_flight(connection)
         connection.execute(SQL("DELETE FROM {}").format(table))
         with connection.cursor().copy(SQL("COPY {} FROM STDIN").format(table)) as copy:
-            for call in in_flight.calls():
+            for call in calls_in(in_flight):
                 copy.write_row(call)
-        overlay = in_flight.overlay(lambda oids: [image for image, _ in self._read(map(to_bigint, oids))])
+        overlay = overlay_of(in_flight, lambda oids: [image for image, _ in self._read(map(to_bigint, oids))])
         for view in views:
             if shown := [image for image in overlay if image.kind in view.stored_kinds]:
                 self._delete(view, [to_bigint(image.oid) for image in shown])
