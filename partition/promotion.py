@@ -45,6 +45,7 @@ from partition.group.faults.quarantine import Quarantine
 from partition.group.faults.suspects import Suspects
 from partition.group.group import Group
 from partition.group.turn import Turn
+from partition.in_flight import users_in_transactions
 from partition.objects.erased_user import ErasedUser
 from partition.objects.groups import known_groups
 from partition.objects.memory import MemoryLimit
@@ -202,7 +203,7 @@ def _start_purger(services: WorkerServices, primary: Primary, intake: Intake) ->
         with suppress(RuntimeError):  # the worker's event loop is closed
             services.loop.call_soon_threadsafe(primary.when_active, lambda: intake.run(report))
 
-    purger = Purger(services.archive, lambda: KindNames.of(group.plugins), on_result)
+    purger = Purger(services.archive, lambda: KindNames.of(group.plugins), users_in_transactions, on_result)
     group.session_services.erasures.purge = purger.start
     return purger
 

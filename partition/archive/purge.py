@@ -55,7 +55,8 @@ STARTED: Final = "SELECT oid FROM objects WHERE oid = ANY(%s) AND position(%s IN
 UNFINISHED: Final = """
 SELECT action FROM unnest(%s::bytea[]) AS action WHERE EXISTS (
     SELECT FROM objects
-    WHERE kind IN ('cs.parcel', 'cs.call', 'cs.sweep', 'cs.job') AND position(action IN data) > 0
+    WHERE kind IN ('cs.parcel', 'cs.call', 'cs.sweep', 'cs.job', 'cs.waiting')
+        AND position(action IN data) > 0
 )
 """
 SCAN: Final = """
@@ -94,6 +95,8 @@ UPDATE history SET user_oid = 0, user_name = %s WHERE ctid = ANY(ARRAY(
 Position = tuple[int, int]
 OnResult = Callable[[Sequence[ErasedUser], Collection[int], str], None]
 """Receives the users, the `record` of each that is purged, and why the others are not."""
+ActiveUsers = Callable[[BoundedConnection], set[int]]
+"""Returns the users whose transactions are unfinished in the connection's snapshot."""
 
 
 class Stopped(Exception):
@@ -251,25 +254,40 @@ def _stored(state: Image | Patch) -> StoredState:
     return StoredState(state.kind, state.schema, former, patch)
 
 
-def ready_to_purge(connection: BoundedConnection, users: Sequence[ErasedUser]) -> list[ErasedUser]:
+def ready_to_purge(
+    connection: BoundedConnection, users: Sequence[ErasedUser], active_users: ActiveUsers
+) -> list[ErasedUser]:
     """The users for whom the history has every change that their erasure caused.
 
     `objects` is a consistent cut of all groups. If it shows an erasure in its last phase and no message,
-    continuation or sweep of its action, then that action has ended and all its rows are archived.
+    continuation or sweep of its action, then that action has ended and all its rows are archived. A user's
+    own transaction can outlast the erasure in a queue, and would then write their name into new rows.
     """
     connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
     records = [to_bigint(user.record) for user in users]
     started = {from_bigint(oid) for (oid,) in connection.execute(STARTED, (records, b"\xa5phase\xa7history"))}
     actions = [user.action for user in users if user.record in started]
     unfinished = {action for (action,) in connection.execute(UNFINISHED, (actions,))}
+    active = active_users(connection) if actions else set()
     connection.execute("COMMIT")
-    return [user for user in users if user.record in started and user.action not in unfinished]
+    return [
+        user
+        for user in users
+        if user.record in started and user.action not in unfinished and user.user not in active
+    ]
 
 
 class Purger:
     """Runs the purges of one primary. `on_result` is called in the purge's thread."""
 
-    def __init__(self, access: ArchiveAccess, kinds: Callable[[], KindNames], on_result: OnResult) -> None:
+    def __init__(
+        self,
+        access: ArchiveAccess,
+        kinds: Callable[[], KindNames],
+        active_users: ActiveUsers,
+        on_result: OnResult,
+    ) -> None:
+        self._active_users = active_users
         self._access = access
         self._kinds = kinds
         self._on_result = on_result
@@ -302,7 +320,7 @@ class Purger:
     ) -> tuple[list[ErasedUser], str]:
         if connection.execute("SELECT pg_try_advisory_lock(%s)", (LOCK,)).fetchone() != (True,):
             return [], "another group is purging the history"
-        ready = ready_to_purge(connection, users)
+        ready = ready_to_purge(connection, users, self._active_users)
         if ready:
             HistoryPurge(connection, ready, kinds, self._pause).run()
         return ready, "its calls are in progress, parked or not archived yet"

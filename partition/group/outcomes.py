@@ -13,7 +13,7 @@ from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER, Background, CallEffect, Caller, Outcome
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.group.messaging.call_routing import CallRouter
-from partition.group.messaging.operations import CallObject
+from partition.group.messaging.operations import CallObject, UserDeleted
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.replies import ReplySender
 from partition.group.transactions.loans import Loans
@@ -50,6 +50,7 @@ class Outcomes:
         self._entities: Callable[[], None] = lambda: None
         self._http: Callable[[Outcome, Caller, PendingRequest], None] = self.apply_effects
         self._call: Callable[[Outcome, Caller, PendingRequest], None] = self.apply_effects
+        router.handle(UserDeleted, self._resume_on_delete)
 
     @property
     def plugins(self) -> PluginTable:
@@ -162,8 +163,20 @@ class Outcomes:
         names, self.dispatcher.store.deleted_users = self.dispatcher.store.deleted_users, []
         for name in names:
             for method in self.plugins.deletions:
-                outcome = self.dispatcher.about_user(method, name, self.now, caller, temporary=temporary)
-                self.apply(outcome, caller)
+                self._run_on_delete(method, UserDeleted(name, method.name, caller, temporary))
+
+    def _run_on_delete(self, method: Method, deleted: UserDeleted) -> None:
+        name, caller = deleted.name, deleted.caller
+        outcome = self.dispatcher.about_user(method, name, self.now, caller, temporary=deleted.temporary)
+        if outcome.waits_for:
+            self.loans.wait(outcome.waits_for, deleted)
+        else:
+            self.apply(outcome, caller)
+
+    def _resume_on_delete(self, deleted: UserDeleted) -> None:
+        for method in self.plugins.deletions:
+            if method.name == deleted.method and self._router.quarantined is None:
+                self._run_on_delete(method, deleted)
 
     def save_transients(self, oid: int) -> None:
         """Save the transient fields of an object's partition with this turn."""

@@ -22,7 +22,7 @@ from connserver.cluster.admin_api.objects import (
     UndoState,
 )
 from connserver.errors import ClusterError
-from connserver.protocol.records import asdict
+from connserver.protocol.records import asdict, convert
 from partition.callbacks.causes import new_action
 from partition.group.messaging.operations import Reversal
 from partition.objects.kinds import NAME, TIMER
@@ -44,8 +44,9 @@ def execute(admin: Admin, plan: Plan) -> UUID:
     """
     if not plan.objects:
         raise ClusterError("there is nothing to undo")
-    reversals = [asdict(reversal_of(each)) for each in sorted(plan.objects, key=lambda each: each.image.oid)]
-    if len(reversals) > MAX_UNDO_OBJECTS or len(packb(reversals)) > MAX_REQUEST_BYTES:
+    steps = [reversal_of(each) for each in sorted(plan.objects, key=lambda each: each.image.oid)]
+    reversals = convert(steps, list[ObjectReversal], from_attributes=True)
+    if len(reversals) > MAX_UNDO_OBJECTS or len(packb([*map(asdict, reversals)])) > MAX_REQUEST_BYTES:
         raise ClusterError(f"{len(reversals)} objects are too many for one undo: undo a shorter period first")
     with open_history(admin) as history:
         _check_still_valid(history, plan)
@@ -57,7 +58,7 @@ def execute(admin: Admin, plan: Plan) -> UUID:
         action=undo.bytes,
         until=now + history.days * DAY_S,
         actions=[changes[0].action.bytes for changes in plan.undone],
-        reversals=[ObjectReversal(**reversal) for reversal in reversals],
+        reversals=reversals,
         operator=admin.operator.name,
     )
     admin.call(request)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import groupby
 from typing import Any, Literal
 from uuid import UUID
@@ -107,10 +108,20 @@ def plan_undo(
     )
     actions = [list(rows) for _, rows in groupby(filter(None, relevant), lambda row: row.action)]
     add_timer_targets(actions, past)
-    planner = _Planner(past, declarations, options, payments, unfinished)
-    for rows in newest_first(actions):
-        planner.consider(rows)
-    return planner.finish()
+    planner = partial(_Planner, past, declarations, options, payments, unfinished)
+    plan = planner(keeps_entities=False).plan(actions)
+    # No undo can spawn or remove an entity. It need not if it reverses both, as for loot that was picked up.
+    if any(_spawns_or_removes(each.before, each.after) for each in plan.objects):
+        plan = planner(keeps_entities=True).plan(actions)
+    return plan
+
+
+def _is_entity(fields: Fields | None) -> bool:
+    return fields is not None and fields.keys() >= {"entity_id", "zone", "epoch"}
+
+
+def _spawns_or_removes(before: Fields | None, after: Fields | None) -> bool:
+    return (before is None or after is None) and _is_entity(before or after)
 
 
 def _with_defaults(row: Change, declarations: Declarations) -> Change | None:
@@ -166,7 +177,10 @@ class _Planner:
         options: Options,
         payments: Payments,
         unfinished: Collection[UUID],
+        *,
+        keeps_entities: bool,
     ) -> None:
+        self._keeps_entities = keeps_entities
         self._past = past
         self._declarations = declarations
         self._options = options
@@ -177,7 +191,13 @@ class _Planner:
         self._undone: set[UUID] = set()
         self._timers_run: set[int] = set()
 
-    def consider(self, rows: list[Change]) -> None:
+    def plan(self, actions: Sequence[list[Change]]) -> Plan:
+        """Return the plan for these actions."""
+        for rows in newest_first(actions):
+            self._consider(rows)
+        return self._finish()
+
+    def _consider(self, rows: list[Change]) -> None:
         """Reverse an action if possible. Newer actions on the same objects must have been considered."""
         skipped = {row.oid for row in rows if self._declarations.undo_policy(row.kind) == "skip"}
         skipped |= {row.oid for row in rows if timer_of(row).get("target") in skipped}
@@ -245,6 +265,10 @@ class _Planner:
         if schemas != {self._declarations.schema(row.kind)}:
             raise Conflict("was stored by another version of its plugin")
         before, after = self._fields(row.before), self._fields(row.after)
+        if self._keeps_entities and _spawns_or_removes(before, after):
+            raise Conflict(f"is an entity that was {'spawned' if after else 'removed'}, which is final")
+        if tracked.state is None and _is_entity(after):
+            raise Conflict("is an entity that has left its zone or was removed since")
         rules = self._rules(row.kind, has_timer=row.oid in timers.values())
         later_timers = self._timers_set_after(row, tracked.timers - timers.keys())
         state = reversed_in(with_timers(tracked.state, later_timers), after, before, rules)
@@ -311,7 +335,7 @@ class _Planner:
 
     # --- the result ---
 
-    def finish(self) -> Plan:
+    def _finish(self) -> Plan:
         """Return the plan for the actions that were considered."""
         changed = {oid for oid, tracked in self._objects.items() if tracked.state != tracked.present}
         for tracked in list(self._objects.values()):

@@ -65,7 +65,7 @@ SELECT kind, schema, data FROM (
 READ_KINDS: Final = (
     "SELECT oid, kind, schema, data FROM objects WHERE oid BETWEEN %s AND %s AND kind = ANY(%s)"
 )
-READ_ALL_OF_KIND: Final = "SELECT data FROM objects WHERE kind = %s"
+READ_ALL_OF_KINDS: Final = "SELECT oid, kind, schema, data FROM objects WHERE kind = ANY(%s)"
 READ_CHANGES: Final = f"""
 SELECT {COLUMNS} FROM history WHERE oid = %s AND (op, number) < (%s, %s) AND round <= %s
 ORDER BY op DESC, number DESC LIMIT %s
@@ -185,9 +185,10 @@ class HistoryReader:
         rows = self._connection.execute(READ_KINDS, (to_bigint(first), to_bigint(last), list(kinds)))
         return [Image(from_bigint(oid), *rest) for oid, *rest in rows]
 
-    def data_of_kind(self, kind: str) -> list[bytes]:
-        """Return the packed fields of all objects of a kind, as of the last complete archive round."""
-        return [data for (data,) in self._connection.execute(READ_ALL_OF_KIND, (kind,))]
+    def all_images(self, kinds: Iterable[str]) -> list[Image]:
+        """Return all objects of these kinds, as of the last complete archive round."""
+        rows = self._connection.execute(READ_ALL_OF_KINDS, (list(kinds),))
+        return [Image(from_bigint(oid), *rest) for oid, *rest in rows]
 
     def timers_of(self, oid: int) -> list[int]:
         """Return the ids of an object's pending timers, which are stored in its partition."""

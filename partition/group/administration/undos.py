@@ -15,14 +15,14 @@ from connserver.cluster.admin_api.objects import (
     UndoState,
 )
 from connserver.cluster.states import UndoStateName
-from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.ids import format_oid, parse_oid, partition_of
 from connserver.protocol.records import convert, replace
+from connserver.world import Entity
 from partition.callbacks.effects import Outcome, operator
-from partition.group.messaging.call_routing import CallRouter
-from partition.group.messaging.operations import Reversal, Undo, Undone
-from partition.group.outcomes import Outcomes
-from partition.group.scheduling.timers import Timers
-from partition.group.system_objects import StoredRecord, SystemObjects
+from partition.group.core import Core
+from partition.group.messaging.operations import Address, Reversal, Undo, Undone
+from partition.group.system_objects import StoredRecord
+from partition.group.transactions.addresses import Addresses
 from partition.objects.kinds import TIMER
 from partition.objects.undo_steps import Expectation, Step
 
@@ -50,15 +50,15 @@ class UndoRecord(StoredRecord):
 class Undos:
     """Tracks the undos that started in this group, and executes the steps of any undo on its objects."""
 
-    def __init__(
-        self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes, timers: Timers
-    ) -> None:
-        self._timers = timers
-        self._objects = objects
-        self._router = router
-        self._outcomes = outcomes
-        router.handle(Undo, self._on_undo)
-        router.handle(Undone, self._on_undone)
+    def __init__(self, core: Core) -> None:
+        self._addresses = Addresses(core)
+        self._timers = core.timers
+        self._objects = core.objects
+        self._router = core.router
+        self._outcomes = core.outcomes
+        self._store = core.dispatcher.store
+        core.router.handle(Undo, self._on_undo)
+        core.router.handle(Undone, self._on_undone)
 
     def begin(self, request: BeginUndo) -> None:
         """Start an undo whose first object is in this group. Idempotent."""
@@ -91,11 +91,30 @@ class Undos:
             if not self._router.is_local(step.oid):
                 self._router.send(step.oid, undo)
                 return
-            if step.oid in self._outcomes.dispatcher.store.lent:
+            if step.oid in self._store.lent:
                 self._outcomes.loans.wait(step.oid, undo)
+                return
+            if undo.phase == TAKE and (entity := self._entity_of(step)):
+                undo = _with_step(undo, replace(step, entity=entity))
+            elif step.entity and step.oid not in self._store and self._follow_entity(undo, step):
                 return
             undo = self._next(undo, self._reverse(undo, step, new_timers.get(step.oid, {})))
         self._router.send(undo.record, Undone(undo.record, undo.phase == RETURN, undo.problem))
+
+    def _entity_of(self, step: Reversal) -> int:
+        """Return the ID of the entity whose body a step changes, or 0."""
+        kind = self._outcomes.plugins.kinds.by_name.get(step.kind)
+        fields = self._objects.read(step.oid, step.kind) if kind and issubclass(kind.cls, Entity) else None
+        return parse_oid(fields["entity_id"]) if fields else 0
+
+    def _follow_entity(self, undo: Undo, step: Reversal) -> bool:
+        """Send an undo after an entity that has left between the two passes. False if it was removed."""
+        body = 0 if step.oid == step.entity else step.oid
+        address = self._addresses.following(Address(step.entity, body, step.epoch))
+        if address is not None:
+            moved = replace(step, oid=address.stored_id, epoch=address.epoch)
+            self._router.send(moved.oid, _with_step(undo, moved))
+        return address is not None
 
     def _new_timers(self, undo: Undo) -> dict[int, dict[str, Any]]:
         """For each object, the arguments of the timers that were set on it after the plan was made."""
@@ -149,3 +168,7 @@ class Undos:
         if record is not None:
             state: UndoStateName = "refused" if result.is_refused else "done"
             self._objects.put(result.record, replace(record, state=state, problem=result.problem))
+
+
+def _with_step(undo: Undo, step: Reversal) -> Undo:
+    return replace(undo, reversals=[*undo.reversals[: undo.at], step, *undo.reversals[undo.at + 1 :]])

@@ -319,6 +319,15 @@ class DeleteGuest(Operation, tag="guest.delete"):
     user: int
 
 
+class UserDeleted(Operation, tag="user.deleted"):
+    """Runs the `on_delete` handler `method`, which has had to wait for a lent object."""
+
+    name: str
+    method: str
+    caller: Caller
+    temporary: bool
+
+
 class ProfileChanged(Operation, tag="session.profile"):
     """A plugin says that the profile of a user has changed."""
 
@@ -450,7 +459,8 @@ class Reversal(Record, omit_defaults=True):
 
     These hold only the fields that differ; None means that the object does not exist. The remaining members
     are for `partition.objects.undo_steps.Expectation`. `timers` names the timers that the object had when the
-    undo was planned.
+    undo was planned. `entity` is the ID of the entity whose body `oid` was on the forward pass, or 0. For
+    `epoch`, see `CallEntity`.
     """
 
     oid: int
@@ -464,6 +474,8 @@ class Reversal(Record, omit_defaults=True):
     counters: tuple[str, ...] = ()
     timers: tuple[str, ...] = ()
     has_timer: bool = False
+    entity: int = 0
+    epoch: int = 0
 
 
 class Undo(Operation, tag="undo"):
@@ -759,7 +771,7 @@ Known: TypeAlias = (
     | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
     | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
-    | Borrow | WriteBack | TransactionEnded | DeleteGuest
+    | Borrow | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
 )  # fmt: skip
 
 

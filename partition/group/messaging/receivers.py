@@ -25,7 +25,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.user
         case op.Answered():
             return operation.question.session
-        case op.ActAsBot() | op.UpdateAsBot() | op.EraseUser():
+        case op.ActAsBot() | op.UpdateAsBot() | op.EraseUser() | op.UserDeleted():
             return named_id("user", operation.name)
         case op.CallObject():
             return operation.target

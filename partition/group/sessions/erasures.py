@@ -7,6 +7,7 @@ passes through three phases:
    visit follows the sessions' departures in the same stream, so what rooms do in `on_leave`, such as
    submitting a score, has started before the next phase cleans up. It also cancels the user's jobs.
 2. `objects`: the user object is deleted and the `on_delete` handlers run. A handler that fails is retried.
+   Both wait for a current loan, ahead of other transactions. The user is not lent again from phase 1 on.
 3. `history`: the archive removes the user from the history, once the calls of phase 2 have ended.
 
 Invariant: the user cannot log in before phase 2 has ended, so a retried handler never deletes new data.
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from math import inf
 from typing import ClassVar, Final
 
@@ -40,6 +42,7 @@ from partition.group.sessions.termination import SessionTerminator
 from partition.group.system_objects import StoredRecord, SystemObjects
 from partition.objects.erased_user import ErasedUser
 from partition.objects.kinds import USER
+from partition.objects.transaction import ObjectLent
 
 CAUSE: Final = "user.erase"
 """What the history shows as the cause of the deletion."""
@@ -92,10 +95,11 @@ class Erasures:
         self._roles = roles
         self._http_answers = http_answers
         self._records: dict[int, Erasure] = {}
-        self._locked_out: dict[str, int] = {}
-        """The names that cannot log in, with their erasures."""
+        self._locked_out: dict[int, int] = {}
+        """The users who cannot log in, with their erasures."""
+        outcomes.loans.withheld = self._locked_out
         self._due: dict[int, float] = {}
-        """When to continue each erasure that is not waiting for another group or for the archive."""
+        """When to continue each erasure that is not waiting for another group, a loan or the archive."""
         self._attempts: Counter[int] = Counter()
         self._problems: dict[int, str] = {}
         self._is_purging = False
@@ -113,7 +117,7 @@ class Erasures:
 
     def refusal(self, name: str) -> ClientError | None:
         """The error for a login of a user who is being erased."""
-        if name not in self._locked_out:
+        if not self._locked_out or named_id(USER, name) not in self._locked_out:
             return None
         return ClientError("unauthorized", f"{name} is being deleted", code="erasing", retry_after_ms=1000)
 
@@ -132,9 +136,9 @@ class Erasures:
 
     def begin(self, name: str, by: str = "") -> None:
         """Begin to erase a user of this group, unless that has begun. `by`: the name of an operator."""
-        if name in self._locked_out:
-            return
         user, dispatcher = named_id(USER, name), self._outcomes.dispatcher
+        if user in self._locked_out:
+            return
         oid = self._objects.allocate(partition_of(user))
         action = new_action(self._outcomes.now, dispatcher.random).to_bytes(16, "big")
         self._store(oid, Erasure(name, action, by))
@@ -185,15 +189,22 @@ class Erasures:
         record = self._records[oid]
         cause = operator(record.operator) if record.operator else SYSTEM_CALLER
         caller = replace(cause, action=record.action)
-        if (error := self._delete_user_object(record.name, caller)) is not None:
+        error = self._delete_user_object(record.name, caller)
+        if isinstance(error, ObjectLent):
+            self._await_loan(oid, error.oid)
+            return
+        if error is not None:
             self._postpone(oid, f"the user object cannot be deleted: {error.reason}")
             return
         self.cancel_jobs(named_id(USER, record.name))  # those that have been started since phase 1
         self._http_answers.erase(self._erased_user(oid))
-        failed = self._run_handlers(record, replace(caller, depth=1), guard)
-        if failed:
-            self._store(oid, replace(record, handlers=failed))
-            self._postpone(oid, f"{', '.join(failed)} failed; fix the plugin and reload it")
+        remaining, lent = self._run_handlers(record, replace(caller, depth=1), guard)
+        if remaining:
+            self._store(oid, replace(record, handlers=remaining))
+            if lent:
+                self._await_loan(oid, lent)
+            else:
+                self._postpone(oid, f"{', '.join(remaining)} failed; fix the plugin and reload it")
             return
         self.on_deleted(record.name)
         if self.purge is None:
@@ -203,6 +214,11 @@ class Erasures:
             self._problems.pop(oid, None)
             self._attempts.pop(oid, None)
             self._due[oid] = self._outcomes.now + SETTLE_S
+
+    def _await_loan(self, oid: int, lent: int) -> None:
+        self._due.pop(oid, None)
+        self._problems[oid] = f"a transaction has borrowed object {format_oid(lent)}; see `cs-cluster status`"
+        self._outcomes.loans.retry(lent, (Erasure, oid), partial(self._erase_objects, oid))
 
     def _delete_user_object(self, name: str, caller: Caller) -> ClientError | None:
         user, dispatcher = named_id(USER, name), self._outcomes.dispatcher
@@ -214,9 +230,12 @@ class Erasures:
         self._outcomes.apply(outcome, caller)
         return outcome.error
 
-    def _run_handlers(self, record: Erasure, caller: Caller, guard: CrashGuard) -> list[str]:
-        """Run the remaining `on_delete` handlers, and return the names of those that failed."""
-        failed = []
+    def _run_handlers(self, record: Erasure, caller: Caller, guard: CrashGuard) -> tuple[list[str], int]:
+        """Run the remaining `on_delete` handlers.
+
+        Returns the names of those that must run again, and a lent object that one of them needs, or 0.
+        """
+        failed, lent = [], 0
         for method in self._outcomes.plugins.deletions:
             if method.name not in record.handlers:
                 continue
@@ -232,9 +251,10 @@ class Erasures:
             self._outcomes.apply(outcome, caller)
             if guard is not NO_GUARD:
                 self._router.deliver_local()  # while the crash guard still has its key
-            if outcome.failed:
+            if outcome.failed or outcome.waits_for:
                 failed.append(method.name)
-        return failed
+                lent = lent or outcome.waits_for
+        return failed, lent
 
     # --- phase 3: the history ---
 
@@ -272,15 +292,16 @@ class Erasures:
 
     def _track(self, oid: int, record: Erasure) -> None:
         self._records[oid] = record
+        user = named_id(USER, record.name)
         if record.phase != "history":
-            self._locked_out[record.name] = oid
-        elif self._locked_out.get(record.name) == oid:
-            del self._locked_out[record.name]
+            self._locked_out[user] = oid
+        elif self._locked_out.get(user) == oid:
+            del self._locked_out[user]
 
     def _finish(self, oid: int) -> None:
-        name = self._records.pop(oid).name
-        if self._locked_out.get(name) == oid:
-            del self._locked_out[name]
+        user = named_id(USER, self._records.pop(oid).name)
+        if self._locked_out.get(user) == oid:
+            del self._locked_out[user]
         for state in (self._due, self._attempts, self._problems):
             state.pop(oid, None)
         self._objects.delete(oid, Erasure.KIND)

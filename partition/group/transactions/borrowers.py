@@ -131,7 +131,12 @@ class Borrowers:
                 if self._store.is_damaged(body):
                     return DamagedObject(image).refusal()
                 raise _Unreadable(body)
-            if live is None or kind is None or kind.name not in borrow.wanted[oid]:
+            if (
+                live is None
+                or kind is None
+                or kind.name not in borrow.wanted[oid]
+                or oid in self._loans.withheld
+            ):
                 return _not_found(borrow, oid)
             if isinstance(live, RoomObject) or not (live.named or isinstance(live, Entity)):
                 reason = "only users, named objects and entities can be borrowed; make it `me` instead"

@@ -14,7 +14,7 @@ so that later ones cannot overtake them.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Container, Hashable
 from math import inf
 from typing import ClassVar, Final, TypeAlias
 
@@ -129,6 +129,8 @@ class Loans:
         """That ID for each lent object."""
         self.granted = 0
         """The object for which the running operation has waited, or 0."""
+        self.withheld: Container[int] = ()
+        """The users who are being erased, and whom no further transaction can borrow."""
         self._objects = objects
         self._router = router
         self._dispatcher = dispatcher

@@ -1,0 +1,177 @@
+"""The history shows a transaction as one action, and undo reverses all of it or nothing."""
+
+from contextlib import ExitStack
+from unittest.mock import patch
+
+import pytest
+
+from connserver.admin.history import execution
+from connserver.admin.history.plan import UNFINISHED, Options
+from connserver.cluster.admin_api.objects import ListUndos
+from partition.archive.purge import HistoryPurge, KindNames, ready_to_purge
+from partition.in_flight import users_in_transactions
+from tests.support.undo import moment, operated
+from tests.unit.partition.group.transactions import market
+from tests.unit.partition.group.transactions.market import SCRIPTS, check, lent, login_in, name_in, place_in
+from tests.unit.partition.group.transactions.snapshots import walk_into
+
+pytestmark = pytest.mark.integration
+
+WITH_ENTITIES = Options(include_protected=True)
+
+either_group = pytest.mark.parametrize("group", [0, 1], ids=["local", "remote"])
+
+
+class Game:
+    """Ann, in the first group, acts. An operator undoes what she has done."""
+
+    def __init__(self, world, undos):
+        self.world, self.undos = world, undos
+        self.ann, self.bob = login_in(world, 0, "ann", ["king"]), login_in(world, 1, "bob")
+        self.since = moment(world)
+
+    def run(self, other, script):
+        SCRIPTS["run"] = lambda ctx, me, other: script(ctx, me, other) and None
+        assert self.ann.call("market.run", other=other)["status"] == 0
+
+    def plan(self):
+        return self.undos.plan(self.ann.user, self.since, WITH_ENTITIES)
+
+    def reasons(self):
+        return [kept.reason for kept in self.plan().stays]
+
+    def begin_undo(self, plan):
+        with patch.object(execution, "_wait_for_result"):
+            self.undos.execute(plan)
+
+    def result(self):
+        (undo,) = (undo for group in (0, 1) for undo in self.undos.admin.rows(ListUndos(group=group)))
+        return undo.state, undo.problem
+
+    def gold(self, *objects):
+        return [self.world.fields(each)["gold"] for each in objects]
+
+    def hero_in(self, group):
+        hero = self.bob.world("land")
+        place_in(self.world, hero, group)
+        return hero
+
+    def then_hold(self, group, action):
+        """Run `action`, and return a block in which its answers to `group` are still on their way."""
+        later = ExitStack()
+        with self.world.hold(1 - group):
+            action()
+            self.world.advance(0.01)
+            later.enter_context(self.world.hold(group))
+        return later
+
+
+@pytest.fixture
+def game(postgres):
+    with operated(postgres, [market.plugin]) as (world, undos):
+        yield Game(world, undos)
+        check(world)
+
+
+@either_group
+def test_a_transaction_is_one_action_and_is_undone_as_a_whole(game, group):
+    eve, vault = login_in(game.world, group, "eve"), name_in(game.world, group, "vault")
+    vault = game.bob.call("market.deposit", vault=vault)["vault"]
+    game.ann.call("market.tax", subjects=[eve.oid], vault=vault)
+    game.run(vault, lambda ctx, me, other: (market.move(other, me, 2), ctx.objects.delete(other)))
+    plan = game.plan()
+    assert [[(row.user, row.called, row.depth) for row in rows] for rows in plan.undone] == [
+        [(game.ann.user, method, 0)] * 2 for method in ("market.run", "market.tax")
+    ]
+    game.undos.execute(plan)
+    assert game.gold(game.ann, eve, vault) == [10, 10, 1]
+
+
+@either_group
+def test_a_transaction_that_removed_an_entity_stays_and_one_that_changed_it_is_undone(game, group):
+    hero, coin = game.hero_in(group), game.world.spawn("coin", at=(1, 1))
+    place_in(game.world, coin, group)
+    game.run(coin, lambda ctx, me, other: (market.move(other, me, 5), other.remove()))
+    game.run(hero.me["id"], lambda ctx, me, other: market.move(other, me, 2))
+    assert [kept.cause for kept in game.undos.plan(game.ann.user, game.since).stays] == ["protected"] * 2
+    (reason,) = game.reasons()
+    assert reason.endswith("is an entity that was removed, which is final")
+    game.undos.execute(game.plan())
+    assert game.gold(game.ann, hero) == [15, 10]
+
+
+def test_a_transaction_stays_if_its_entity_has_left_the_zone(game):
+    hero = game.hero_in(1)
+    game.run(hero.me["id"], lambda ctx, me, other: market.move(other, me, 2))
+    place_in(game.world, hero, 0)
+    assert "has left its zone" in game.reasons()[0] and not game.plan().objects
+
+
+def test_a_transaction_whose_write_back_is_on_its_way_stays(game):
+    with game.then_hold(1, lambda: game.ann.start("market.take", other=game.bob)):
+        assert game.gold(game.ann, game.bob) == [11, 10] and game.reasons() == [UNFINISHED]
+    assert len(game.plan().undone) == 1
+
+
+@pytest.mark.parametrize("state", ["call waits", "transaction waits", "transaction travels"])
+def test_an_action_stays_until_its_calls_have_run(game, state):
+    eve = login_in(game.world, 0, "eve")
+
+    def pay(ctx, me):
+        me.gold -= 1
+        if state == "call waits":
+            ctx.call(eve.oid, market.note, text="paid")
+        else:
+            vault = name_in(game.world, int(state == "transaction travels"), "vault")
+            ctx.call(
+                ctx.objects.named(market.Vault, vault),
+                market.collect,
+                payer=eve.oid if "waits" in state else me,
+            )
+
+    SCRIPTS["plain"] = pay
+    with lent(game.world, game.bob, eve):
+        game.ann.call("market.plain")
+        assert game.reasons() == [UNFINISHED]
+    assert UNFINISHED not in game.reasons()
+
+
+@pytest.mark.parametrize(("left", "state", "gold"), [(4, "done", [10, 0]), (3, "refused", [7, 2])])
+def test_an_undo_waits_for_a_loan_and_checks_what_the_transaction_has_left(game, left, state, gold):
+    eve = login_in(game.world, 0, "eve")
+    game.ann.call("market.take", other=eve, amount=-3)
+    game.world.put(eve, gold=left)
+    plan = game.plan()
+    with lent(game.world, game.bob, eve):
+        game.begin_undo(plan)
+        assert game.result()[0] == "running"
+    assert (game.result()[0], game.gold(game.ann, eve)) == (state, gold)
+
+
+def test_an_undo_follows_an_entity_that_leaves_between_taking_and_giving(game):
+    hero = game.hero_in(0)
+    SCRIPTS["run"] = lambda ctx, me, other: market.move(other, me, 2)
+    eve = login_in(game.world, 1, "eve")
+    eve.call("market.run", other=hero.me["id"])
+    plan = game.undos.plan(eve.user, game.since, WITH_ENTITIES)
+    with game.world.hold(1):
+        game.begin_undo(plan)
+        walk_into(game.world, hero, 1)
+    assert (game.result(), game.gold(eve, hero)) == (("done", ""), [10, 10])
+
+
+def test_the_purge_waits_for_a_transaction_that_outlasts_its_erased_caller(game):
+    world, ann, erased = game.world, game.ann, []
+    eve, archive = login_in(world, 0, "eve"), world._cluster.archive
+    erasures = world._cluster.groups[0].session_services.erasures
+    erasures.purge = erased.extend
+    # Without rooms to visit, the erasure does not need the group that is held.
+    with lent(world, game.bob, eve), patch("partition.group.sessions.erasures.PARTITIONS", 0):
+        ann.call("market.deposit", vault=name_in(world, 0, "vault"), payer=eve, awaited=False)
+        SCRIPTS["plain"] = lambda ctx, me: ctx.erase_user(me)
+        ann.start("market.plain")
+        world.advance(3)
+        assert erased and not ready_to_purge(archive, erased, users_in_transactions)
+    assert ready_to_purge(archive, erased, users_in_transactions) == erased and game.gold(eve) == [8]
+    HistoryPurge(archive, erased, KindNames.of(world._cluster.plugins)).run()
+    assert not archive.execute("SELECT FROM history WHERE user_name = %s", (ann.user,)).fetchall()
