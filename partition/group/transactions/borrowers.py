@@ -22,7 +22,7 @@ from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.transactions.addresses import Addresses
 from partition.group.transactions.lending import Lending, owner_of
 from partition.group.transactions.recall import Recall
-from partition.objects.copies import Copy, pack_transients
+from partition.objects.copies import Copy
 from partition.objects.kinds import Kind
 from partition.objects.stored_form import DamagedObject
 
@@ -141,7 +141,10 @@ class Borrowers:
             if isinstance(live, RoomObject) or not (live.named or isinstance(live, Entity)):
                 reason = "only users, named objects and entities can be borrowed; make it `me` instead"
                 return ClientError("not_found", f"{kind.name} {format_oid(oid)}: {reason}")
-            size += self._store.size_of(body) + len(pack_transients(kind, live))
+            try:
+                size += self._lending.size_of(live, kind)
+            except ValueError as error:
+                return ClientError("too_large", str(error))
         if size > BORROWED_BYTES:
             reason = f"a transaction can borrow {BORROWED_BYTES} bytes; make the largest object `me`"
             return ClientError("too_large", reason)

@@ -49,12 +49,20 @@ class Lending:
         core.transients.defer_image = self._defer_image
         core.router.handle(WriteBack, self._on_write_back)
 
+    def size_of(self, live: Object, kind: Kind) -> int:
+        """Return the size of an object's copy. Raises ValueError if a migration has made it too large."""
+        image = self._store.image(live._oid)
+        assert image is not None and image.data is not None
+        data = image.data if (image.kind, image.schema) == (kind.name, kind.schema) else kind.pack(live)
+        return len(data) + len(pack_transients(kind, live))
+
     def lend(self, live: Object, kind: Kind, borrow: Borrow) -> Copy:
         """Store the loan of an object, and return its copy."""
         body, call = live._oid, borrow.call
         image = self._store.image(body)
         assert image is not None and image.data is not None
-        if (image.kind, image.schema) != (kind.name, kind.schema) or not is_whole(image.data):
+        is_outdated = (image.kind, image.schema) != (kind.name, kind.schema) or not is_whole(image.data)
+        if is_outdated and live.oid != call.target:
             # Edits refer to the stored form, so that must be the one which the handler sees.
             image = Image(body, kind.name, kind.schema, kind.pack(live))
             self._store.update(image, live)

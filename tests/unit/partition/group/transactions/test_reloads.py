@@ -3,7 +3,7 @@
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, shared, transient
-from connserver.limits import STALLED_LOAN_S
+from connserver.limits import OBJECT_BYTES, STALLED_LOAN_S
 from connserver.protocol.model import pack
 from connserver.world import Avatar, TileMap, World, nearby
 from partition.callbacks.assembly import assemble
@@ -17,7 +17,7 @@ BAG = {f"item{number}": 1 for number in range(100)}
 """Large enough to be edited by key."""
 
 
-def game(*, schema=1, stored_hp=False, stored_gold=True, item_type=object, has_world=False):
+def game(*, schema=1, stored_hp=False, stored_gold=True, item_type=object, has_world=False, prize=0):
     """Schema 2 stores cents instead of gold, and has upper-case items."""
     plugin, unit = Plugin("game", "1.0"), 100 if schema == 2 else 1
 
@@ -30,7 +30,7 @@ def game(*, schema=1, stored_hp=False, stored_gold=True, item_type=object, has_w
 
     def to_cents(fields):
         bag = {item.upper(): count for item, count in fields.get("bag", {}).items()}
-        return {**fields, "gold": fields["gold"] * 100, "bag": bag}
+        return {**fields, "gold": fields["gold"] * 100, "bag": bag, "prize": prize}
 
     if schema == 2:
         plugin.migrate("player", to=2)(to_cents)
@@ -236,3 +236,10 @@ def test_edits_that_no_longer_fit_are_an_incident():
     (incident,) = world.incidents.values()
     assert "lost its part of a transaction" in incident
     assert state(world, bob) == (10, 8, 0) and not store.lent
+
+
+def test_an_object_that_its_migration_makes_too_large_is_refused():
+    world, ann, bob = begin()
+    world.use([game(schema=2, prize="x" * OBJECT_BYTES)])
+    assert ann.call("game.take", other=bob)["error"] == "too_large"
+    check(world)
