@@ -1,15 +1,20 @@
 """Plugins change while objects are lent and transactions wait."""
 
+from contextlib import ExitStack
+
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, shared, transient
 from connserver.limits import OBJECT_BYTES, STALLED_LOAN_S
+from connserver.protocol.ids import even_groups
 from connserver.protocol.model import pack
 from connserver.world import Avatar, TileMap, World, nearby
 from partition.callbacks.assembly import assemble
 from partition.group.transactions.waits import describe_waits
 from partition.objects.edits import Edit, edited_image
+from partition.sql_views.in_flight import overlaid_images
 from tests.unit.partition.group.transactions.market import check, place_in, start
+from tests.unit.partition.group.transactions.snapshots import images_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:kind ")
 
@@ -124,6 +129,18 @@ def test_a_write_back_reaches_an_object_whose_kind_has_changed(change, crashes):
     world.restart(0)
     assert state(world, bob) == (gold, 8, 99)
     check(world)
+
+
+def test_the_sql_views_migrate_a_lent_object_after_its_edits():
+    world, ann, bob = begin()
+    with ExitStack() as later:
+        with world.hold(ann.group):
+            ann.start("game.take", other=bob)
+            use_in(world, bob.group, game(**MOVED))
+            later.enter_context(world.hold(bob.group))
+        kind, stored = world._cluster.plugins.kinds.by_name["player"], images_of(world)
+        for images, total in ((stored, 2100), (overlaid_images(stored, even_groups(2)), 2000)):
+            assert sum(kind.read(image)["gold"] for image in images if image.kind == "player") == total
 
 
 def test_a_loan_without_edits_completes_the_conversion():
