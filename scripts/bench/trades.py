@@ -41,7 +41,7 @@ PLUGIN = Path(__file__).resolve().parent / "bazaar"
 LOADS = ("small", "large", "single", "bank", "flood")
 PLAYERS, AT_ONCE = 400, 32
 GOLD, PRICE = 1_000_000, 3
-WARM_UP_S, PROBE_INTERVAL_S = 0.5, 0.01
+WARM_UP_S, PROBE_INTERVAL_S = 0.4, 0.01
 PURCHASES = {"`then`": "bazaar.buy_then", "transaction": "bazaar.buy"}
 DEPOSITS = {"`then`": "bazaar.pay_then", "bank as `me`": "bazaar.pay_there", "bank borrowed": "bazaar.pay"}
 FLOODS = {"`then`": "bazaar.pay_then", "transactions": "bazaar.pay"}
@@ -249,8 +249,8 @@ def main() -> None:
     add = partial(parser.add_argument, help="default: %(default)s")
     add("--only", default=",".join(LOADS))
     add("--groups", default="1,2", choices=["1", "2", "1,2"], metavar="1,2")
-    add("--turns", type=int, default=4)
-    add("--seconds", type=float, default=1.5, help="of each turn; default: %(default)s")
+    add("--turns", type=int, default=5)
+    add("--seconds", type=float, default=1.0, help="of each turn; default: %(default)s")
     add("--port", type=int, default=9_850)
     options = parser.parse_args()
     options.only = options.only.split(",")

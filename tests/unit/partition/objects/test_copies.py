@@ -292,6 +292,11 @@ def test_an_integer_can_become_an_equal_float():
     compare([{}, {}], [lambda me, other: setattr(other, "speed", 1.0 + len(other.bag))])
 
 
+def test_a_large_value_has_the_defaults_of_new_members():
+    fields = {"bag": [{"name": "axe", "maker": None}] * 100}
+    assert compare([{}, fields], [lambda me, other: other.bag[7]["weight"]])["reply"]["result"] == 1
+
+
 def test_repr_shows_values_that_are_still_packed():
     assert "'key99': 1" in compare([{}, LARGE], [lambda me, other: repr(other)])["reply"]["result"]
 
