@@ -10,6 +10,7 @@ import inspect
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from types import UnionType
 from typing import Any, ClassVar, Final, Literal, TypeVar, get_args
 
 from connserver import Object, Plugin, RoomObject
@@ -118,6 +119,15 @@ class Part:
             declare(handler)
         return handler
 
+    def __with_own_kinds(self, hint: Any) -> Any:
+        """Return an annotation in which this instance's kinds replace those of the class."""
+        origin: Any = typing.get_origin(hint)
+        if origin not in (list, typing.Annotated, typing.Union, UnionType):
+            return self.__kinds.get(hint, hint) if isinstance(hint, type) else hint
+        arguments = tuple(map(self.__with_own_kinds, get_args(hint)))
+        generic: Any = typing.Union if origin is UnionType else origin
+        return hint if arguments == get_args(hint) else generic[arguments]
+
     def __bind(self, function: Callable[..., Any], name: str) -> Callable[..., Any]:
         """Return a plain function with this name that calls the method on this instance."""
 
@@ -129,8 +139,7 @@ class Part:
         handler.__name__ = name
         handler.__doc__ = function.__doc__
         handler.__annotations__ = {
-            parameter: self.__kinds.get(hint, hint) if isinstance(hint, type) else hint
-            for parameter, hint in hints.items()
+            parameter: self.__with_own_kinds(hint) for parameter, hint in hints.items()
         }
         vars(handler).update(__wrapped__=function, __signature__=inspect.signature(function.__get__(self)))
         return handler

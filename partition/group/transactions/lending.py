@@ -120,7 +120,7 @@ class Lending:
         except (*MISFIT_ERRORS, LookupError, DamagedObject):
             self._dispatcher.report(
                 f"{former.kind} {format_oid(body)} has lost its part of a transaction, because it was "
-                "damaged or recovered meanwhile; compare it with `cs-cluster history`"
+                "damaged or recovered meanwhile; compare it with `cs-cluster object history`"
             )
             return []
         if image == former and unconverted is None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.parts import Moderation, Profiles, Schedule, Streak
+from connserver.parts import Moderation, Part, Profiles, Schedule, Streak, part
 from connserver.testing import TestWorld
 from connserver.world import Avatar, TileMap, World
 
@@ -90,3 +90,31 @@ def test_a_borrowed_user_can_be_erased() -> None:
     assert ann.call("game.act", user=dora)["status"] == 0
     world.advance(1)
     assert list(world.all("player")) == [ann.oid]
+
+
+def test_a_part_borrows_only_the_objects_of_its_own_instance() -> None:
+    class Wallets(Part):
+        @part.kind("wallet")
+        class Wallet(Object):
+            pass
+
+        @part.internal("create", create=True)
+        def create(self, ctx: Context, me: Wallet):
+            return me.ref
+
+        @part.method("open")
+        def open(self, ctx: Context, me: Object):
+            return ctx.call(ctx.objects.named(self.Wallet, me.named), self.create)
+
+        @part.method("merge")
+        def merge(self, ctx: Context, me: Object, several: list[Wallet], single: Wallet | None = None):
+            pass
+
+    plugin = Plugin("game", "1.0")
+    Wallets(plugin, "gems")
+    Wallets(plugin, "coins")
+    ann = TestWorld([plugin]).login("ann")
+    coins = ann.call("coins.open")["result"]
+    for fields in ({"several": [coins]}, {"several": [], "single": coins}):
+        assert ann.call("coins.merge", **fields)["status"] == 0
+        assert ann.call("gems.merge", **fields)["error"] == "not_found"
