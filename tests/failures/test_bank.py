@@ -49,7 +49,7 @@ class Bank:
                 owned[user] = (await client.call("bank.open"))["accounts"]
             (hall,) = (await client.call("hall.alone", room="hall", key="", action="read"))["seen"]
             self.history = History(self.random, time.monotonic, owned, hall)
-            self.history.loot_chance = 0.003
+            self.history.loot_chance = 0.01
             await asyncio.to_thread(wait_for, "all accounts in SQL", self._has_all_accounts, START_S)
             listeners = [tasks.create_task(self._listen(client)) for client in self.clients.values()]
             listeners.append(tasks.create_task(self._audit()))
