@@ -74,7 +74,9 @@ def cannot_borrow(method: Method) -> str:
     return f"{method.name}: `{method.signature.borrows[0].name}` is annotated with a kind, but {WHO_BORROWS}"
 
 
-def wanted_objects(method: Method, arguments: Message, plugins: PluginTable) -> dict[int, tuple[str, ...]]:
+def wanted_objects(
+    method: Method, me: int, arguments: Message, plugins: PluginTable
+) -> dict[int, tuple[str, ...]]:
     """Return the IDs that a call borrows, each with the kinds that it may have. Raises ClientError."""
     wanted: dict[int, tuple[str, ...]] = {}
     for parameter in method.signature.borrows:
@@ -82,6 +84,7 @@ def wanted_objects(method: Method, arguments: Message, plugins: PluginTable) -> 
         kinds = plugins.kinds.names_of(parameter.borrowed)
         for oid in _ids_in(method.signature.convert(parameter, arguments)):
             wanted[oid] = tuple(kind for kind in kinds if kind in wanted[oid]) if oid in wanted else kinds
+    wanted.pop(me, None)
     if len(wanted) > BORROWED_OBJECTS:
         reason = f"{method.name}: a transaction can borrow {BORROWED_OBJECTS} objects, not {len(wanted)}"
         raise ClientError("bad_argument", reason)

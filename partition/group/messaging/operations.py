@@ -591,6 +591,8 @@ class Borrow(Operation, tag="borrow"):
     wanted: dict[int, tuple[str, ...]] = field(default_factory=dict)
     seen: dict[int, int] = field(default_factory=dict)
     copies: list[Copy] = field(default_factory=list)
+    room: str = ""
+    """The room that has made the call to itself, if any."""
     question: PendingRequest | None = None
 
     @property
@@ -607,6 +609,12 @@ class WriteBack(Operation, tag="write-back"):
     edits: dict[str, Edit] | None = field(default_factory=dict)
     caller: Caller = SYSTEM_CALLER
     method: str = ""
+
+
+class ReleaseRoom(Operation, tag="room.release"):
+    """One of a room's `transactions` has ended."""
+
+    room: str
 
 
 class TransactionEnded(Operation, tag="session.proceed"):
@@ -771,7 +779,7 @@ Known: TypeAlias = (
     | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
     | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
-    | Borrow | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
+    | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
 )  # fmt: skip
 
 

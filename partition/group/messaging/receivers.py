@@ -13,7 +13,7 @@ def receiver_of(operation: op.Operation) -> int | None:
     """Return the object whose group gets an operation, or None if it is not addressed to an object."""
     match operation:
         case (
-            op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close()
+            op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close() | op.ReleaseRoom()
             | op.ShowProfile() | op.Send() | op.Who() | op.CallRoom() | op.Update() | op.SetRoomView()
         ):  # fmt: skip
             return named_id("room", operation.room)

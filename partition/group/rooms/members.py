@@ -37,6 +37,7 @@ from partition.group.messaging.operations import (
     Lose,
     Move,
     Refusal,
+    ReleaseRoom,
     Removed,
     Return,
     ShowProfile,
@@ -87,6 +88,7 @@ class Members:
         router.handle(Leave, self._on_leave)
         router.handle(Lose, self._on_lose)
         router.handle(ShowProfile, self._on_profile)
+        router.handle(ReleaseRoom, self._on_release)
         router.handle(Close, self._on_close)
         outcomes.handle(RoomClose, lambda effect, caller, request: self.close(effect.room))
         outcomes.handle(RoomStart, self._start)
@@ -354,6 +356,18 @@ class Members:
         room = self._rooms.of_object(oid)
         if room is not None:
             self.close(room.name)
+            for _ in range(room.transactions):  # they cannot run now, and a recovery may have lost them
+                self._router.send(room.oid, ReleaseRoom(room.name))
+
+    def _on_release(self, release: ReleaseRoom) -> None:
+        room = self._rooms.get(release.room)
+        if room is None or not room.transactions:
+            return
+        room.transactions -= 1
+        self._rooms.write(room)
+        kind = self.seats.kind_of(room)
+        if not room.viewers and (room.closing or (kind is not None and not kind.declared.kept_s)):
+            self._delete(room)
 
     def close_now(self, room: Room) -> None:
         """Remove all members and delete the room. A large room is emptied over several ticks."""
@@ -371,9 +385,15 @@ class Members:
         self._delete(room)
 
     def _delete(self, room: Room) -> None:
-        if room.object in self._outcomes.dispatcher.store:
+        """Delete a room without members, unless it still has to pay someone, for example."""
+        if room.object in self._outcomes.dispatcher.store and not (room.transactions or room.has_ended):
             self.run_hook(room, "on_end")
+            room.closing = room.has_ended = True
         self._closing.pop(room.name, None)
+        if room.transactions:
+            self._rooms.write(room)
+            self.seats.report(room.name, room.search)
+            return
         self._left.pop(room.name, None)
         self._rooms.delete(room)
         self.seats.report(room.name, room.search)

@@ -103,6 +103,10 @@ class Room(Struct):
     start_at: float = 0.0
     started: bool = False
     closing: bool = False
+    transactions: int = 0
+    """Its borrowing calls to itself that have not ended. It is not deleted before them."""
+    has_ended: bool = False
+    """Whether `on_end` has run."""
     secret: str = ""
     left: list[tuple[int, str, bool]] = field(default_factory=list)
     """Users who left while the plugin was detached: (id, name, is a bot)."""

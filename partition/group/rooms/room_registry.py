@@ -152,13 +152,18 @@ class RoomRegistry:
 
     def unused(self, kind: str, kept_s: float) -> Room | None:
         """A room of this kind that has had no members for `kept_s`."""
-        now = self._objects.turn.now
-        name, since = next(iter(self._empty[kind].items()), ("", now))
-        return self.get(name) if name and now - since >= kept_s else None
+        name, since = self._longest_empty(kind)
+        return self.get(name) if self._objects.turn.now - since >= kept_s else None
 
     def empty_since(self, kind: str) -> float:
         """Return when the longest-empty room of this kind became empty, or infinity if there is none."""
-        return next(iter(self._empty[kind].values()), inf)
+        return self._longest_empty(kind)[1]
+
+    def _longest_empty(self, kind: str) -> tuple[str, float]:
+        for name, since in self._empty[kind].items():
+            if name not in self._rooms or not self._rooms[name].transactions:
+                return name, since
+        return "", inf
 
     @property
     def has_changed_views(self) -> bool:

@@ -29,12 +29,14 @@ class StoredRoom(StoredRecord):
     secret: str = ""
     former: list[int] = field(default_factory=list)
     expected: list[tuple[int, float]] = field(default_factory=list)
+    transactions: int = 0
+    has_ended: bool = False
 
     @property
     def is_dormant(self) -> bool:
         """Whether the room is empty, and nothing but its expiry happens in it unless it is addressed."""
         has_work = self.left or self.closing or self.expected or (self.kind and not self.started)
-        return bool(self.empty_since) and not has_work
+        return bool(self.empty_since) and not (has_work or self.transactions)
 
 
 COMMON_FIELDS = tuple(name for name in StoredRoom.__struct_fields__ if name != "block")

@@ -17,13 +17,20 @@ from partition.callbacks.borrowing import wanted_objects
 from partition.callbacks.effects import Call, Outcome
 from partition.callbacks.plugin_table import Method, is_client_call
 from partition.group.core import Core
-from partition.group.messaging.operations import Address, Borrow, CallObject, TransactionEnded, WriteBack
+from partition.group.messaging.operations import (
+    Address,
+    Borrow,
+    CallObject,
+    ReleaseRoom,
+    TransactionEnded,
+    WriteBack,
+)
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.transactions.addresses import Addresses
 from partition.group.transactions.lending import Lending, owner_of
 from partition.group.transactions.recall import Recall
 from partition.objects.copies import Copy
-from partition.objects.kinds import Kind
+from partition.objects.kinds import USER, Kind
 from partition.objects.stored_form import DamagedObject
 
 
@@ -48,6 +55,7 @@ class Borrowers:
         self._loans = core.loans
         self._outbox = core.outbox
         self._outcomes = core.outcomes
+        self._rooms = core.rooms
         self._router = core.router
         self._turn = core.turn
         core.router.handle(Borrow, self._advance)
@@ -65,14 +73,17 @@ class Borrowers:
         except ClientError as error:
             self._end(borrow, Outcome(error=error))
             return
+        if question is None and effect.origin == call.target and (room := self._rooms.of_object(call.target)):
+            room.transactions += 1
+            self._rooms.write(room)
+            borrow = replace(borrow, room=room.name)
         # Unless all objects are here, it visits its target first, so that it cannot overtake earlier calls.
         here = self._find(borrow)
         first = next(iter(here), call.target) if here.keys() >= borrow.wanted.keys() else call.target
         self._send(borrow, Address(first, here.get(first, 0)))
 
     def _wanted(self, method: Method, call: CallObject) -> dict[int, tuple[str, ...]]:
-        wanted = wanted_objects(method, call.arguments, self._dispatcher.plugins)
-        wanted.pop(call.target, None)
+        wanted = wanted_objects(method, call.target, call.arguments, self._dispatcher.plugins)
         # In a common order, transactions queue at their first object instead of restarting each other.
         return dict(sorted(wanted.items()))
 
@@ -131,6 +142,11 @@ class Borrowers:
                 if self._store.is_damaged(body):
                     return DamagedObject(image).refusal()
                 raise _Unreadable(body)
+            if kind is not None and not kind.plugin and USER not in borrow.wanted[oid]:
+                remedy = "annotate `me` with their class in a @plugin.method or @plugin.on_join"
+                return ClientError(
+                    "not_found", f"{format_oid(oid)} is a user, and users have no kind; {remedy}"
+                )
             if (
                 live is None
                 or kind is None
@@ -299,6 +315,8 @@ class Borrowers:
         if (session := call.caller.session) and borrow.question is not None:
             self._router.send_volatile(session, TransactionEnded(session, borrow.question.key))
         self._calls.finish(call, outcome, borrow.question)
+        if borrow.room:
+            self._router.send(call.target, ReleaseRoom(borrow.room))
 
     def _release(self, borrow: Borrow, outcome: Outcome | None = None) -> Borrow:
         """Return all loans, with the edits of `outcome`."""

@@ -146,14 +146,34 @@ def left(ctx: Context, me: Player):
         note(ctx, me, "leave")
 
 
-@plugin.room("table")
+@plugin.room("table", kept_s=0)
 class Table(RoomObject):
     gold: int = shared(0)
+    pays_in: str = ""
+    payee: Ref[Player] | None = None
 
     @method("table.bet")
     def bet(self, ctx: Context, member: Member, payer: Player):
         move(payer, self, 1)
         return member.name
+
+    @method("table.script")
+    def script(self, ctx: Context, member: Member, pays_in: str, payee: Ref[Player]):
+        self.gold, self.pays_in, self.payee = 5, pays_in, payee
+        if pays_in == "close":
+            ctx.call(self, self.pay, to=payee)
+            ctx.room().close()
+
+    def on_leave(self, ctx: Context, member: Member):
+        if self.pays_in == "on_leave":
+            ctx.call(self, self.pay, to=self.payee)
+
+    def on_end(self, ctx: Context):
+        if self.pays_in == "on_end":
+            ctx.call(self, self.pay, to=self.payee)
+
+    def pay(self, ctx: Context, to: Player):
+        move(self, to, 1)
 
 
 @land.entity("coin")

@@ -1,8 +1,10 @@
 """What a handler can do with borrowed objects, which must not depend on the number of groups."""
 
+from pathlib import Path
+
 import pytest
 
-from connserver import Context, Object, Plugin, Result, RoomObject, method
+from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result, RoomObject, method
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import format_oid
@@ -83,7 +85,7 @@ def test_the_number_and_size_of_the_objects_are_limited(game):
     subjects = [world.login(f"subject{number}") for number in range(17)]
     assert "16 objects" in ann.call("market.tax", subjects=subjects)["reason"]
     world.advance(1)
-    assert ann.call("market.tax", subjects=subjects[:16])["status"] == 0
+    assert ann.call("market.tax", subjects=[ann, *subjects[:16]])["status"] == 0
     for subject in (bob, subjects[0]):
         world.put(subject, log=["x" * 1000] * 600)
     world.advance(1)
@@ -149,6 +151,36 @@ def test_a_room_borrows_for_its_member(game):
     check(world)
 
 
+@pytest.mark.parametrize("pays_in", ["close", "on_leave", "on_end"])
+def test_a_room_pays_before_it_is_deleted(game, pays_in):
+    world, ann, bob = game
+    room = ann.join("table")
+    payee = ann if world.group_of(*world.all("table")) == bob.group else bob
+
+    def finish():
+        with world.hold():
+            ann.start("table.script", room=room, pays_in=pays_in, payee=payee)
+            ann.start("room.leave", room=room)
+            world.advance(0.1)
+
+    for step in world.steps_of(finish):
+        assert gold(world, payee) == [11] and not world.all("table"), step
+        check(world)
+
+
+def test_users_without_a_kind_are_explained():
+    plugin = Plugin("game", "1.0")
+
+    @plugin.kind("player")
+    class Player(Object): ...
+
+    @plugin.method("game.greet")
+    def greet(ctx: Context, me: Object, other: Player): ...
+
+    world = TestWorld([plugin])
+    assert "annotate `me`" in world.login("ann").call("game.greet", other=world.login("bob"))["reason"]
+
+
 def test_an_http_call_borrows_once_for_its_key(game):
     world, ann, bob = game
     for _ in range(2):
@@ -200,3 +232,29 @@ def test_other_handlers_cannot_borrow():
         declare(plugin := Plugin("game", "1.0"))
         with pytest.raises(PluginLoadError, match="`other` is annotated with a kind"):
             TestWorld([plugin])
+
+
+def test_the_auction_of_the_reference_repays_whoever_was_outbid():
+    plugin = Plugin("auction", "1.0")
+
+    @plugin.kind("auction")
+    class Auction(Object):
+        leader: Ref[market.Player] | None = None
+        bid: int = 0
+
+    page = Path(__file__).parents[5] / "docs/reference/transactions.md"
+    names = {"plugin": plugin, "Auction": Auction, "Player": market.Player}
+    names |= {"Context": Context, "Refused": Refused, "Reply": Reply}
+    exec(page.read_text().split("```python")[1].split("```")[0], names)
+
+    @plugin.method("auction.bid")
+    def bid(ctx: Context, me: Object, auction: Ref[Object], gold: int):
+        return ctx.call(auction, names["outbid"], bidder=me, gold=gold)
+
+    world, ann, bob = start(plugins=[market.plugin, plugin])
+    auction = world.create(Auction)
+    with world.hold():
+        ann.start("auction.bid", auction=auction, gold=3)
+        bob.start("auction.bid", auction=auction, gold=4)
+    assert gold(world, ann, bob) == [10, 6]
+    check(world)
