@@ -159,6 +159,12 @@ def test_invalid_names_of_games_are_refused(place: Path, name: str) -> None:
     assert done.returncode == 2
 
 
+def test_an_upgrade_can_be_finished_while_dev_runs(dev: Dev, game: Path) -> None:
+    command = [*CLI, "--state-dir", str(game.parent / "state"), "upgrade", "--finish", "--yes"]
+    done = subprocess.run(command, cwd=game, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
 def test_only_the_page_is_served(dev: Dev, game: Path, gateway_port: int) -> None:
     page = urllib.request.urlopen(dev.urls["page"], timeout=15)
     assert page.headers["Content-Type"] == "text/html; charset=utf-8"

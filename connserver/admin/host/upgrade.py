@@ -107,7 +107,9 @@ def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ig
     """
     status = call_across_restart(admin, GetStatus())
     running = read_settings(admin.locations.cluster_dir)
-    config = on_this_host(admin.config, next(iter(running.values())))
+    first = next(iter(running.values()))
+    is_dev = first.local.open_login  # it cannot be restarted from here, but its game may need new features
+    config = first if finish and is_dev else on_this_host(admin.config, first)
     if status.level > KNOWN:
         raise ClusterError(
             f"version {release()} is too old for this cluster: the upgrade to a later one was finished"
