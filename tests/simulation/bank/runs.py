@@ -11,6 +11,7 @@ from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import format_oid, named_id, parse_oid
 from connserver.protocol.model import pack
 from partition.callbacks.loader import load_plugins
+from partition.in_flight import KINDS as IN_FLIGHT_KINDS
 from partition.objects.edits import unpack
 from partition.sql_views import in_flight
 from tests.failures.bank_history import KINDS, TOTAL, USERS, History, write_game
@@ -23,7 +24,7 @@ INPUT_HZ = 4
 FAULT_HZ = 3
 STALL_HZ = 4
 REVISIONS = 3
-SNAPSHOT_KINDS = {*KINDS, *in_flight.KINDS}
+SNAPSHOT_KINDS = {*KINDS, *IN_FLIGHT_KINDS}
 
 
 @cache

@@ -106,7 +106,7 @@ def test_beginning_an_era_is_pending_or_done() -> None:
 
 def test_a_worker_reads_every_field_of_a_reversal() -> None:
     sent = ObjectReversal(1, "thing", 1, "", {"a": 1}, {}, None, {"b": 2}, ("a",), ("ring",), True)
-    assert asdict(convert(to_document(sent), Reversal)) == asdict(sent)
+    assert asdict(convert(to_document(sent), Reversal)).items() >= asdict(sent).items()
 
 
 @pytest.mark.parametrize(

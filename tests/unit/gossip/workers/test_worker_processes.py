@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from connserver.cluster.messages import NO_STATE, Attach, ProcessRecord, WorkerRecord, WorkerReport
+from connserver.cluster.messages.nodes import WaitRecord
 from connserver.limits import WORKER_RECORD_BYTES
 from connserver.protocol.records import asdict, replace
 from gossip.workers.worker_processes import Urgency, WorkerProcess, WorkerProcesses
@@ -177,6 +178,7 @@ def test_every_field_of_a_report_reaches_the_record() -> None:
     del defaults["group"], defaults["is_loading"], defaults["clock"]
     values = {name: samples[type(default)] for name, default in defaults.items()}
     values |= {"groups": [0, 100], "reserved": [0, 50, 100]}
+    values["waits"] = [WaitRecord("lent", "x", "player", "trade.buy", 1, 3, 0)]
     worker = WorkerProcess(b"", Mock(), WorkerRecord(0, 100, "", 0, "loading", 0, 0, "", "", []))
     worker.report(WorkerReport(0, **values))
     added_by_gossip = {"group": 0, "pid": 100, "endpoint": "", "grant": 0, "state": "ready"}
