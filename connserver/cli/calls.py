@@ -120,7 +120,7 @@ def _retry_all(context: click.Context, as_json: bool) -> None:
     if as_json:
         print_json(counts)
     else:
-        echo(f"retried {counts.retried}; {counts.parked} parked now")
+        echo(f"retried or queued {counts.retried}; {counts.parked} parked so far, see `cs-cluster call list`")
     if counts.parked:
         context.exit(1)
 

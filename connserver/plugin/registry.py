@@ -6,6 +6,7 @@ own. Consistency between declarations is checked when the plugin is loaded (`par
 
 from __future__ import annotations
 
+import inspect
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar, get_args, overload
@@ -659,6 +660,11 @@ class Plugin:
             )
 
         def declare(function: F) -> F:
+            if inspect.iscoroutinefunction(function):
+                source_of(function).refuse(
+                    f"{function.__name__} is `async def`, but a background function runs in a thread; write "
+                    "`def`, and call asyncio.run(…) in it"
+                )
             hook = self._hook(function)
             self.backgrounds.append(
                 BackgroundDeclaration(

@@ -25,7 +25,7 @@ class IncidentFile:
 
     def record(self, incident: str, text: str) -> None:
         """Write the details of an incident that already has a number."""
-        text = scrub(text)
+        text = scrub(text).encode(errors="backslashreplace").decode()  # it can have lone surrogates
         what, _, details = text.strip().partition("\n")
         log.error("plugin.incident", incident=incident, what=what, traceback=details[-TRACEBACK_CHARS:])
         lines = "".join(f"  {line}\n" for line in text[-TRACEBACK_CHARS:].splitlines())

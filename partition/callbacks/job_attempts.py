@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from connserver.errors import NOT_NOW, ClientError, Refused
 from connserver.limits import JOB_HUNG_THREADS, JOB_WAIT_S
 from connserver.plugin.values import outgoing
-from connserver.protocol.model import Message, Value
+from connserver.protocol.model import Message, Value, is_text
 from partition.callbacks.hang_guard import JobNote
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import DurableFunction
@@ -56,10 +56,14 @@ def _storable(error: ClientError) -> ClientError:
     wait_ms = error.retry_after_ms
     return ClientError(
         error.error,
-        str(outgoing(error.reason)),
-        code=None if error.code is None else str(outgoing(error.code)),
+        _printable(error.reason),
+        code=None if error.code is None else _printable(error.code),
         retry_after_ms=None if wait_ms is None else ceil(max(0, min(wait_ms, JOB_WAIT_S * 1000))),
     )
+
+
+def _printable(value: object) -> str:
+    return str(outgoing("".join(char if is_text(char) else "\ufffd" for char in str(value))))
 
 
 def _report(function: DurableFunction, failure: BaseException, on_incident: OnIncident) -> ClientError:

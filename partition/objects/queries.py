@@ -65,6 +65,8 @@ class Query:
 
     def page(self, order_by: str, limit: int | None, after: Sequence[Any] | None) -> list[Object]:
         """Return objects in the order of a field; see `Objects.query`."""
+        if not isinstance(order_by, str):
+            raise TypeError(f'`order_by` must name one field, such as "price" or "-price", not {order_by!r}')
         kind, name, descending = self._kind, order_by.removeprefix("-"), order_by.startswith("-")
         require_field(kind, name)
         if limit is not None and (type(limit) is not int or limit < 0):

@@ -48,12 +48,16 @@ STARTS_PER_EVENT: Final = 256
 QueueKey = tuple[str, int]
 """The name of a queue, and its number of threads."""
 
+SUSPECTS: Final = ("", 1)
+"""The queue of jobs that keep losing their workers. They run alone, so that only the culprit is parked."""
+
 
 class JobState(StoredRecord, kw_only=True):
     """The fields of a job that scheduling needs. Reading only these keeps a failover short.
 
     * `owner`: the user whose erasure cancels the job, or 0.
-    * `due`: the earliest time of the next attempt, in Unix seconds.
+    * `due`: the earliest time of the next attempt, in Unix seconds. `delay_s` limits the wait if the clock
+      has been set back.
     * `starts`: how many attempts have begun since one last ended. More than one means lost workers.
     * `parked`: the error because of which the job waits for an operator.
     """
@@ -64,6 +68,7 @@ class JobState(StoredRecord, kw_only=True):
     caller: Caller
     owner: int = 0
     due: float = 0.0
+    delay_s: float = 0.0
     starts: int = 0
     parked: Refusal | None = None
 
@@ -90,6 +95,7 @@ class Jobs:
         self._objects = core.objects
         self._submit = submit
         self._delayed: list[tuple[float, int]] = []
+        """A heap of (world time, ID). World time does not follow corrections of the clock."""
         self._ready: dict[QueueKey, FairQueue[int]] = {}
         self._running: dict[int, QueueKey] = {}
         self._busy_threads: Counter[QueueKey] = Counter()
@@ -102,8 +108,8 @@ class Jobs:
             if oid in self._running:
                 continue
             if job.starts > 1:
-                # It may be what crashes the workers. The delay separates it from the jobs that ran beside it.
-                self._schedule(oid, replace(job, due=self._core.turn.now + self._backoff(1.0, job.starts)))
+                # It may be what crashes the workers, so let players in first.
+                self._schedule(oid, replace(job, due=inf, delay_s=self._backoff(1.0, job.starts)))
             else:
                 self._schedule(oid, job)
         self._start_ready()
@@ -140,24 +146,24 @@ class Jobs:
         elif (function := self._function(job)) is None:
             reason = f"no attached plugin has the durable background function {job.function}"
             self.parked[oid] = Refusal("unknown_method", reason)
-        elif job.due > self._core.turn.now:
-            heapq.heappush(self._delayed, (job.due, oid))
+        elif (wait_s := min(job.due - self._core.turn.now, job.delay_s)) > 0:
+            heapq.heappush(self._delayed, (self._core.turn.world_time + wait_s, oid))
         else:
-            key = (function.queue or function.name, function.threads)
+            key = SUSPECTS if job.starts > 2 else (function.queue or function.name, function.threads)
             self._ready.setdefault(key, FairQueue(sys.maxsize)).push("", job.caller.user, oid)
 
     def next_due(self) -> float:
         """When `run` is needed."""
         if self._ready and any(map(self._can_start, self._ready)):
             return 0.0
-        return self._delayed[0][0] if self._delayed else inf
+        return self._delayed[0][0] - self._core.dispatcher.world_offset if self._delayed else inf
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Queue the jobs whose delay has passed."""
-        while self._delayed and self._delayed[0][0] <= self._core.turn.now and has_time_left():
+        while self._delayed and self._delayed[0][0] <= self._core.turn.world_time and has_time_left():
             _, oid = heapq.heappop(self._delayed)
             if (job := self._objects.get(oid, JobState)) is not None:
-                self._schedule(oid, job)
+                self._schedule(oid, replace(job, due=0.0))
         self._start_ready()
 
     def _can_start(self, key: QueueKey) -> bool:
@@ -219,8 +225,9 @@ class Jobs:
             self._park(oid, job, error)
         elif job.failures < function.policy.retries:
             backoff_s = self._backoff(function.policy.backoff_s, job.failures + 1)
-            due = self._core.turn.now + max(backoff_s, (error.retry_after_ms or 0) / 1000)
-            self._store(oid, replace(job, failures=job.failures + 1, due=due))
+            delay_s = max(backoff_s, (error.retry_after_ms or 0) / 1000)
+            due = self._core.turn.now + delay_s
+            self._store(oid, replace(job, failures=job.failures + 1, due=due, delay_s=delay_s))
         elif function.policy.park or not job.continuation:
             self._park(oid, job, error)
         else:

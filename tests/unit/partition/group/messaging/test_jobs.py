@@ -83,7 +83,7 @@ def test_a_crash_at_any_step_loses_and_repeats_nothing(origin: str, gateway: boo
         (TimeoutError(), 3, 3, "timeout"),
         (SystemExit(), 3, 3, "plugin_error"),
         (object(), 3, 3, "plugin_error"),
-        (Refused("no", "\ud800"), 3, 3, "plugin_error"),
+        (Refused("no", "\ud800\0"), 1, 0, "no"),
     ],
 )
 def test_then_receives_the_last_error(outcome: object, attempts: int, incidents: int, error: str) -> None:
@@ -148,6 +148,26 @@ def test_a_job_that_keeps_losing_its_worker_is_parked() -> None:
             world.advance(2**JOB_INTERRUPTIONS / 2 + 1)
     assert never_returns.call_count == JOB_INTERRUPTIONS
     retry_call(operator(world), parked(world)[0].call)
+    assert state(world, ann) == (1, ["ok"])
+
+
+def test_jobs_that_keep_losing_their_worker_run_one_at_a_time() -> None:
+    world, ann = start(Service())
+    with patch.object(world._cluster, "_run_background") as never_returns:
+        ann.call("game.order")
+        ann.call("game.order")
+        for together in (2, 2, 1):
+            never_returns.reset_mock()
+            world.restart(0)
+            world.advance(5)
+            assert never_returns.call_count == together
+
+
+def test_a_clock_that_is_set_back_does_not_delay_a_retry() -> None:
+    world, ann = start(Service(BUSY), retries=1)
+    ann.call("game.order")
+    world.restart(-3_600)
+    world.advance(2)
     assert state(world, ann) == (1, ["ok"])
 
 
