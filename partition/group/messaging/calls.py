@@ -116,7 +116,7 @@ class Calls:
             self._send(call, caller, 0, question)
             return
         stored = {name: value for name, value in call.arguments.items() if name not in call.sensitive}
-        oid = self.wait(call.origin, call.then, stored, caller, question)
+        oid = self.wait(call.origin, call.then, stored if call.then else {}, caller, question)
         self._send(call, caller, oid)
 
     def send_from_memory(

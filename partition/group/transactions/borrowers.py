@@ -22,6 +22,7 @@ from partition.group.messaging.operations import (
     Borrow,
     CallObject,
     ReleaseRoom,
+    Ticket,
     TransactionEnded,
     WriteBack,
 )
@@ -58,6 +59,8 @@ class Borrowers:
         self._rooms = core.rooms
         self._router = core.router
         self._turn = core.turn
+        self._latest: tuple[Method, Ticket] | None = None
+        """The last transaction that began here. Within one group it runs next, with the same parameters."""
         core.router.handle(Borrow, self._advance)
         core.calls.begin_transaction = self._begin
 
@@ -73,7 +76,11 @@ class Borrowers:
         except ClientError as error:
             self._end(borrow, Outcome(error=error))
             return
-        if question is None and effect.origin == call.target and (room := self._rooms.of_object(call.target)):
+        self._latest = method, borrow.ticket
+        if question is not None:  # a client's method, which starts at `me`
+            self._router.send(effect.origin, replace(borrow, to=Address(call.target, effect.origin)))
+            return
+        if effect.origin == call.target and (room := self._rooms.of_object(call.target)):
             room.transactions += 1
             self._rooms.write(room)
             borrow = replace(borrow, room=room.name)
@@ -257,7 +264,8 @@ class Borrowers:
         own = [here.get(copy.oid, at_me.body) for copy in borrow.copies if copy.oid not in copies]
         method = plugins.called(call.method)
         try:
-            wanted = borrow.wanted if method is None else self._wanted(method, call)
+            is_known = self._latest == (method, borrow.ticket)
+            wanted = borrow.wanted if method is None or is_known else self._wanted(method, call)
         except ClientError as error:
             self._end(borrow, Outcome(error=error, failed=True))
             return
