@@ -31,7 +31,7 @@ def async_acks() -> None:
 
 def no_dedup() -> None:
     """Forget all requests, so that repeated ones run again."""
-    ReplyCache.__contains__ = ReplyCache.is_expired = lambda *_: False  # type: ignore[method-assign]
+    ReplyCache.find = ReplyCache.is_expired = lambda *_: None
 
 
 def local_reads() -> None:
