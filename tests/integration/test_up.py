@@ -33,6 +33,7 @@ STATUS_KEYS = {
         "archived",
         "members",
         "moving_to",
+        "waits",
     },
 }
 
