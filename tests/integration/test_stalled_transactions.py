@@ -1,4 +1,4 @@
-"""An operator's view of transactions while a group is down, on real processes."""
+"""An operator's view of transactions while a group is down or runs another version, on real processes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from connserver.admin.client import Admin
 from connserver.errors import Retryable
 from connserver.protocol.ids import format_oid, named_id
-from tests.support.cluster import PATIENT, new_cluster, wait_for
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.support.plugin_folders import plugin_folder
 from tests.support.voices import login, names_in_groups
 
@@ -33,7 +33,15 @@ def collect(ctx: Context, me: Player, payer: Player) -> dict[str, int]:
 @plugin.method("game.pay")
 def pay(ctx: Context, me: Player, to: str):
     return ctx.call(ctx.objects.user(to), collect, payer=me)
+
+@plugin.method("game.tip")
+def tip(ctx: Context, me: Player, to: str):
+    pay(ctx, me, to)
 """
+
+
+def alerts(cluster: Cluster) -> set[str]:
+    return {alert["name"] for alert in cluster.status()["alerts"]}
 
 
 def test_status_shows_what_waits_for_a_stopped_group(tmp_path: Path) -> None:
@@ -73,7 +81,8 @@ def test_status_shows_what_waits_for_a_stopped_group(tmp_path: Path) -> None:
                 # Its group has sent nothing there yet, so only the routing table can tell.
                 assert second.call("game.pay", to=payee)["code"] == "busy"
                 text = " ".join(cluster.cli("status").stdout.split())
-                assert "transactions-stalled" in text and f"for group 1 and holds player {payer_id}" in text
+                assert "transactions-stalled" in alerts(cluster)
+                assert f"for group 1 and holds player {payer_id}" in text
             finally:
                 for pid in stopped:
                     with suppress(ProcessLookupError):
@@ -81,3 +90,21 @@ def test_status_shows_what_waits_for_a_stopped_group(tmp_path: Path) -> None:
             assert first.reply(60)["left"] == 7
             wait_for("the end of the loan", lambda: not cluster.ask("status")["groups"][0]["waits"], 30)
             assert cluster.ask("recover", "--all", "--yes") == {"groups": [], "released": []}
+
+
+def test_a_transaction_is_postponed_until_a_canary_ends(tmp_path: Path) -> None:
+    payer, payee = names_in_groups("user", "player", 2)
+    game = plugin_folder(tmp_path, "game", GAME)
+    with new_cluster(nodes=1, groups=2, plugins=[game], more=PATIENT) as cluster:
+        gateway = cluster.up().gateways[0]
+        with login(gateway, payer) as first, login(gateway, payee):
+            main = game / "main.py"
+            main.write_text(main.read_text().replace("gold: int", "gold: int | None"))
+            cluster.ask("plugin", "reload", "game", "--groups", "0")
+            first.good("game.tip", to=payee)
+            wait_for("the alert", lambda: "transactions-postponed" in alerts(cluster), 30)
+            cluster.ask("plugin", "reload", "game", "--groups", "1")
+            received = ("object", "get", format_oid(named_id("user", payee)))
+            wait_for("the tip", lambda: cluster.ask(*received)["fields"]["gold"] == 11, 30)
+            wait_for("the end of the alert", lambda: "transactions-postponed" not in alerts(cluster), 30)
+            assert first.good("game.pay", to=payee)["left"] == 8
