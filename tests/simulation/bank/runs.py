@@ -18,7 +18,7 @@ from tests.failures.bank_history import KINDS, TOTAL, USERS, History, write_game
 from tests.failures.border_crowd import Carrier
 from tests.simulation.bank.groups import MAX_GROUPS, STEP_S, Cluster
 
-PATIENCE_S = 4.0
+MAX_WAIT_S = 4.0
 """An order that takes longer, not counting the time before the last fault has ended, is starving."""
 INPUT_HZ = 4
 FAULT_HZ = 3
@@ -110,7 +110,7 @@ class Run:
         cluster.on_commit = self._check_snapshot
 
     def until(self, is_done, what):
-        deadline = max(self.cluster.now, *(each.starts_at for each in self.cluster.replicas)) + PATIENCE_S
+        deadline = max(self.cluster.now, *(each.starts_at for each in self.cluster.replicas)) + MAX_WAIT_S
         while not is_done():
             assert self.cluster.now < deadline, f"live: still waiting for {what}"
             self.cluster.step()
@@ -120,7 +120,7 @@ class Run:
         cluster, history = self.cluster, self.history
         for _ in range(round(seconds / STEP_S)):
             customer = self.random.choice(self.customers)
-            recent = sum(cluster.now - order.began < PATIENCE_S / 4 for order in history.open.values())
+            recent = sum(cluster.now - order.began < MAX_WAIT_S / 4 for order in history.open.values())
             if recent < orders and len(history.open) < orders + 4:
                 customer.place(history.next_order(customer.user))
             if self.random.random() < INPUT_HZ * len(USERS) * STEP_S:
@@ -131,7 +131,7 @@ class Run:
                 cluster.stall_stream(*self.random.choices(cluster.replicas, k=2), 0.2)
             cluster.step()
             if oldest := next(iter(history.open.values()), None):
-                assert cluster.now - max(oldest.began, self._healed_at) < PATIENCE_S, (
+                assert cluster.now - max(oldest.began, self._healed_at) < MAX_WAIT_S, (
                     f"live: {oldest} starves"
                 )
 
@@ -213,7 +213,7 @@ def run_with_faults(seed, seconds=3.0):
 def run_under_load(seed):
     """Run without faults for much longer than an order may take. None may be turned away."""
     run = Run(seed, groups=1 + seed % 4)
-    run.play(2 * PATIENCE_S, 20)
+    run.play(2 * MAX_WAIT_S, 20)
     counts = run.finish()
     assert not counts["busy"], "live: orders were refused although all groups were up"
     return counts
