@@ -1,6 +1,7 @@
 """Holds the calls that cannot run yet, and the later calls of their connections.
 
 These are rate-limited joins (`InitialStateRates.must_wait`), and calls that wait for a transaction.
+
 Held calls are not stored. If the worker crashes, the gateway resends them to the next one.
 """
 

@@ -5,7 +5,7 @@ This is two-phase locking without a coordinator. The call itself, a `Borrow`, tr
 1. If `me` and all remaining objects are in this group and not lent, the handler runs on them. With one group,
    that is the whole protocol.
 2. Otherwise each group on the way stores a *loan* beside its objects, and adds their copies to the `Borrow`.
-   The group of `me` comes last, and lends nothing.
+   The group of `me` comes last, and lends only what the call has had to wait for.
 3. The handler's log entry is the commit point. It contains a `WriteBack` for each loan, ahead of all effects
    and the result. After a failure, they have no edits.
 4. The lender applies the edits and ends the loan. No handler runs, and nothing can refuse them.
