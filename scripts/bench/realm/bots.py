@@ -261,8 +261,8 @@ class Bots:
         if values is not None and values.self is not None:
             bot.route = values.self[1]
         if values is not None and values.own is not None:
-            counts.gold += values.own[1] - bot.gold
-            bot.gold = values.own[1]
+            counts.gold += values.own[1]["gold"] - bot.gold
+            bot.gold = values.own[1]["gold"]
             counts.reports.add(values.own[2])
         if bot.routes is not None:
             self._observe(bot, bot.routes, frame)

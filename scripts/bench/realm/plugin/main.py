@@ -1,4 +1,7 @@
-"""Heroes who hunt monsters and pick up their gold. scripts/bench/world writes map.txt."""
+"""Heroes who hunt monsters and pick up their loot. scripts/bench/world writes map.txt.
+
+The game uses only what 537f38ed has, so that it can be compared with that release.
+"""
 
 import os
 from collections import Counter
@@ -10,23 +13,29 @@ from connserver.world import Avatar, Entity, TileMap, World, nearby, own
 PLAYED_TILES = 512
 """Heroes start in a square of this size, however large the map is."""
 REACH = 4
+THINK_S = 1.0
+ITEMS = ("jelly", "pelt", "potion", "gem")
 
 plugin = Plugin("realm", "1.0.0")
 tiles = TileMap.from_text(Path(__file__).with_name("map.txt").read_text(), objects={"m": "monster"})
 realm = World(plugin, "realm", tiles)
 in_this_worker: Counter[str] = Counter()
+lateness: Counter[int] = Counter()
+"""How many `think` calls were late by each number of ticks."""
+due: dict[str, tuple[int, float]] = {}
+"""The epoch and next `think` of the monsters near a hero. Others may be asleep rather than late."""
 
 
 @realm.entity("loot", lasts_s=60)
 class Loot(Entity):
     """What a monster drops."""
 
-    gold: int = nearby(0)
+    goods: dict[str, int] = nearby({})
 
-    def take(self, ctx: Context) -> dict[str, int]:
-        """Give the gold to the first hero who asks."""
+    def take(self, ctx: Context) -> dict[str, dict[str, int]]:
+        """Give the goods to the first hero who asks."""
         self.remove()
-        return {"gold": self.gold}
+        return {"goods": self.goods}
 
 
 @realm.avatar("hero", linger_s=0)
@@ -35,13 +44,14 @@ class Hero(Avatar):
 
     name: str = nearby("")
     hp: int = nearby(100, fast=True)
-    gold: int = own(0)
+    bag: dict[str, int] = own({"gold": 0})
     report: str = own("", fast=True)
 
     def on_spawn(self, ctx: Context) -> None:
         """Start anywhere."""
         self.name = ctx.user_name
-        self.teleport((ctx.random.uniform(0, PLAYED_TILES), ctx.random.uniform(0, PLAYED_TILES)))
+        size = min(PLAYED_TILES, tiles.width)
+        self.teleport((ctx.random.uniform(0, size), ctx.random.uniform(0, size)))
 
     @method("realm.visit", fast=True)
     def visit(self, ctx: Context, x: float, y: float) -> None:
@@ -59,19 +69,22 @@ class Hero(Avatar):
         if loot := self.nearest(Loot, REACH):
             ctx.call(loot, Loot.take, then=self.pocket)
         elif monster := self.nearest(Monster, REACH):
+            self.emit("swing", at=monster.ref)
             self.send(monster, monster.hurt, damage=10)
 
     def pocket(self, ctx: Context, result: Result) -> None:
-        """Keep the gold, unless another hero was faster."""
+        """Put the goods into the bag, unless another hero was faster."""
         if result.ok:
-            self.gold += result["gold"]
+            for item, count in result["goods"].items():
+                self.bag[item] = self.bag.get(item, 0) + count
 
     def hurt(self, ctx: Context, damage: int) -> None:
         """Lose hit points. A hero who has none left recovers on the spot."""
         self.hp = self.hp - damage if self.hp > damage else 100
+        self.emit("hurt", damage=damage)
 
 
-@realm.entity("monster", respawn_s=15)
+@realm.entity("monster", respawn_s=0.1)
 class Monster(Entity):
     """Wanders until a hero comes near."""
 
@@ -80,18 +93,27 @@ class Monster(Entity):
     def think(self, ctx: Context) -> float:
         """Wander, chase or hit, once a second."""
         in_this_worker["think_calls"] += 1
+        epoch, due_at = due.pop(self.entity_id, (-1, 0.0))
+        if epoch == self.epoch:
+            lateness[round((ctx.now - due_at) * 10)] += 1
         hero = self.nearest(Hero, REACH)
         if hero is None:
             self.wander(4, speed=1)
-        elif self.distance_to(hero) <= 1.5:
+            return THINK_S
+        due[self.entity_id] = self.epoch, ctx.now + THINK_S
+        if self.distance_to(hero) <= 1.5:
+            self.emit("swing", at=hero.ref)
             self.send(hero, hero.hurt, damage=2)
         else:
             self.follow(hero, speed=3)
-        return 1.0
+        return THINK_S
 
     def hurt(self, ctx: Context, damage: int) -> None:
-        """Lose hit points, and drop one coin after the last."""
+        """Lose hit points, and after the last drop one coin and perhaps an item."""
         self.hp -= damage
+        self.emit("hurt" if self.hp > 0 else "died", damage=damage)
         if self.hp <= 0:
+            item = {ctx.random.choice(ITEMS): 1} if ctx.random.random() < 0.5 else {}
+            self.spawn(Loot, goods={"gold": 1, **item})
             self.remove()
-            self.spawn(Loot, gold=1)
+            due.pop(self.entity_id, None)

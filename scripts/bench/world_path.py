@@ -1,0 +1,130 @@
+"""Compares what the workers of several source trees spend on the game of scripts/bench/world.
+
+    .venv/bin/python scripts/bench/world_path.py [--small] [--profile] TREE...
+
+Each tree plays in a process of its own, with a simulated clock, so it does all its work however slow it is.
+They take turns at every tick, and their ratio therefore holds even on a busy machine. Figures are per
+simulated second, and times are milliseconds of CPU time. `workers` counts the primaries and two backups of
+each, without their event loops. Trees with the same digest have sent the same frames.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections import Counter
+from pathlib import Path
+from types import FrameType
+
+STAGES = {"inputs": 1, "ticks": 1, "commits": 1, "peers": 1, "backup": 2}
+TICKS_PER_S = 10
+SAMPLE_S = 0.001
+
+
+class Profile:
+    """Samples the stack while a worker's code runs. Python handles a signal at its next call or loop."""
+
+    def __init__(self) -> None:
+        self._own, self._total, self._files = Counter[str](), Counter[str](), Counter[str]()
+        signal.signal(signal.SIGPROF, self._sample)
+        signal.setitimer(signal.ITIMER_PROF, SAMPLE_S, SAMPLE_S)
+
+    def _sample(self, _: int, frame: FrameType | None) -> None:
+        stack = []
+        while frame is not None and frame.f_code.co_name not in ("timed", "_sample"):
+            stack.append(f"{frame.f_code.co_filename.rpartition('/')[2]} {frame.f_code.co_qualname}")
+            frame = frame.f_back
+        if stack and frame is not None and frame.f_code.co_name == "timed":
+            self._own[stack[0]] += 1
+            self._files[stack[0].split()[0]] += 1
+            self._total.update(set(stack))
+
+    def stop(self) -> str:
+        """Return the percentages by file, and by function with and without what it calls."""
+        signal.setitimer(signal.ITIMER_PROF, 0)
+        one = self._own.total() / 100
+        lines = [", ".join(f"{name} {count / one:.1f}" for name, count in self._files.most_common(40))]
+        for name, count in self._total.most_common(200):
+            lines.append(f"{count / one:5.1f} {self._own[name] / one:5.1f}  {name}")
+        return "\n".join(lines) + "\n"
+
+
+def play(options: argparse.Namespace, folder: Path) -> None:
+    """Play one tick for each line of input, and finally print the totals."""
+    from realm.offline import STEP_S, OfflineWorld
+
+    scale = 2 if options.small else 1
+    world = OfflineWorld(folder, 512 // scale, options.players // scale**2, options.groups)
+    gc.freeze()
+    gc.set_threshold(50_000, 20, 100)  # as in a worker
+    for _ in range(round(options.warm_up / STEP_S)):
+        world.step()
+    world.totals.clear()
+    profile = Profile() if options.profile else None
+    print(flush=True)
+    for _ in sys.stdin:
+        for _ in range(round(1 / TICKS_PER_S / STEP_S)):
+            world.step()
+        print(flush=True)
+    print(json.dumps([world.totals, world.digest, profile.stop() if profile else ""]), flush=True)
+    for replicas in world.replicas:
+        replicas.group.check_invariants()
+
+
+def compare(options: argparse.Namespace) -> None:
+    """Run the trees in turns, and print a line for each."""
+    players = [
+        subprocess.Popen(
+            [sys.executable, *sys.argv, "--play"],
+            env={**os.environ, "PYTHONHASHSEED": "0", "PYTHONPATH": str(tree.resolve())},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            bufsize=0,
+        )
+        for tree in options.trees
+    ]
+    for tick in range(1 + TICKS_PER_S * options.seconds):
+        for tree, player in zip(options.trees, players, strict=True):
+            assert player.stdin is not None and player.stdout is not None
+            player.stdin.write(b"\n" if tick else b"")
+            if not player.stdout.readline():
+                sys.exit(f"the game has failed on {tree}")
+    costs = []
+    for tree, player in zip(options.trees, players, strict=True):
+        totals, digest, profile = json.loads(player.communicate()[0])
+        costs.append(sum(totals.get(stage, 0) * count for stage, count in STAGES.items()) / options.seconds)
+        ratio = costs[-1] / costs[0]
+        details = ", ".join(f"{name} {value / options.seconds:.0f}" for name, value in sorted(totals.items()))
+        print(f"{profile}{tree}: workers {costs[-1]:.0f} ({ratio:.3f} ×); {details}; {digest:08x}")
+
+
+def main() -> None:
+    """Compare the trees, or play on one of them."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("trees", nargs="+", type=Path, metavar="TREE")
+    parser.add_argument("--players", type=int, default=2_000)
+    parser.add_argument("--groups", type=int, default=2)
+    parser.add_argument("--small", action="store_true", help="a quarter of the map, monsters and players")
+    parser.add_argument("--seconds", type=int, default=4)
+    parser.add_argument("--warm-up", type=float, default=5.0, metavar="SECONDS")
+    parser.add_argument("--profile", action="store_true", help="print where the time goes")
+    parser.add_argument("--play", action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if not options.play:
+        for tree in options.trees:
+            if not (tree / "partition").is_dir():
+                parser.error(f"{tree} is not a source tree; create one with `git worktree add FOLDER COMMIT`")
+        compare(options)
+        return
+    with tempfile.TemporaryDirectory() as folder:
+        play(options, Path(folder))
+
+
+if __name__ == "__main__":
+    main()
