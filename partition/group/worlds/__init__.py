@@ -16,5 +16,6 @@ bodies.
 * `zone`, `zones`: the interest grid of one zone, and the zones of a group.
 * `crossings`, `time_floor`: where routes enter areas, and the world time that a group has reached.
 * `ghosts`, `messages`, `inputs`: the volatile paths.
-* `population`, `ticks`, `frames`: spawn points, AI updates, and the updates for clients.
+* `ticks`, `handlers`: when timed work runs, and the handlers that it calls.
+* `population`, `frames`: spawn points, and the updates for clients.
 """
