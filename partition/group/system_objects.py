@@ -53,13 +53,12 @@ def _read(image: Image, record: type[R]) -> R | None:
     try:
         assert image.data is not None
         decoded: R = _reader(record)(image.data)
-        return decoded
     except WireError:
-        pass
-    try:
-        return msgspec.convert(read_fields(image), record)
-    except (DamagedObject, msgspec.ValidationError):
-        return None
+        try:
+            decoded = _reader(record)(_pack(read_fields(image)))
+        except (DamagedObject, WireError):
+            return None
+    return decoded
 
 
 def records_in(images: Iterable[Image], record: type[R]) -> Iterator[R]:
@@ -161,13 +160,14 @@ class SystemObjects:
 
         `record` may declare only some of the stored fields.
         """
-        decode, images = msgspec.msgpack.Decoder(record).decode, self._store.scan(record.KIND)
-        while batch := list(islice(images, PROGRESS_OBJECTS)):
+        decode, (all_oids, all_data) = msgspec.msgpack.Decoder(record).decode, self._store.scan(record.KIND)
+        while oids := list(islice(all_oids, PROGRESS_OBJECTS)):
             self.on_progress()
+            data = list(islice(all_data, PROGRESS_OBJECTS))
             try:
-                yield from [(image.oid, decode(image.data or b"")) for image in batch]
+                yield from zip(oids, list(map(decode, data)), strict=True)
             except (msgspec.DecodeError, RecursionError):
-                records = ((image.oid, _read(image, record)) for image in batch)
+                records = ((oid, self.get(oid, record)) for oid in oids)
                 yield from ((oid, decoded) for oid, decoded in records if decoded is not None)
 
     def in_partition(self, record: type[R], partition: int) -> list[tuple[int, R]]:

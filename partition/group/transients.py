@@ -15,6 +15,8 @@ from collections.abc import Callable, Iterable
 from itertools import groupby
 from typing import Any, ClassVar, Final
 
+from msgspec import Raw
+
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.limits import SNAPSHOT_BYTES, SNAPSHOT_ENTRY_BYTES
@@ -43,6 +45,16 @@ class StoredSnapshot(StoredRecord):
     schema: int = 0
 
 
+class _PackedSnapshot(StoredRecord, gc=False):
+    """A `StoredSnapshot` whose fields are not decoded."""
+
+    KIND: ClassVar[str] = TRANSIENT
+
+    of: int
+    fields: Raw
+    schema: int = 0
+
+
 class Transients:
     """Stores snapshots as system objects, in the same partition as the object that they belong to.
 
@@ -64,11 +76,12 @@ class Transients:
 
     def load(self) -> None:
         """Load the snapshots; an object gets its transient fields when it is next read."""
-        # A worker that was primary before still has its unsaved values, which must not mix with saved ones.
-        self._store.reset_transients()
-        for snapshot, record in self._objects.scan(StoredSnapshot):
+        records = {}
+        for snapshot, record in self._objects.scan(_PackedSnapshot):
             self._unpaged[record.of] = snapshot
-            self._store.restore_later(record.of, TransientValues(record.fields, record.schema))
+            records[record.of] = record
+        # A worker that was primary before still has its unsaved values, which must not mix with saved ones.
+        self._store.reset_transients(records)
         parts: defaultdict[int, dict[PartKey, Any]] = defaultdict(dict)
         schemas: dict[int, int] = {}
         for part, stored in self._objects.all(StoredPart):

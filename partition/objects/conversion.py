@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Protocol
 
 import msgpack
-from msgspec import Struct, field
+from msgspec import DecodeError, Raw, Struct, defstruct, field
+from msgspec.msgpack import Decoder
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
@@ -22,6 +23,8 @@ from partition.objects.migration_fields import MigrationFields
 from partition.objects.stored_form import DamagedObject, read_fields
 
 _pack = reusable_packer()
+_decode_values = Decoder(dict[str, Any]).decode
+_INVALID = (DecodeError, UnicodeDecodeError, RecursionError)
 
 
 class TransientValues(Struct, frozen=True):
@@ -42,6 +45,40 @@ class TransientValues(Struct, frozen=True):
             or (bool(kind.plugin) and not self.values.keys() <= set(kind.transients))
             or (self.kind is not None and not set(self.kind.stored).isdisjoint(kind.transients))
         )
+
+
+class PackedValues(Protocol):
+    """`TransientValues` whose map of fields has not been decoded."""
+
+    @property
+    def fields(self) -> Raw: ...
+
+    @property
+    def schema(self) -> int: ...
+
+
+def unpacked(values: TransientValues | PackedValues) -> TransientValues:
+    """Decode values if they are packed. Damaged ones count as absent."""
+    if isinstance(values, TransientValues):
+        return values
+    try:
+        return TransientValues(_decode_values(values.fields), values.schema)
+    except _INVALID:
+        return TransientValues({})
+
+
+def are_current(kind: Kind, snapshots: list[PackedValues]) -> bool:
+    """Whether `need_conversion` is certainly false for all these values. Only their names are decoded."""
+    if not {snapshot.schema for snapshot in snapshots} <= {0, kind.schema}:
+        return False
+    names = defstruct("Names", [(name, Raw, None) for name in kind.transients], forbid_unknown_fields=True)
+    check = Decoder(names).decode
+    try:
+        for snapshot in snapshots:
+            check(snapshot.fields)
+    except _INVALID:
+        return False
+    return True
 
 
 class Conversion(Struct):

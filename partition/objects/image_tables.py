@@ -280,6 +280,24 @@ class ImageTables:
                 batches += [oids[first : first + size] for first in range(0, len(oids), size)]
         return batches
 
+    def rows(self, kind: str) -> tuple[Iterator[int], Iterator[bytes]]:
+        """Like `images`, but return only the ids and the data."""
+        rows = self._rows_of([kind])
+        return chain.from_iterable(rows), chain.from_iterable(map(dict.values, rows))
+
+    def by_kind(self, oids: Iterable[int]) -> dict[str, list[int]]:
+        """Group ids by the kinds of their objects, omitting those that do not exist."""
+        groups: dict[str, list[int]] = {}
+        rows: dict[int, bytes] = {}
+        group: list[int] = []
+        for oid in oids:
+            if oid not in rows:
+                if (table := self._table_of(oid)) is None:
+                    continue
+                rows, group = table.rows, groups.setdefault(table.kind, [])
+            group.append(oid)
+        return groups
+
     def data_of(self, oids: list[int], kind: str, schema: int) -> list[bytes]:
         """Return the data of objects in one partition; KeyError unless all have this kind and schema."""
         rows = self._columns[kind][schema, oids[0] >> 56].tables[oids[0] >> 48].rows

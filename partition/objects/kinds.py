@@ -26,7 +26,7 @@ from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
 from connserver.protocol.packing import reusable_packer
 from connserver.world import Entity
 from connserver.world.fields import visible_fields
-from partition.objects.fields import FieldType
+from partition.objects.fields import Check, FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
 from partition.objects.migration_fields import MigrationFields
 from partition.objects.stored_form import read_fields
@@ -136,6 +136,8 @@ class Kind(Struct, eq=False):
     """The fields of an entity that everyone nearby sees."""
     declaration: dict[int, int] = msgspec.field(default_factory=dict)
     """A checksum of each field's declaration, by that of its name, with which groups compare versions."""
+    scalar_checks: dict[str, Check] = msgspec.field(default_factory=dict)
+    """The checks of the fields whose stored values are immutable and need no conversion."""
     differs: bool = False
     """Whether the stored form of a shared field can differ from what clients see. It is set once an object
     has invisible keys, or lacks keys that have a default.
@@ -153,6 +155,11 @@ class Kind(Struct, eq=False):
         self.deadlines = tuple(field.name for field in self.shared if field.shared and field.shared.deadline)
         self.public = visible_fields(self.cls, public=True) if issubclass(self.cls, Entity) else ()
         self.declaration = {crc32(field.name.encode()): self._checksum(field) for field in fields}
+        self.scalar_checks = {
+            field.name: field.type.check
+            for field in fields
+            if not (field.type.container or field.type.convert)
+        }
         self.rewinds = {
             fast.name: fast.shared.rewind_s for fast in self.fast if fast.shared and fast.shared.rewind_s
         }
@@ -262,17 +269,16 @@ class Kind(Struct, eq=False):
         fields = self.read(image)
         instance = self._blank(image.oid, fields.get(NAME, ""))
         attributes = instance.__dict__
-        visible = int(NAME in fields)
-        for field in self.fields.values():
-            value = REQUIRED if field.transient else fields.get(field.name, REQUIRED)
-            if value is REQUIRED:
-                value = field.make_default()
+        visible, checks = int(NAME in fields), self.scalar_checks
+        for name, field in self.fields.items():
+            if name not in fields or field.transient:
+                value = field.default if name in checks else field.make_default()
                 if value is REQUIRED:
-                    raise self._unreadable(image, f"has no field {field.name!r}, which has no default")
+                    raise self._unreadable(image, f"has no field {name!r}, which has no default")
             else:
                 visible += 1
-                value = self._from_stored(field, value, image, instance)
-            attributes[field.name] = value
+                value = self._from_stored(field, fields[name], image, instance)
+            attributes[name] = value
         if visible != len(fields):
             self._keep_invisible(instance, fields, image)
         return instance  # type: ignore[no-any-return]
@@ -301,6 +307,9 @@ class Kind(Struct, eq=False):
 
     def _from_stored(self, field: Field, value: Any, image: Image, instance: Object) -> Any:
         try:
+            if (check := self.scalar_checks.get(field.name)) is not None:
+                check(value)
+                return value
             if self.differs or not field.type.has_defaults:
                 return field.from_stored(value)
             stored = _pack(value)

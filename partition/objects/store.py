@@ -28,7 +28,14 @@ from connserver.protocol.ids import FIRST_NAMED_LOCAL, LOCALS, local_of, object_
 from connserver.protocol.objects import Object, copied
 from connserver.world import Entity
 from connserver.world.speed import refresh_speed
-from partition.objects.conversion import Conversion, TransientValues, convert
+from partition.objects.conversion import (
+    Conversion,
+    PackedValues,
+    TransientValues,
+    are_current,
+    convert,
+    unpacked,
+)
 from partition.objects.image_tables import ImageSnapshot, ImageTables
 from partition.objects.indexes import KindIndex
 from partition.objects.kinds import MISFIT_ERRORS, SYSTEM, TIMER, USER, Kind, Kinds
@@ -72,8 +79,10 @@ class Store:
         """The indexes of the bound kinds, and those that are being built for the next ones."""
         self._bound_indexes: dict[type[Object], KindIndex] = {}
         self._kinds = Kinds()
-        self._unread_transients: dict[int, TransientValues] = {}
-        """Transient fields from snapshots or from former plugins, for objects that were not read since."""
+        self._unread_transients: dict[int, TransientValues | PackedValues] = {}
+        """Transient fields from snapshots or from former plugins, for objects that were not read since.
+        Those that are still packed need no conversion.
+        """
         self.unsaved_transients: defaultdict[int, set[int]] = defaultdict(set)
         """Objects whose transient fields may have changed since their snapshot, by partition."""
         self.unsaved_entries: dict[int, Entries] = {}
@@ -162,9 +171,9 @@ class Store:
         oids = self._images.ids([kind] if kind else self._images.kinds())
         return iter([self._images[oid] for oid in sorted(oids)])
 
-    def scan(self, kind: str) -> Iterator[Image]:
-        """The images of a kind in any order, much faster than `images`. They must not change meanwhile."""
-        return self._images.images(kind)
+    def scan(self, kind: str) -> tuple[Iterator[int], Iterator[bytes]]:
+        """The ids and the data of a kind, unsorted and so much faster than `images`. They must not change."""
+        return self._images.rows(kind)
 
     def snapshot(self) -> ImageSnapshot:
         """Return all images as they are now. This is fast even for millions of them."""
@@ -305,12 +314,13 @@ class Store:
         self._suspect_images = dict.fromkeys(self._suspect_images)
         self._live.clear()
         self.drop_unused_indexes()
-        self._unread_transients = carried_over
+        self._unread_transients = dict(carried_over)
         reset: dict[tuple[str, str], str] = {}
         for oid in with_values:
             kind = kinds.of_image(self._images[oid])
             if kind is not None and not carried_over[oid].need_conversion(kind):
-                for name, reason in self.restore_transients(oid, carried_over.pop(oid).values).items():
+                del self._unread_transients[oid]
+                for name, reason in self.restore_transients(oid, carried_over[oid].values).items():
                     reset[kind.name, name] = reason
         return [describe_reset(kind, name, reason) for (kind, name), reason in reset.items()]
 
@@ -330,8 +340,8 @@ class Store:
             if kind is not None and kind.transients:
                 values = {name: live.__dict__[name] for name in kind.transients}
                 yield oid, TransientValues(values, kind.schema, kind)
-        for oid, unread in self._unread_transients.items():
-            kind = self._kinds.of_image(self._images[oid])
+        for oid, waiting in self._unread_transients.items():
+            kind, unread = self._kinds.of_image(self._images[oid]), unpacked(waiting)
             if kind is None or unread.schema not in (0, kind.schema):
                 yield oid, unread
             else:
@@ -343,7 +353,9 @@ class Store:
         return sorted(
             oid
             for oid, unread in self._unread_transients.items()
-            if (kind := self._kinds.of_image(self._images[oid])) is not None and unread.need_conversion(kind)
+            if type(unread) is TransientValues
+            and (kind := self._kinds.of_image(self._images[oid])) is not None
+            and unread.need_conversion(kind)
         )
 
     def take_converted(self, oid: int) -> Conversion | None:
@@ -352,7 +364,7 @@ class Store:
         kind = self._kinds.of_image(image)
         assert kind is not None
         try:
-            conversion = convert(kind, image, self._unread_transients[oid])
+            conversion = convert(kind, image, unpacked(self._unread_transients[oid]))
         except (PluginLoadError, DamagedObject):
             return None  # the next callback that gets the object fails with the reason
         del self._unread_transients[oid]
@@ -425,13 +437,23 @@ class Store:
         """The schema of a live object, which may be newer than that of its image."""
         return self._kinds.by_class[type(live)].schema
 
-    def reset_transients(self) -> None:
-        """Reset all transient fields to their defaults. Must not be called during a callback."""
-        for oid in [oid for oid, live in self._live.items() if self._has_transients(live)]:
+    def reset_transients(self, snapshots: Mapping[int, PackedValues]) -> None:
+        """Reset all transient fields to these snapshots, or else to their defaults. Not during a callback.
+
+        Players wait for this, so a snapshot is decoded only when its object is read or must be converted.
+        """
+        classes = {cls for cls, kind in self._kinds.by_class.items() if kind.transients}
+        for oid in [oid for oid, live in self._live.items() if type(live) in classes or oid in snapshots]:
             del self._live[oid]
         self._unread_transients.clear()
         self.unsaved_transients.clear()
         self.unsaved_entries.clear()
+        for oids in self._images.by_kind(snapshots).values():
+            kind, packed = self._kinds.of_image(self._images[oids[0]]), [snapshots[oid] for oid in oids]
+            can_wait = kind is None or are_current(kind, packed)
+            self._unread_transients.update(
+                zip(oids, packed if can_wait else map(unpacked, packed), strict=True)
+            )
 
     def restore_later(self, oid: int, transients: TransientValues) -> None:
         """Set an object's transient fields when it is next read. Must not be called during a callback."""
@@ -441,25 +463,32 @@ class Store:
 
     def restore_transients(self, oid: int, values: Mapping[str, Any]) -> dict[str, str]:
         """Set an object's transient fields. Returns those that no longer fit its kind, with the reason."""
-        misfits: dict[str, str] = {}
         try:
             live = self.live(oid)
         except Exception:  # a migration may raise anything; the next callback that gets the object fails
-            return misfits
+            return {}
         kind = self._kinds.by_class.get(type(live)) if live is not None else None
-        if live is None or kind is None:
-            return misfits
+        return {} if live is None or kind is None else self._restore(live, kind, values)
+
+    def _restore(self, live: Object, kind: Kind, values: Mapping[str, Any]) -> dict[str, str]:
+        misfits: dict[str, str] = {}
+        attributes, checks = live.__dict__, kind.scalar_checks
         for name in kind.transients:
             if name in values:
+                value = values[name]
                 try:
-                    live.__dict__[name], discarded_keys = kind.fields[name].adapted(copied(values[name]))
+                    if name in checks:
+                        checks[name](value)
+                        attributes[name] = value
+                        continue
+                    attributes[name], discarded_keys = kind.fields[name].adapted(copied(value))
                     live._baselines.pop(name, None)
                     if not discarded_keys:
                         continue
                 except MISFIT_ERRORS as error:
                     misfits[name] = str(error)
                 # Otherwise the snapshot would bring the lost values back after a rollback and a crash.
-                self.transients_changed(oid, {name: None})
+                self.transients_changed(live._oid, {name: None})
         if isinstance(live, Entity):
             refresh_speed(live)
         return misfits
@@ -478,9 +507,13 @@ class Store:
             return None
         kind = self._kinds.of_image(image) or _unknown_kind(image)
         live = kind.load(image)
+        has_values = oid in self._unread_transients and kind.plugin
+        if has_values:
+            self._restore(live, kind, unpacked(self._unread_transients[oid]).values)
+        # Only now, because a callback's time limit may interrupt the loading.
         self._live[oid] = live
-        if self._unread_transients and oid in self._unread_transients and kind.plugin:
-            self.restore_transients(oid, self._unread_transients.pop(oid).values)
+        if has_values:
+            del self._unread_transients[oid]
         return live
 
     # --- finding ---

@@ -8,8 +8,10 @@ import pytest
 
 from connserver import Context, Object, Plugin, Ref, transient
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.protocol.records import replace
 from partition.group import transient_pages, transients
 from partition.group.turn import Turn
+from partition.objects import conversion
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
 from partition.testing import TestWorld
 
@@ -233,3 +235,36 @@ def test_a_worker_that_becomes_primary_again_forgets_what_it_had_not_saved(world
     ann.call("boat.move", x=3)
     cluster.groups[0] = cluster._start(0, cluster.groups[0].store)
     assert world.fields(ann)["x"] == 0
+
+
+def test_a_new_primary_decodes_only_the_snapshots_of_objects_that_it_reads(
+    world: TestWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ann = world.login("ann")
+    ann.call("boat.launch", count=20)
+    ann.call("boat.drift", x=5)
+    world.advance(0.5)
+    decoded, decode = [], conversion._decode_values
+    monkeypatch.setattr(conversion, "_decode_values", lambda data: decoded.append(data) or decode(data))
+    assert after_restart(world, ann)["x"] == 5 and len(decoded) == 1
+
+
+@pytest.mark.parametrize(
+    ("damage", "x"),
+    [
+        (lambda data: b"\x01" + data, 3),
+        (lambda data: data[:-1], 0),
+        (lambda data: data.replace(b"net0", b"\xffet0"), 0),
+    ],
+    ids=["stale bytes", "truncated", "invalid text"],
+)
+def test_a_damaged_snapshot_is_recovered_or_ignored(world: TestWorld, damage: Any, x: int) -> None:
+    ann = world.login("ann")
+    ann.call("boat.move", x=3)
+    ann.call("boat.cast", first=0, count=1)
+    world.advance(0.5)
+    group = world._cluster.groups[0]
+    (image,) = group.store.images(TRANSIENT)
+    group.store.put(replace(image, data=damage(image.data)))
+    group.transients.load()
+    assert group.store.live(Ref(ann.oid).oid).x == x
