@@ -15,6 +15,9 @@ POCKET_TILES: Final = 8
 """Enclosed free tiles up to this number are a gap between obstacles, and not a room."""
 MAX_POCKETS: Final = 32
 
+Tile = tuple[int, int]
+"""A column and a row."""
+
 
 class Grid:
     """One byte per tile, row by row: 1 if the tile is blocked, else 0. Outside, everything is blocked."""
@@ -28,32 +31,44 @@ class Grid:
 
     def is_free(self, x: float, y: float) -> bool:
         """Whether the point is on a free tile."""
+        # Here and below, `floor` and float literals are much faster than `int` and mixed arithmetic.
         width = self.width
-        return 0 <= x < width and 0 <= y < self.height and not self.cells[int(y) * width + int(x)]
+        return 0.0 <= x < width and 0.0 <= y < self.height and not self.cells[floor(y) * width + floor(x)]
 
-    def is_clear(self, x0: float, y0: float, x1: float, y1: float, margin: float = TOUCH) -> bool:
-        """Whether no blocked tile is within `margin` of the line, along either axis.
+    def is_clear(self, x0: float, y0: float, x1: float, y1: float) -> bool:
+        """Whether the line is inside the grid and touches no blocked tile."""
+        width, height = self.width, self.height
+        is_inside = 0.0 <= x0 < width and 0.0 <= x1 < width and 0.0 <= y0 < height and 0.0 <= y1 < height
+        return is_inside and self.obstacle(x0, y0, x1, y1, TOUCH) is None
+
+    def obstacle(self, x0: float, y0: float, x1: float, y1: float, margin: float) -> Tile | None:
+        """Return a blocked tile within `margin` of a line, along either axis. Both ends must be in the grid.
 
         Only the rectangle of tiles that the ends span is examined, so an end may be next to a wall.
         """
-        width, height, find = self.width, self.height, self.cells.find
-        if not (0 <= x0 < width and 0 <= x1 < width and 0 <= y0 < height and 0 <= y1 < height):
-            return False
         if y0 > y1:
-            x0, y0, x1, y1 = x1, y1, x0, y0
-        first, last = (int(x0), int(x1)) if x0 < x1 else (int(x1), int(x0))
-        top, bottom = int(y0), int(y1)
+            x0, x1 = x1, x0
+            y0, y1 = y1, y0
+        cells, width = self.cells, self.width
+        first = floor(x0 if x0 < x1 else x1)
+        count = floor(x1 if x0 < x1 else x0) + 1 - first
+        top, bottom = floor(y0), floor(y1)
+        start, last_start = top * width + first, bottom * width + first
         if top == bottom:
-            return find(1, top * width + first, top * width + last + 1) < 0
+            index = cells.find(1, start, start + count)
+            return None if index < 0 else (index % width, top)
         slope = (x1 - x0) / (y1 - y0)
         reach = abs(slope) * (0.5 + margin) + margin
-        for row in range(top, bottom + 1):
-            middle = x0 + (row + 0.5 - y0) * slope
-            left, right, start = middle - reach, middle + reach, row * width
-            begin = start + (int(left) if left > first else first)
-            if find(1, begin, start + (int(right) if right < last else last) + 1) >= 0:
-                return False
-        return True
+        while start <= last_start:
+            if 1 in (tiles := cells[start : start + count]):
+                row = start // width
+                middle = x0 + (row + 0.5 - y0) * slope
+                left = floor(middle - reach) - first
+                index = tiles.find(1, left if left > 0 else 0)
+                if index >= 0 and first + index <= middle + reach:
+                    return first + index, row
+            start += width
+        return None
 
     def nearest_free(self, x: float, y: float, max_distance: float) -> tuple[float, float] | None:
         """Return the point itself if it is free, else the nearest one that is well inside a free tile."""
@@ -65,19 +80,20 @@ class Grid:
             -max_distance <= x <= width + max_distance and -max_distance <= y <= self.height + max_distance
         ):
             return None
-        radius = ceil(max_distance)
-        left, right = max(0, floor(x) - radius), min(width, floor(x) + radius + 1)
-        column = min(max(floor(x), 0), width - 1)
+        radius, column, own_row = ceil(max_distance), floor(x), floor(y)
+        left, right = max(0, column - radius), min(width, column + radius + 1)
+        column = min(max(column, 0), width - 1)
         nearest, shortest = None, max_distance + TOUCH
-        for row in range(max(0, floor(y) - radius), min(self.height, floor(y) + radius + 1)):
-            start = row * width
+        for row in range(max(0, own_row - radius), min(self.height, own_row + radius + 1)):
+            free_y, start = _clamp_into(y, row), row * width
+            if free_y - y >= shortest:
+                break
             to_the_left = cells.rfind(0, start + left, start + column + 1)
             for index in (to_the_left, cells.find(0, start + column, start + right)):
                 if index >= 0:
-                    point = _clamp_into(x, index - start), _clamp_into(y, row)
-                    distance = hypot(point[0] - x, point[1] - y)
-                    if distance < shortest:
-                        nearest, shortest = point, distance
+                    free_x = _clamp_into(x, index - start)
+                    if (distance := hypot(free_x - x, free_y - y)) < shortest:
+                        nearest, shortest = (free_x, free_y), distance
         return nearest
 
     def way_out(self, x: float, y: float, max_distance: int) -> tuple[float, float] | None:
@@ -105,12 +121,14 @@ class Grid:
 
 
 def _clamp_into(coordinate: float, tile: int) -> float:
-    return min(max(coordinate, tile + WALL_DISTANCE), tile + 1 - WALL_DISTANCE)
+    low, high = tile + WALL_DISTANCE, tile + 1 - WALL_DISTANCE
+    return low if coordinate < low else high if coordinate > high else coordinate
 
 
 def to_hundredths(coordinate: float) -> int:
     """Round a coordinate to hundredths of a tile, but never up into the next tile, which may be solid."""
-    return min(floor(coordinate * 100 + 0.5), floor(coordinate) * 100 + 99)
+    hundredths = floor(coordinate * 100.0 + 0.5)
+    return hundredths if hundredths % 100 or hundredths // 100 <= coordinate else hundredths - 1
 
 
 def check_search_distance(max_distance: float) -> None:

@@ -1,18 +1,21 @@
-"""Finds routes around walls: A* from libtcod in a window of the map, then string pulling."""
+"""Finds routes: a straight line, a detour, or else A* in a window of the map, then string pulling."""
 
 from __future__ import annotations
 
 import threading
-from math import ceil, hypot
+from math import ceil, floor, hypot, inf
 from typing import Final
 
 import numpy as np
 from tcod.path import AStar
 
-from connserver.world.maps.grid import WALL_DISTANCE, Grid, check_search_distance, to_hundredths
+from connserver.world.maps.detours import find_detour
+from connserver.world.maps.grid import WALL_DISTANCE, Grid, Tile, check_search_distance, to_hundredths
 from connserver.world.maps.objects import Point
 
-DETOUR_TILES: Final = 6
+MAX_DETOUR_TILES: Final = 4.0
+"""If a detour adds more than this to the straight line, a search may find a much shorter route."""
+BORDER_TILES: Final = 6
 """The first search covers the rectangle of start and goal plus this border, which is enough for most."""
 ROUNDING_MARGIN: Final = 0.01
 """A straight route keeps this far from corners, so that its points are still free after rounding."""
@@ -52,27 +55,38 @@ class Pathfinder:
         """Return a flat route in hundredths of tiles, or None if there is none within `max_distance`."""
         check_search_distance(max_distance)
         grid = self._grid
-        if not (grid.is_free(x0, y0) and grid.is_free(x1, y1)) or hypot(x1 - x0, y1 - y0) > max_distance:
+        distance = hypot(x1 - x0, y1 - y0) if grid.is_free(x0, y0) and grid.is_free(x1, y1) else inf
+        if distance > max_distance:
             return None
         x0, y0 = to_hundredths(x0) / 100, to_hundredths(y0) / 100
         x1, y1 = to_hundredths(x1) / 100, to_hundredths(y1) / 100
-        if grid.is_clear(x0, y0, x1, y1, ROUNDING_MARGIN):
+        obstacle = grid.obstacle(x0, y0, x1, y1, ROUNDING_MARGIN)
+        if obstacle is None:
             return [x0, y0, x1, y1]
-        start, goal, radius = (int(x0), int(y0)), (int(x1), int(y1)), ceil(max_distance)
+        start, goal = (x0, y0), (x1, y1)
+        points = find_detour(grid, start, goal, obstacle, min(MAX_DETOUR_TILES, max_distance - distance))
+        if points is None:
+            centers = self._search_outwards(
+                (floor(x0), floor(y0)), (floor(x1), floor(y1)), ceil(max_distance)
+            )
+            if not centers:
+                return None
+            points = self._pull_tight([start, *centers, goal])[1:]
+        route = [x0, y0]
+        for point in points:
+            route += point
+        return route
+
+    def _search_outwards(self, start: Tile, goal: Tile, radius: int) -> list[Point]:
+        """Search near the ends first, and then everywhere within `radius` of the start."""
         left, right = sorted((start[0], goal[0]))
         top, bottom = sorted((start[1], goal[1]))
-        near = (left - DETOUR_TILES, top - DETOUR_TILES, right + DETOUR_TILES, bottom + DETOUR_TILES)
+        near = (left - BORDER_TILES, top - BORDER_TILES, right + BORDER_TILES, bottom + BORDER_TILES)
         far = (start[0] - radius, start[1] - radius, start[0] + radius, start[1] + radius)
         near = (max(near[0], far[0]), max(near[1], far[1]), min(near[2], far[2]), min(near[3], far[3]))
-        centers = self._search(start, goal, near) or self._search(start, goal, far)
-        if not centers:
-            return None
-        points = self._pull_tight([(x0, y0), *centers, (x1, y1)])
-        return [coordinate for point in points for coordinate in point]
+        return self._search(start, goal, near) or self._search(start, goal, far)
 
-    def _search(
-        self, start: tuple[int, int], goal: tuple[int, int], window: tuple[int, int, int, int]
-    ) -> list[Point]:
+    def _search(self, start: Tile, goal: Tile, window: tuple[int, int, int, int]) -> list[Point]:
         """Return the centers of the tiles from start to goal, or nothing if the window has no path."""
         left, top, right, bottom = max(0, window[0]), max(0, window[1]), window[2], window[3]
         blocked = self._blocked[top : bottom + 1, left : right + 1]
@@ -90,7 +104,7 @@ class Pathfinder:
 
     def _pull_tight(self, points: list[Point]) -> list[Point]:
         """Drop the points that a straight line can skip. Each point must be reachable from the previous."""
-        is_clear = self._grid.is_clear
+        obstacle = self._grid.obstacle
         route, reached, last = [points[0]], 0, len(points) - 1
         while reached < last:
             x, y = route[-1]
@@ -98,12 +112,13 @@ class Pathfinder:
             reached, hidden, stride = reached + 1, last + 1, 4
             while reached + 1 < hidden:
                 ahead = min(reached + stride, last) if hidden > last else (reached + hidden) // 2
-                if is_clear(x, y, *points[ahead], WALL_DISTANCE):
+                next_x, next_y = points[ahead]
+                if not obstacle(x, y, next_x, next_y, WALL_DISTANCE):
                     reached, stride = ahead, stride * 2
                 else:
                     hidden = ahead
             point = points[reached]
-            while len(route) > 1 and is_clear(*route[-2], *point, WALL_DISTANCE):
+            while len(route) > 1 and not obstacle(*route[-2], *point, WALL_DISTANCE):
                 route.pop()
             if point != route[-1]:
                 route.append(point)

@@ -16,42 +16,40 @@ def slide(grid: Grid, x: float, y: float, dx: int, dy: int, distance: float) -> 
     """Return the route from (x, y) in direction (dx, dy), sliding along walls, of at most `distance`."""
     if dx not in (-1, 0, 1) or dy not in (-1, 0, 1):
         raise ValueError(f"the direction is ({dx}, {dy}), but each component must be -1, 0 or 1")
-    is_free = grid.is_free
-    if not is_free(x, y):
+    if not grid.is_free(x, y):
         return [x, y]
+    cells, width, height = grid.cells, grid.width, grid.height
     px, py = to_hundredths(x), to_hundredths(y)
     budget = floor(distance * 100_000 + 0.5)
-    route = [px / 100, py / 100]
-    heading = (0, 0)
+    # Of the steps into the next tile, this many are not taken if it is a wall, to stop 0.25 tiles before it.
+    gap_x, gap_y = 25 if dx > 0 else 26, 25 if dy > 0 else 26
+    route: list[float] = []
+    heading_x = heading_y = 0
     while True:
         i, j = px // 100, py // 100
-        open_x, open_y = is_free(i + dx, j), is_free(i, j + dy)
-        if open_x and open_y and not is_free(i + dx, j + dy):
+        index = j * width + i
+        steps_x = dx and (100 - px % 100 if dx > 0 else px % 100 + 1)
+        steps_y = dy and (100 - py % 100 if dy > 0 else py % 100 + 1)
+        open_x = dx and 0 <= i + dx < width and not cells[index + dx]
+        open_y = dy and 0 <= j + dy < height and not cells[index + dy * width]
+        if open_x and open_y and cells[index + dy * width + dx]:
             # A corner lies ahead: pass it along the axis that leaves this tile first.
-            open_x = _steps(px, dx, True) <= _steps(py, dy, True)
+            open_x = steps_x <= steps_y
             open_y = not open_x
-        steps_x, steps_y = _steps(px, dx, open_x), _steps(py, dy, open_y)
+        if not open_x:
+            steps_x = steps_x - gap_x if steps_x > gap_x else 0
+        if not open_y:
+            steps_y = steps_y - gap_y if steps_y > gap_y else 0
         if steps_x and steps_y:
-            steps, cost = min(steps_x, steps_y), DIAGONAL_COST
+            steps, cost = steps_x if steps_x < steps_y else steps_y, DIAGONAL_COST
         else:
             steps, cost = steps_x + steps_y, STRAIGHT_COST
-        steps = min(steps, budget // cost)
+        if steps * cost > budget:
+            steps = budget // cost
         if steps <= 0:
-            return route
-        budget -= steps * cost
-        move = (dx if steps_x else 0, dy if steps_y else 0)
-        px, py = px + move[0] * steps, py + move[1] * steps
-        if move == heading:
-            del route[-2:]
-        route += (px / 100, py / 100)
-        heading = move
-
-
-def _steps(position: int, direction: int, is_open: bool) -> int:
-    """Return the steps along one axis into the next tile if that is open, else to 0.25 tiles before it."""
-    offset = position % 100
-    if direction > 0:
-        return 100 - offset if is_open else max(0, 75 - offset)
-    if direction < 0:
-        return offset + 1 if is_open else max(0, offset - 25)
-    return 0
+            return [*route, px / 100, py / 100]
+        move_x, move_y = dx if steps_x else 0, dy if steps_y else 0
+        if move_x != heading_x or move_y != heading_y:
+            route += (px / 100, py / 100)
+            heading_x, heading_y = move_x, move_y
+        px, py, budget = px + move_x * steps, py + move_y * steps, budget - steps * cost

@@ -5,15 +5,17 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from fractions import Fraction
-from itertools import pairwise, product
+from functools import partial
+from itertools import pairwise, permutations, product
 from math import dist, inf, nan
 from random import Random
 
 import pytest
 
-from connserver.world.maps import MapError, MapObject, TileMap
+from connserver.world.maps import MapError, MapObject, TileMap, pathfinding
 from connserver.world.maps.areas import AreaIndex
 from tests.clients import slide_vectors
+from tests.support.docs import python_blocks
 
 Point = tuple[float, float]
 ROOMS = """
@@ -114,6 +116,17 @@ def test_nearest_free() -> None:
     assert TileMap.from_text("##").nearest_free(1, 0) is None
 
 
+def test_nearest_free_agrees_with_a_scan() -> None:
+    random = Random(5)
+    tiles = random_map(random, 9, 7, 0.8)
+    free = [tile for tile in product(range(9), range(7)) if tiles.is_free(*tile)]
+    for _ in range(300):
+        point = x, y = random.uniform(-1, 10), random.uniform(-1, 8)
+        inside = [(min(max(x, i + 0.25), i + 0.75), min(max(y, j + 0.25), j + 0.75)) for i, j in free]
+        expected = point if tiles.is_free(x, y) else min(inside, key=partial(dist, point))
+        assert tiles.nearest_free(x, y, 2) == (expected if dist(point, expected) <= 2 else None)
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_a_path_exists_exactly_if_the_goal_is_reachable(seed: int) -> None:
     random = Random(seed)
@@ -133,6 +146,39 @@ def test_paths_are_smoothed() -> None:
     assert tiles.find_path(0.2, 0.3, 7.9, 1.4) == [0.2, 0.3, 7.9, 1.4]
     assert tiles.find_path(1, 1, 1, 1) == [1, 1, 1, 1]
     assert tiles.find_path(0.5, 1.5, 0.5, 3.5) == [0.5, 1.5, 3.5, 1.5, 3.5, 3.5, 0.5, 3.5]
+
+
+@pytest.mark.parametrize("walls", [0.05, 0.25])
+def test_detours_are_walkable_and_as_short_as_searched_routes(walls: float, monkeypatch) -> None:
+    random = Random(4)
+    tiles = random_map(random, walls=walls)
+    trips = [
+        (*free_point(random, tiles), *free_point(random, tiles), random.randint(2, 20)) for _ in range(300)
+    ]
+    routes = [tiles.find_path(*trip) or [] for trip in trips]
+    monkeypatch.setattr(pathfinding, "find_detour", lambda *_: None)
+    searched = [tiles.find_path(*trip) or [] for trip in trips]
+    assert routes != searched
+    assert sum(map(length, routes)) <= sum(map(length, searched))
+    for route, reference in zip(routes, searched, strict=True):
+        assert route[:2] + route[-2:] == reference[:2] + reference[-2:]
+        assert length(route) <= length(reference) + pathfinding.MAX_DETOUR_TILES
+        assert all(tiles.is_clear(*a, *b) for a, b in legs(route))
+
+
+def test_passing_a_rock_needs_no_search(monkeypatch) -> None:
+    tiles = TileMap.from_text(".......\n" * 2 + "..###..\n" * 2 + ".......\n" * 2)
+    monkeypatch.delattr(pathfinding.Pathfinder, "_search")
+    centers = [(x + 0.5, y + 0.5) for x, y in product(range(7), range(6)) if tiles.is_free(x, y)]
+    for start, goal in permutations(centers, 2):
+        assert all(a != b and tiles.is_clear(*a, *b) for a, b in legs(tiles.find_path(*start, *goal)))
+    assert tiles.find_path(0.5, 2.5, 6.5, 2.5) == [0.5, 2.5, 1.5, 1.5, 5.5, 1.5, 6.5, 2.5]
+
+
+def test_a_detour_stays_within_the_window() -> None:
+    tiles = TileMap.from_text("....\n###.\n....")
+    assert tiles.find_path(0.99, 0.99, 2.5, 2, max_distance=3)
+    assert tiles.find_path(0.99, 0.99, 2.5, 2, max_distance=2) is None
 
 
 def test_a_search_stays_within_its_window() -> None:
@@ -163,6 +209,15 @@ def test_sliding_is_walkable_and_can_be_continued_from_any_point() -> None:
         assert length(route) <= distance + 1e-9
         assert all(tiles.is_clear(*a, *b) for a, b in legs(route))
         assert tiles.slide(*route[-2:], dx, dy, 99)[-2:] == tiles.slide(*start, dx, dy, 99)[-2:]
+
+
+def test_sliding_agrees_with_the_specification() -> None:
+    random, specification = Random(6), {}
+    exec(*python_blocks("reference/netcode.md"), specification)
+    tiles = random_map(random, walls=0.15)
+    for _, dx, dy in product(range(100), (-1, 0, 1), (-1, 0, 1)):
+        move = *free_point(random, tiles), dx, dy, random.uniform(0, 12)
+        assert tiles.slide(*move) == specification["slide"](tiles.is_free, *move)
 
 
 def test_the_vectors_for_clients_are_current() -> None:
