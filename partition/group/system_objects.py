@@ -141,10 +141,13 @@ class SystemObjects:
         """Up to `count` objects of a kind, still packed, from the id `first` on."""
         return self._store.page(kind, first - 1, count)
 
-    def get(self, oid: int, record: type[R]) -> R | None:
-        """The record of an object; None if it does not exist, has another kind or is damaged."""
+    def get(self, oid: int, record: type[R], kind: str = "") -> R | None:
+        """The record of an object; None if it does not exist, has another kind or is damaged.
+
+        With `kind`, it reads those fields of an object of that kind that the record declares.
+        """
         image = self._store.image(oid)
-        return _read(image, record) if image is not None and image.kind == record.KIND else None
+        return _read(image, record) if image is not None and image.kind == (kind or record.KIND) else None
 
     def all(self, record: type[R]) -> Iterator[tuple[int, R]]:
         """Yield (id, record) for all undamaged objects of a record type, in id order."""

@@ -26,6 +26,7 @@ from partition.callbacks.world_table import EntityKind, SpawnPoint
 from partition.group.core import Core
 from partition.group.messaging.operations import CallObject, ClearZone
 from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.system_objects import StoredRecord
 from partition.group.worlds.layout import is_instance, region_named, world_of, zone_address
 from partition.group.worlds.records import Locator, StoredInstance, Vacancy, record_id
 from partition.group.worlds.zone import COLUMN, Zone
@@ -39,6 +40,12 @@ MAX_RANKED_CELLS: Final = 256
 
 RETRY_S: Final = 5.0
 """The pause after a failed spawn, for example because the worker is out of memory."""
+
+
+class _Body(StoredRecord):
+    """The only field of a stored entity that a census decodes."""
+
+    spawn_point: str = ""
 
 
 class Population:
@@ -60,12 +67,14 @@ class Population:
     def take_due(self, zone: Zone, now: float) -> list[str]:
         """Remove and return the points to fill in this tick: those due that are nearest to an avatar."""
         points, waiting = self.points, self._waiting
+        names = []
         while self.due and self.due[0][0] <= now:
-            point = points[name := heappop(self.due)[1]]
-            if not point.is_buried:
-                waiting.setdefault(zone.cell_at(point.x, point.y), set()).add(name)
-        if not waiting:
-            return []
+            if not points[name := heappop(self.due)[1]].is_buried:
+                names.append(name)
+        if not waiting and len(names) <= SPAWNS_PER_TICK:
+            return list(dict.fromkeys(names))  # a point that was scheduled twice gets one entity
+        for name in names:
+            waiting.setdefault(zone.cell_at(points[name].x, points[name].y), set()).add(name)
         avatars = zone.avatar_positions(now) or [(0.0, 0.0)]
         cells = []
         for cell in {*(waiting.keys() & zone.watchers.keys()), *islice(waiting, MAX_RANKED_CELLS)}:
@@ -166,9 +175,12 @@ class Spawner:
             each.spawn_point: each.entity for _, each in self._objects.in_partition(Locator, partition)
         }
         for kind in zone.world.kinds:
+            if kind.is_avatar:
+                continue
             # Read from the images, so that an entity that cannot be loaded still occupies its point.
             for body in self._store.of_kind(kind.kind, partition):
-                occupants[(self._objects.read(body, kind.kind.name) or {}).get("spawn_point", "")] = body
+                if (stored := self._objects.get(body, _Body, kind.kind.name)) is not None:
+                    occupants[stored.spawn_point] = body
         return {name: entity for name, entity in occupants.items() if _zone_of(name) == zone.name}
 
     def _vacancies(self, zone: str) -> list[tuple[int, Vacancy]]:
