@@ -38,17 +38,20 @@ class Route:
         time = self.start = numbers[0] / 1000
         speed = self.speed = numbers[1] / PRECISION
         x, y = self.origin = numbers[2] / PRECISION, numbers[3] / PRECISION
-        self._legs: list[tuple[float, float, float, float, float]] = []
-        """For each leg: the time and place at which it ends, and its velocity."""
-        for index in range(4, len(numbers) if speed else 0, 2):
+        legs = []
+        index, count = 4, len(numbers) if speed else 0
+        while index < count:
             next_x, next_y = numbers[index] / PRECISION, numbers[index + 1] / PRECISION
             dx, dy = next_x - x, next_y - y
             if duration := sqrt(dx * dx + dy * dy) / speed:
                 x, y = next_x, next_y
                 time += duration
-                self._legs.append((time, x, y, dx / duration, dy / duration))
+                legs.append((time, x, y, dx / duration, dy / duration))
+            index += 2
+        self._legs = tuple(legs)
+        """For each leg: the time and place at which it ends, and its velocity."""
         self.end = time
-        self.destination = x, y
+        self.destination = (x, y) if legs else self.origin
 
     def position(self, now: float) -> tuple[float, float]:
         """Return the position at a time."""
@@ -70,6 +73,23 @@ class Route:
     def corners(self) -> list[tuple[float, tuple[float, float]]]:
         """Return when and where each leg ends."""
         return [(end, (x, y)) for end, x, y, _, _ in self._legs]
+
+    def last_corner(self, now: float) -> tuple[float, float]:
+        """Return the last point of the polyline that has been reached at a time."""
+        corner = self.origin
+        for end, x, y, _, _ in self._legs:
+            if end > now:
+                break
+            corner = x, y
+        return corner
+
+    def bounds(self) -> tuple[float, float, float, float]:
+        """Return the left, top, right and bottom of the bounding box."""
+        left, top = right, bottom = self.origin
+        for _, x, y, _, _ in self._legs:
+            left, right = x if x < left else left, x if x > right else right
+            top, bottom = y if y < top else top, y if y > bottom else bottom
+        return left, top, right, bottom
 
     def restarted(self, start: float) -> bytes:
         """Return the same route with another start, packed."""
@@ -109,5 +129,7 @@ def forget_route(route: Route) -> None:
 
 def pack_route(start: float, speed: float, points: Sequence[float]) -> bytes:
     """Pack a route along `points`, which is a flat list of coordinates."""
-    numbers = [round(start * 1000), round(speed * PRECISION), *map(to_units, points)]
+    numbers = [round(start * 1000), round(speed * PRECISION)]
+    for coordinate in points:
+        numbers.append(floor(coordinate * 100.0 + 1e-6))  # `to_units`, without the cost of a call
     return _routes.add(numbers, _pack(numbers)).data

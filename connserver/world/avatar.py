@@ -22,7 +22,8 @@ from connserver.protocol.references import Ref
 from connserver.protocol.routes import PRECISION, pack_route, read_route, to_units
 from connserver.world.context import running
 from connserver.world.entity import Entity
-from connserver.world.places import Point, Position
+from connserver.world.maps import TileMap
+from connserver.world.places import Position, out_of_wall
 
 STEER: Final = "avatar.steer"
 MOVES: Final = (STEER, "avatar.walk")
@@ -104,12 +105,16 @@ class Avatar(Entity):
         if ctx.render_time < self.teleported_at <= ctx.now + MAX_LAG_S:  # or the clock was set back
             return  # the player clicked on the place that the avatar has left
         handler = running.get()
-        handler.world_time, self.cs_input_lag_s = handler.present, 0.0  # clients do not predict clicks
+        handler.world_time = handler.present  # clients do not predict clicks
+        if self.cs_input_lag_s:
+            self.cs_input_lag_s = 0.0
         tiles = self.tiles
-        if 0 <= x < tiles.width and 0 <= y < tiles.height:
-            goal = (x, y) if tiles.is_free(x, y) else tiles.nearest_free(x, y, CLICK_RANGE)
-            if goal is not None:
-                self.walk_to(*goal)
+        if tiles.is_free(x, y):
+            self.walk_to(x, y)
+        elif (
+            0 <= x < tiles.width and 0 <= y < tiles.height and (goal := tiles.nearest_free(x, y, CLICK_RANGE))
+        ):
+            self.walk_to(*goal)
 
     @method(STEER, fast=True, rate_hz=40)
     def steer(self, ctx: Context, dx: Direction, dy: Direction) -> None:
@@ -117,8 +122,9 @@ class Avatar(Entity):
         present, age_s = running.get().present, ctx.now - ctx.render_time
         self.cs_input_lag_s = min(max(LAG_MARGIN * age_s, LAG_DECAY * self.cs_input_lag_s), MAX_LAG_S)
         time = max(present - min(age_s, MAX_STEER_DELAY_S), self._final_time(present))
-        (start, (x, y)), speed = self._departure(round(time, 3)), self._checked_speed(None)
-        self.route = pack_route(start, speed, self.tiles.slide(x, y, dx, dy, speed * STEER_S))
+        tiles, speed = self.tiles, self._checked_speed(None)
+        start, x, y = self._departure(tiles, round(time, 3))
+        self.route = pack_route(start, speed, tiles.slide(x, y, dx, dy, speed * STEER_S))
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
         """Like `Entity.teleport`. Clicks that the player made before seeing it are ignored."""
@@ -130,26 +136,38 @@ class Avatar(Entity):
         route, time = read_route(self.route), running.get().world_time
         has_former_speed = abs(route.speed - former_speed) < 1 / PRECISION
         if time < route.end and has_former_speed and 0 <= self.speed < former_speed:
-            start, origin = self._departure(time)
+            start, x, y = self._departure(self.tiles, time)
             rest = [coordinate for end, point in route.corners() if end > time for coordinate in point]
-            self.route = pack_route(start, self.speed, [*origin, *rest])
+            self.route = pack_route(start, self.speed, [x, y, *rest])
+
+    # These run for every input, where `min` and `max` would cost more than the rest.
 
     def _own_time(self, present: float) -> float:
-        return max(present - self.cs_input_lag_s, self._final_time(present))
+        if not self.cs_input_lag_s:
+            return present
+        lagged, final = present - self.cs_input_lag_s, self._final_time(present)
+        return lagged if lagged > final else final
 
     def _final_time(self, present: float) -> float:
-        return min(max(read_route(self.route).start, self.cs_route_final_at), present)
+        start, final_at = read_route(self.route).start, self.cs_route_final_at
+        final = start if start > final_at else final_at
+        return final if final < present else present
 
-    def _departure(self, time: float) -> tuple[float, Point]:
+    def _departure(self, tiles: TileMap, time: float) -> tuple[float, float, float]:
+        route = read_route(self.route)
+        x, y = exact = route.position(time)
+        if not tiles.is_free(x, y):
+            x, y = exact = out_of_wall(tiles, x, y)
+        if time < route.start:
+            time = min(route.start, time + STEER_S)
         # The point is rounded as clients predict it, which can move it ahead. The route then starts as much
         # later as walking there would take, or repeating an input would be faster than holding a key.
-        route = read_route(self.route)
-        (x, y), time = self._free_position(time), max(time, min(route.start, time + STEER_S))
-        origin = to_units(x) / PRECISION, to_units(y) / PRECISION
+        x, y = to_units(x) / PRECISION, to_units(y) / PRECISION
         if time < route.end and route.speed:
-            corner = [route.origin, *(point for end, point in route.corners() if end <= time)][-1]
-            time += max(0.0, dist(corner, origin) - dist(corner, (x, y))) / route.speed
-        return ceil(time * 1000 - 0.01) / 1000, origin
+            corner = route.last_corner(time)
+            if (ahead := dist(corner, (x, y)) - dist(corner, exact)) > 0.0:
+                time += ahead / route.speed
+        return ceil(time * 1000.0 - 0.01) / 1000, x, y
 
     def _export(self, ctx: Context) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from math import dist, hypot, isfinite
+from math import dist
 from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self, TypeVar, cast
 
 from connserver.plugin.checked_calls import checked_call
@@ -16,7 +16,15 @@ from connserver.world.context import running
 from connserver.world.declarations import EntityDeclaration
 from connserver.world.fields import own, resolve_markers
 from connserver.world.maps import MapObject, TileMap
-from connserver.world.places import Point, Position, area_ids, checked_place, landing_point, split_place
+from connserver.world.places import (
+    Point,
+    Position,
+    area_ids,
+    checked_place,
+    landing_point,
+    out_of_wall,
+    split_place,
+)
 from connserver.world.speed import CLASS_SPEED, speed_fields
 
 E = TypeVar("E", bound="Entity")
@@ -125,12 +133,12 @@ class Entity(Object):
     @property
     def x(self) -> float:
         """The current distance from the left edge of the map."""
-        return self.position[0]
+        return read_route(self.route).position(running.get().world_time)[0]
 
     @property
     def y(self) -> float:
         """The current distance from the top edge of the map."""
-        return self.position[1]
+        return read_route(self.route).position(running.get().world_time)[1]
 
     @property
     def is_moving(self) -> bool:
@@ -160,12 +168,12 @@ class Entity(Object):
 
     def distance_to(self, other: Position) -> float:
         """Return the straight distance to an entity or to a point `(x, y)`."""
-        (x, y), (other_x, other_y) = self.position, _point_of(other)
-        return hypot(other_x - x, other_y - y)
+        return dist(self.position, _point_of(other))
 
     def can_see(self, other: Position) -> bool:
         """Whether no wall blocks the line of sight to an entity or a point."""
-        return self.tiles.line_of_sight(*self.position, *_point_of(other))
+        (x, y), (other_x, other_y) = self.position, _point_of(other)
+        return self.tiles.line_of_sight(x, y, other_x, other_y)
 
     # --- other entities ---
 
@@ -235,8 +243,9 @@ class Entity(Object):
         Returns False, and changes nothing, if there is no path. The search covers 48 tiles in each direction;
         walk longer distances in stages.
         """
-        start, origin = self._departure(running.get().world_time)
-        points = self.tiles.find_path(*origin, x, y) if isfinite(x + y) else None
+        tiles = self.tiles
+        start, from_x, from_y = self._departure(tiles, running.get().world_time)
+        points = tiles.find_path(from_x, from_y, x, y)
         if points is not None:
             self.route = pack_route(start, self._checked_speed(speed), points)
         return points is not None
@@ -247,18 +256,23 @@ class Entity(Object):
         Returns False if there is no path.
         """
         x, y = goal = _point_of(target)
-        if self.distance_to(goal) <= distance and self.can_see(goal):
+        route, time = read_route(self.route), running.get().world_time
+        if dist(route.position(time), goal) <= distance and self.can_see(goal):
             self.stop()
             return True
-        route = read_route(self.route)
-        is_on_course = self.is_moving and dist(route.destination, goal) <= distance / 2
-        has_speed = route.speed == round(self._checked_speed(speed) * PRECISION) / PRECISION
-        return (is_on_course and has_speed) or self.walk_to(x, y, speed=speed)
+        checked_speed = self._checked_speed(speed)
+        is_on_course = time < route.end and dist(route.destination, goal) <= distance / 2
+        if is_on_course and route.speed == round(checked_speed * PRECISION) / PRECISION:
+            return True
+        return self.walk_to(x, y, speed=speed)
 
     def wander(self, radius: float, *, speed: float | None = None) -> None:
         """Unless already walking, walk to a random point within `radius` of the spawn position, per axis."""
-        uniform = running.get().random.uniform
-        for _ in range(0 if self.is_moving else WANDER_ATTEMPTS):
+        handler = running.get()
+        if handler.world_time < read_route(self.route).end:
+            return
+        uniform = handler.random.uniform
+        for _ in range(WANDER_ATTEMPTS):
             x, y = self.spawn_x + uniform(-radius, radius), self.spawn_y + uniform(-radius, radius)
             if self.tiles.is_free(x, y):
                 self.walk_to(x, y, speed=speed)
@@ -267,8 +281,8 @@ class Entity(Object):
     def stop(self) -> None:
         """Stop at the current position."""
         if self.is_moving:
-            start, origin = self._departure(running.get().world_time)
-            self.route = pack_route(start, 0, origin)
+            start, x, y = self._departure(self.tiles, running.get().world_time)
+            self.route = pack_route(start, 0, (x, y))
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
         """Move at once to a point, an entity, or the map object with this name.
@@ -295,20 +309,16 @@ class Entity(Object):
         """Return the time before which no new route can start."""
         return min(read_route(self.route).start, present)
 
-    def _departure(self, time: float) -> tuple[float, Point]:
-        """Return the start and the first point of a route that replaces the current one at a time."""
-        return time, self._free_position(time)
-
-    def _free_position(self, time: float) -> Point:
-        """Return the position at a time, moved out of any wall that a new version of the map has put
-        there.
-        """
-        tiles, (x, y) = self.tiles, read_route(self.route).position(time)
-        return (x, y) if tiles.is_free(x, y) else tiles.way_out(x, y) or landing_point(tiles, None)
+    def _departure(self, tiles: TileMap, time: float) -> tuple[float, float, float]:
+        """Return the start time, x and y of a route that replaces the current one at a time."""
+        x, y = read_route(self.route).position(time)
+        if not tiles.is_free(x, y):
+            x, y = out_of_wall(tiles, x, y)
+        return time, x, y
 
     def _checked_speed(self, speed: float | None) -> float:
         speed = self.speed if speed is None else speed
-        if not 0 <= speed <= MAX_SPEED:
+        if not 0.0 <= speed <= MAX_SPEED:
             raise ValueError(f"the speed must be from 0 to {MAX_SPEED:g} tiles per second, not {speed!r}")
         return speed
 
@@ -379,4 +389,4 @@ def create_entity(
 
 
 def _point_of(position: Position) -> Point:
-    return position if isinstance(position, tuple | list) else position.position
+    return position if isinstance(position, (tuple, list)) else position.position

@@ -54,7 +54,7 @@ def checked_place(world: WorldDeclaration, map_name: str, instance: str) -> str:
 
 def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
     """Return the free point nearest to a point, to the map object with this name, or to a start object."""
-    if isinstance(to, tuple | list):
+    if isinstance(to, (tuple, list)):
         x, y = to
         if not (isfinite(x + y) and 0 <= x < tiles.width and 0 <= y < tiles.height):
             raise ValueError(f"({x}, {y}) is outside the map, which has {tiles.width} × {tiles.height} tiles")
@@ -67,6 +67,11 @@ def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
     if point is None:
         raise ValueError(f"the map has no free tile within {LANDING_RANGE} tiles of ({x:g}, {y:g})")
     return float(point[0]), float(point[1])
+
+
+def out_of_wall(tiles: TileMap, x: float, y: float) -> Point:
+    """Return where an entity continues if a new version of the map has put a wall at its position."""
+    return tiles.way_out(x, y) or landing_point(tiles, None)
 
 
 def start_objects(tiles: TileMap) -> list[MapObject]:

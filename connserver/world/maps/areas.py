@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import product
+from math import floor
 from typing import Final
 
 from connserver.world.maps.objects import MapObject, Point, border_fractions, is_area
@@ -14,7 +15,7 @@ MAX_SPAN_CELLS: Final = 3
 
 
 class AreaIndex:
-    """Finds areas by position. Results are in the order of the map's objects."""
+    """Finds areas by position."""
 
     def __init__(self, objects: Sequence[MapObject], width: int, height: int) -> None:
         self._objects = objects
@@ -32,29 +33,41 @@ class AreaIndex:
         self, size: int, left: float, top: float, right: float, bottom: float
     ) -> Iterator[tuple[int, int]]:
         """Return the cells that a rectangle overlaps within the map."""
-        columns = range(int(max(left, 0)) // size, int(min(right, self._width)) // size + 1)
-        return product(columns, range(int(max(top, 0)) // size, int(min(bottom, self._height)) // size + 1))
+        width, height = self._width, self._height
+        left, right = left if left > 0.0 else 0, right if right < width else width
+        top, bottom = top if top > 0.0 else 0, bottom if bottom < height else height
+        columns = range(floor(left) // size, floor(right) // size + 1)
+        return product(columns, range(floor(top) // size, floor(bottom) // size + 1))
+
+    def bordering(self, left: float, top: float, right: float, bottom: float) -> set[MapObject]:
+        """Return the areas whose border may touch a rectangle."""
+        areas, objects = set(), self._objects
+        for size, grid in self._grids.items():
+            for cell in self._cells(size, left, top, right, bottom):
+                for number in grid.get(cell, ()):
+                    area = objects[number]
+                    x, y = area.x, area.y
+                    if x <= right and y <= bottom and left <= x + area.width and top <= y + area.height:
+                        encloses = (
+                            x < left and y < top and right < x + area.width and bottom < y + area.height
+                        )
+                        if not encloses or area.shape != "rectangle":
+                            areas.add(area)
+        return areas
 
     def borders_along(self, start: Point, end: Point) -> list[float]:
         """Return where a line crosses the borders of areas, as ascending fractions of its length."""
         (left, right), (top, bottom) = sorted((start[0], end[0])), sorted((start[1], end[1]))
-        numbers: set[int] = set()
-        for size, grid in self._grids.items():
-            for cell in self._cells(size, left, top, right, bottom):
-                numbers.update(grid.get(cell, ()))
-        fractions: list[float] = []
-        for area in map(self._objects.__getitem__, numbers):
-            if left - area.width <= area.x <= right and top - area.height <= area.y <= bottom:
-                fractions += (part for part in border_fractions(area, start, end) if 0 < part < 1)
-        return sorted(fractions)
+        areas = self.bordering(left, top, right, bottom)
+        return sorted([part for area in areas for part in border_fractions(area, start, end) if 0 < part < 1])
 
     def at(self, x: float, y: float) -> list[MapObject]:
-        """Return the areas that contain a point of the map."""
+        """Return the areas that contain a point of the map, in the order of the map's objects."""
         if not (0 <= x < self._width and 0 <= y < self._height):
             return []
         numbers: list[int] = []
         for size, grid in self._grids.items():
-            numbers += grid.get((int(x) // size, int(y) // size), ())
+            numbers += grid.get((floor(x) // size, floor(y) // size), ())
         if not numbers:
             return []
         objects = self._objects

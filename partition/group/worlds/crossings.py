@@ -29,6 +29,8 @@ class Crossing(Struct, gc=False):
 
 def find_crossings(tiles: TileMap, route: Route, since: float, current: str) -> list[Crossing]:
     """Return the crossings of an entity that is in the `current` areas at the time `since`."""
+    if not tiles.area_index.bordering(*route.bounds()) and area_ids(tiles, *route.destination) == current:
+        return []
     crossings: list[Crossing] = []
     before = current
     for begin, time in _pieces(tiles, route, since):
