@@ -30,7 +30,7 @@ CLEANUP_BYTES_PER_TICK = 256 << 10
 gateway all expire together, and ending them in one tick would look like a hung worker.
 """
 
-_STATE = int(OutputKind.STATE)
+_STATE, _FRAME = int(OutputKind.STATE), int(OutputKind.FRAME)
 
 
 class Turn(Struct):
@@ -181,6 +181,20 @@ class TurnBuilder(Struct):
             batch.answers.append(0)
             batch.bodies.append(body)
             self.size += len(body) + TARGET_BYTES * len(targets)
+
+    def world_frames(self, gateway: int, frames: Mapping[int, bytes]) -> None:
+        """Send connections of one gateway an `OutputKind.FRAME` each. They are not logged."""
+        if self._postponed is not None:
+            self.send_postponed()
+        batch = self._outputs.get(gateway)
+        if batch is None:
+            batch = self._outputs[gateway] = OutputBatch(gateway, [], [], [], [])
+        for connection in frames:
+            batch.targets.append([connection])
+        batch.kinds.extend([_FRAME] * len(frames))
+        batch.answers.extend([0] * len(frames))
+        batch.bodies.extend(frames.values())
+        self.size += sum(map(len, frames.values())) + TARGET_BYTES * len(frames)
 
     def message(
         self, gateway: int, connection: int, kind: OutputKind, message: Message, answer: int = 0

@@ -7,6 +7,7 @@ on borders.
 from __future__ import annotations
 
 from math import inf
+from sys import maxsize
 from typing import TYPE_CHECKING, Final
 
 import msgpack
@@ -59,6 +60,9 @@ class Entry(Struct, eq=False, gc=False):
     cell: int = NOWHERE
     published_cell: int = NOWHERE
     """The cell in which the zone's players last saw it."""
+    published_item: bytes = b""
+    changed_at: float = -inf
+    """The item that was last queued for them, and when."""
     bounds: tuple[float, float, float, float] = (inf, inf, -inf, -inf)
     """The rectangle in which it stays in its cell and zone."""
     check_at: float = 0.0
@@ -146,11 +150,16 @@ class Player(Struct, eq=False):
 
     needs_snapshot: bool = True
     cell: int = NOWHERE
-    """The center of what the client sees."""
-    sent_row: bytes = b""
+    """The center of the cells to which it subscribes."""
+    rows: dict[str, bytes] = field(default_factory=dict)
+    """The items of the entities in view that the client lacks, by ID. The first has waited longest."""
+    gone: dict[str, None] = field(default_factory=dict)
+    """The IDs of the entities that have left the view in this tick."""
+    events: dict[int, bytes] = field(default_factory=dict)
+    """The packed events that reach it in this tick, by their index in the zone's."""
     sent_own: bytes = b""
     sent_ack: int = 0
-    credit: float = 0.0
-    """How many bytes the client may be sent now."""
-    backlog: list[Entry] = field(default_factory=list)
-    """Entities in view that the client lacks, the nearest last."""
+    credit: int = maxsize
+    """How many bytes the client may be sent now. Each tick caps it."""
+    debt: int = 0
+    """The bytes that it was sent and that have yet to be deducted from `credit`."""

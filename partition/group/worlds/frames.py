@@ -1,312 +1,154 @@
-"""Sends each player the changes in the cells around the avatar, within the world's byte budget.
+"""Sends each player one frame per tick with what is queued for it, within the world's byte budget.
 
-A row is packed once per change, and a frame concatenates rows. The players in one cell form an *audience*,
-which shares one selection of rows, and one frame unless a player has news of its own. In a crowd the audience
-has a backlog, from which it takes the rows that are nearest and have waited longest. What only one player
-lacks, because it has moved or has just arrived, is sent from the rest of that player's budget.
+A row is packed once per change, and a frame concatenates rows. The budget is a token bucket, the player's
+*credit*. A frame that would exceed it has only a selection of the rows and events. What cannot wait, such as
+the avatar's own fields, then becomes *debt*, which is repaid gradually so that the view never freezes.
 
 Invariant: a client gets no entity outside the cells around its avatar, and no private field but its avatar's.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Container, Iterable
-from functools import cached_property
-from math import hypot
-from operator import itemgetter
-from typing import Final, TypeVar
+from collections import defaultdict
+from collections.abc import Sequence
+from functools import cached_property, lru_cache
+from typing import TYPE_CHECKING, Final
 
-from msgspec import Struct, field
-
-from connserver.cluster.messages import OutputKind
 from connserver.protocol.packing import array_header, map_header, reusable_packer
 from connserver.world.places import split_place
-from partition.group.messaging.operations import ZoneEvent
 from partition.group.turn import TurnBuilder
-from partition.group.worlds.entries import NOWHERE, Entry, Player
-from partition.group.worlds.zone import AROUND, IN_VIEW, Zone, out_of_view
+from partition.group.worlds.entries import Player
+from partition.group.worlds.interest import queue_news
+from partition.group.worlds.zone import Zone
 
-T = TypeVar("T")
+if TYPE_CHECKING:
+    from partition.group.worlds.crowds import Crowd
 
-SHARED_PART: Final = 0.75
-"""The part of the budget for an audience's rows and events. The rest is for each player's own news."""
-
-EVENTS_PART: Final = 0.5
-"""The part of an audience's credit that events can take."""
-
-SHARED_BURST_S: Final = 0.3
-PLAYER_BURST_S: Final = 1.0
+BURST_S: Final = 1.0
 """For how long unused budget accumulates. A player who arrives in a zone has the full burst."""
 
-SNAPSHOT_OVERDRAFT_S: Final = 3.0
-"""How far a full snapshot can overdraw the budget. What it omits disappears from the screen until it is
-sent.
-"""
+REPAYMENT_PART: Final = 0.25
+"""The part of the budget that repays debt while rows wait."""
 
-_FRAME: Final = OutputKind.FRAME
+SNAPSHOT_OVERDRAFT_S: Final = 3.0
+"""How much debt a full snapshot can cause. What it omits disappears from the screen until it is sent."""
+
+MIN_ITEM_BYTES: Final = 22
+"""No row or event is smaller, so a long queue is known to exceed the credit without being packed."""
+
+_GONE_PATH: Final = "\x92\xa4near\xb0"
+"""The start of the packed list `["near", ID]`, in Latin-1."""
 
 _pack = reusable_packer()
 
 
-class Audience(Struct, eq=False):
-    """The players in one cell.
-
-    * `in_view`: looks up all of its `cells` in a table at once.
-    * `backlog`: the changed entries that the players lack, each with the time of its change.
-    """
-
-    cell: int
-    cells: tuple[int, ...]
-    in_view: itemgetter[tuple[int, ...]]
-    credit: float
-    backlog: dict[Entry, float] = field(default_factory=dict)
-    players: list[Player] = field(default_factory=list)
-
-
-class _Content(Struct, gc=False):
-    """What a frame says about other entities. `rows` has `count` packed items, for the IDs in `included`
-    that are in view.
-    """
-
-    count: int
-    rows: bytes
-    included: Container[str]
-    gone: list[Entry]
-    events: list[ZoneEvent]
-
-
 class Publication:
-    """The frames of one tick of one zone."""
+    """The frames of one tick of one zone.
+
+    In its methods, `fields` are packed items of the frame's map, and `values` are those of its `set`.
+    """
 
     def __init__(self, zone: Zone, turn: TurnBuilder) -> None:
         self._zone = zone
         self._turn = turn
-        now = self._now = turn.world_time
-        budget = zone.world.declared.bytes_per_s
-        self._allowance = budget * max(now - zone.published_at, 0.0)
-        self._max_shared_credit = budget * SHARED_PART * SHARED_BURST_S
-        self._max_credit = budget * PLAYER_BURST_S
+        self._now = now = turn.world_time
         self._head = _pack({"msg": "room.shared", "room": zone.name, "t": round(now, 3)})[1:]
-        self._changed: defaultdict[int, list[Entry]] = defaultdict(list)
-        self._left: defaultdict[int, list[Entry]] = defaultdict(list)
-        self._events: defaultdict[int, list[ZoneEvent]] = defaultdict(list)
-        self._gone: defaultdict[int, list[Entry]] = defaultdict(list)
-        """The entries that are no longer seen from a cell."""
-        self._gone_by_move: dict[Player, list[Entry]] = {}
-        """The entries that have dropped out of the view of the players who have changed cells."""
 
     def send(self) -> None:
         """Send the frames, and start collecting the changes for the next ones."""
         zone = self._zone
         if zone.by_binding:
-            self._sort_changes()
-        self._form_audiences()
-        for audience in zone.audiences.values():
-            self._serve(audience)
-        zone.changed_items.update(dict.fromkeys(self._changed, ()))
+            queue_news(zone, self._now)
+            self._send_frames()
         zone.published_at = self._now
         zone.end_publication()
 
-    def _sort_changes(self) -> None:
-        zone = self._zone
-        for entry in zone.unpublished.values():
-            cell, before = entry.cell, entry.published_cell
-            if cell in zone.watchers:
-                self._changed[cell].append(entry)
-                zone.changed_items[cell] += (entry.item,)
-            if before != cell:
-                self._left[before].append(entry)
-                for offset in out_of_view(before, cell):
-                    self._gone[before + offset].append(entry)
-        for event in zone.events:
-            self._events[zone.cell_at(event.x, event.y)].append(event)
-
-    # --- who sees what ---
-
-    def _form_audiences(self) -> None:
-        """Group the players by cell, and note what those who have moved lack or no longer see."""
-        zone, audiences = self._zone, dict[int, Audience]()
-        former, zone.audiences = zone.audiences, audiences
-        for player in zone.by_binding.values():
-            cell = player.entry.cell
-            audience = audiences.get(cell)
-            if audience is None:
-                audience = audiences[cell] = former.get(cell) or self._new_audience(cell)
-                audience.players = [player]
-            else:
-                audience.players.append(player)
-            if player.needs_snapshot:
-                player.backlog = []
-                if player.cell == NOWHERE:
-                    player.credit = self._max_credit
-                self._add_to_backlog(player, zone.entries_in(audience.cells))
-            elif player.cell != cell:
-                self._move_view(player, former.get(player.cell), audience)
-            player.cell = cell
-
-    def _new_audience(self, cell: int) -> Audience:
-        cells = tuple(map(cell.__add__, AROUND))
-        return Audience(cell, cells, itemgetter(*cells), self._max_shared_credit)
-
-    def _move_view(self, player: Player, before: Audience | None, audience: Audience) -> None:
-        zone, old, new = self._zone, player.cell, audience.cell
-        lacking = zone.entries_in(map(new.__add__, out_of_view(new, old)))
-        if before is not None and before.backlog:
-            lacking += [entry for entry in before.backlog if entry not in audience.backlog]
-        self._add_to_backlog(player, lacking)
-        behind = list(map(old.__add__, out_of_view(old, new)))
-        seen = zone.entries_in(behind) + _in_cells(self._left, behind)
-        self._gone_by_move[player] = [entry for entry in seen if entry.cell - new not in IN_VIEW]
-
-    def _add_to_backlog(self, player: Player, entries: list[Entry]) -> None:
-        x, y = player.entry.route.position(self._now)
-        backlog = list(dict.fromkeys((*player.backlog, *entries))) if player.backlog else entries
-        player.backlog = sorted(backlog, key=lambda entry: -hypot(entry.x - x, entry.y - y))
-
-    # --- the audience's selection ---
-
-    def _serve(self, audience: Audience) -> None:
-        shared, exact_events = self._select(audience)
-        targets: dict[int, list[int]] = {}
-        frame = b""
-        for player in audience.players:
-            player.credit = min(player.credit + self._allowance, self._max_credit)
-            events = self._events_for(player, exact_events) if exact_events else exact_events
+    def _send_frames(self) -> None:
+        zone, budget = self._zone, self._zone.world.declared.bytes_per_s
+        allowance, max_credit = int(budget * max(self._now - zone.published_at, 0.0)), int(budget * BURST_S)
+        by_gateway: defaultdict[int, dict[int, bytes]] = defaultdict(dict)
+        fields: Sequence[bytes]
+        values: Sequence[bytes]
+        for (gateway, connection), player in zone.by_binding.items():
+            credit, rows, events = player.credit + allowance, player.rows, player.events
+            if player.debt:
+                repaid = min(player.debt, max(int(allowance * REPAYMENT_PART), credit - max_credit))
+                credit, player.debt = credit - repaid, player.debt - repaid
+            if credit > max_credit:
+                credit = max_credit
             if (
-                player.ack != player.sent_ack
-                or player.entry.row is not player.sent_row
-                or player.own != player.sent_own
-                or player.needs_snapshot
-                or player.backlog
-                or events
-                or player in self._gone_by_move
+                player.gone
+                or player.ack != player.sent_ack
+                or player.own is not player.sent_own
+                or player.entry.id in rows
             ):
-                self._send_own(player, shared, events)
-            elif shared.count or shared.gone or shared.events:
-                assert player.controller is not None
-                gateway, connection = player.controller.binding
-                targets.setdefault(gateway, []).append(connection)
-                frame = frame or self._pack_frame(shared, [], [])
-                player.credit -= len(frame)
-        for gateway, connections in targets.items():
-            self._turn.output(gateway, connections, _FRAME, frame, reads=False)
+                fields, values = self._take_urgent(player)
+            else:
+                fields = values = ()
+            if not (rows or events or fields or values):
+                player.credit = credit
+                continue
+            if (len(rows) + len(events)) * MIN_ITEM_BYTES <= credit and len(
+                frame := self._pack_frame(fields, values, rows, events)
+            ) <= credit:
+                player.credit = credit - len(frame)
+                rows.clear()
+                events.clear()
+            elif not (frame := self._pack_selection(player, credit, fields, values)):
+                continue
+            player.needs_snapshot = False
+            by_gateway[gateway][connection] = frame
+        for gateway, frames in by_gateway.items():
+            self._turn.world_frames(gateway, frames)
 
-    def _select(self, audience: Audience) -> tuple[_Content, list[ZoneEvent]]:
-        """Return what the whole audience gets, and the events that depend on a player's exact position."""
-        credit = min(audience.credit + self._allowance * SHARED_PART, self._max_shared_credit)
-        items: tuple[bytes, ...] = sum(audience.in_view(self._zone.changed_items), ())
-        content = _Content(len(items), b"".join(items), self._zone.unpublished, self._gone[audience.cell], [])
-        exact_events: list[ZoneEvent] = []
-        if self._events and (events := _in_cells(self._events, audience.cells)):
-            events, size = self._affordable_events(audience, events, credit * EVENTS_PART)
-            credit -= size
-            for event in events:
-                (exact_events if event.radius else content.events).append(event)
-        if audience.backlog or len(content.rows) > credit:
-            urgent = self._most_urgent(audience, _in_cells(self._changed, audience.cells), credit)
-            content.count, content.rows, content.included = len(urgent), b"".join(urgent.values()), urgent
-        audience.credit = credit - len(content.rows)
-        return content, exact_events
-
-    def _affordable_events(
-        self, audience: Audience, events: list[ZoneEvent], credit: float
-    ) -> tuple[list[ZoneEvent], int]:
-        """Return the events that fit, in their order, and their size. The farthest are dropped first, and
-        those of the entities that emit most.
-        """
-        size = sum([len(event.data) for event in events])
-        if size <= credit:
-            return events, size
-        (x, y), size, kept = self._center_of(audience), 0, set[int]()
-        emitted, ranks = Counter[str](), []
-        for index, event in enumerate(events):
-            emitted[event.entity] += len(event.data)
-            ranks.append((emitted[event.entity] * (1 + hypot(event.x - x, event.y - y)), index))
-        for _, index in sorted(ranks):
-            event = events[index]
-            if size >= credit:
-                break
-            size += len(event.data)
-            kept.add(index)
-        return [event for index, event in enumerate(events) if index in kept], size
-
-    def _most_urgent(self, audience: Audience, changed: list[Entry], credit: float) -> dict[str, bytes]:
-        """Add changes to the backlog, and take out the items that fit. The last may overdraw the credit."""
-        backlog, center, now = audience.backlog, audience.cell, self._now
-        since = now - 1 / self._zone.world.declared.hz
-        for entry in changed:
-            backlog.setdefault(entry, since)
-        x, y = self._center_of(audience)
-        items = {}
-        # Dividing by the size keeps a few large rows from delaying many small ones.
-        for entry in sorted(
-            backlog, key=lambda e: (backlog[e] - now) / ((1 + hypot(e.x - x, e.y - y)) * len(e.item))
-        ):
-            if credit <= 0:
-                break
-            del backlog[entry]
-            if entry.cell - center in IN_VIEW:
-                items[entry.id] = entry.item
-                credit -= len(entry.item)
-        return items
-
-    def _center_of(self, audience: Audience) -> tuple[float, float]:
-        players = audience.players
-        return sum(p.entry.x for p in players) / len(players), sum(p.entry.y for p in players) / len(players)
-
-    def _events_for(self, player: Player, events: list[ZoneEvent]) -> list[ZoneEvent]:
-        x, y = player.entry.route.position(self._now)
-        return [event for event in events if hypot(event.x - x, event.y - y) <= event.radius]
-
-    # --- frames ---
-
-    def _send_own(self, player: Player, shared: _Content, events: list[ZoneEvent]) -> None:
-        """Send one player the audience's content together with its own."""
-        is_full, row, values = player.needs_snapshot, player.entry.row, []
-        fields = self._snapshot_fields(player) if is_full else []
-        if is_full or row is not player.sent_row:
-            values.append(b"\xa4self" + row)
+    def _take_urgent(self, player: Player) -> tuple[list[bytes], list[bytes]]:
+        """Return the fields and values that are sent whatever the budget."""
+        entry, is_full = player.entry, player.needs_snapshot
+        fields, values = self._snapshot_fields(player) if is_full else [], []
+        if player.rows.pop(entry.id, None):
+            values.append(b"\xa4self" + entry.row)
         if is_full or player.own != player.sent_own:
             values.append(b"\xa3own" + player.own)
-        if player.ack and (is_full or player.ack != player.sent_ack):
+        if (is_full or player.ack != player.sent_ack) and player.ack:
             fields.append(b"\xa3ack" + _pack(player.ack))
+        player.sent_own, player.sent_ack = player.own, player.ack
         if player.lost:
-            fields.append(b"\xa4lost" + _pack(list(player.lost)))
+            fields.append(b"\xa4lost" + _pack(player.lost))
             player.lost = None
-        content, gone = shared, self._gone_by_move.get(player, [])
-        if is_full or player.backlog or gone or events:
-            items = self._catch_up(player, shared)
-            content = _Content(
-                shared.count + len(items),
-                shared.rows + b"".join(items),
-                (),
-                [] if is_full else shared.gone + gone,
-                shared.events + events,
-            )
-        frame = self._pack_frame(content, values, fields)
-        player.sent_row, player.sent_own, player.sent_ack = row, player.own, player.ack
-        player.needs_snapshot = False
-        player.credit -= len(frame)
-        assert player.controller is not None
-        gateway, connection = player.controller.binding
-        self._turn.output(gateway, [connection], _FRAME, frame, reads=False)
+        if gone := player.gone:
+            paths = (_GONE_PATH + _GONE_PATH.join(gone)).encode("latin-1")
+            fields.append(b"\xa4gone" + array_header(len(gone)) + paths)
+            gone.clear()
+        return fields, values
 
-    def _catch_up(self, player: Player, shared: _Content) -> list[bytes]:
-        """Take the items of the nearest entries out of a player's backlog, as far as its credit allows."""
-        backlog, items, credit = player.backlog, [], player.credit - len(shared.rows)
+    def _pack_selection(
+        self, player: Player, credit: int, fields: Sequence[bytes], values: Sequence[bytes]
+    ) -> bytes:
+        """Return a frame with what the credit allows, and charge for it. It may be `b""`."""
+        loan = sum(map(len, (*fields, *values)))
+        overdraft = 0
         if player.needs_snapshot:
-            credit += self._zone.world.declared.bytes_per_s * SNAPSHOT_OVERDRAFT_S
-        while backlog and credit > 0:
-            entry = backlog.pop()
-            if entry.cell - player.cell in IN_VIEW and entry.id not in shared.included:
-                items.append(entry.item)
-                credit -= len(entry.item)
-        return items
+            overdraft = max(
+                int(self._zone.world.declared.bytes_per_s * SNAPSHOT_OVERDRAFT_S) - player.debt, 0
+            )
+        rows, events = self._crowd.select(player, credit + overdraft - len(self._head))
+        frame = self._pack_frame(fields, values, rows, events) if rows or events or loan else b""
+        loan = min(loan + overdraft, len(frame)) if rows or events else len(frame)
+        player.credit, player.debt = credit + loan - len(frame), player.debt + loan
+        return frame
+
+    @cached_property
+    def _crowd(self) -> Crowd:
+        from partition.group.worlds.crowds import Crowd  # workers without worlds may lack numpy
+
+        return Crowd(self._zone, self._now)
 
     def _snapshot_fields(self, player: Player) -> list[bytes]:
         fields = {"all": True, "epoch": player.entry.epoch, "avatar": player.entry.id}
-        return [*(_pack(name) + _pack(value) for name, value in fields.items()), self._world_field]
+        return [
+            *(_pack(name) + _pack(value) for name, value in fields.items()),
+            self._world_field,
+        ]
 
     @cached_property
     def _world_field(self) -> bytes:
@@ -319,23 +161,39 @@ class Publication:
             "own": world.avatar.private,
             "map": {"name": map_name, "instance": instance, **world.declared.maps[map_name].describe()},
         }
-        return _pack("world") + _pack(description)
+        return _pack({"world": description})[1:]
 
-    def _pack_frame(self, content: _Content, values: list[bytes], fields: list[bytes]) -> bytes:
-        """Pack a `room.shared` message. The content is added to the packed items of its `set` (`values`), and
-        to its other packed `fields`.
-        """
-        if content.gone:
-            fields.append(b"\xa4gone" + _pack([["near", entry.id] for entry in content.gone]))
-        if content.count:
-            values.append(b"\xa4near" + map_header(content.count) + content.rows)
-        if values:
-            fields.append(b"\xa3set" + map_header(len(values)) + b"".join(values))
-        if content.events:
-            events = [event.data for event in content.events]
-            fields.append(b"\xa6events" + array_header(len(events)) + b"".join(events))
-        return map_header(3 + len(fields)) + self._head + b"".join(fields)
+    def _pack_frame(
+        self,
+        fields: Sequence[bytes],
+        values: Sequence[bytes],
+        rows: dict[str, bytes],
+        events: dict[int, bytes],
+    ) -> bytes:
+        """Pack a `room.shared` message."""
+        start, in_set, in_near, in_events = _headers(len(fields), len(values), len(rows), len(events))
+        return b"".join(
+            [
+                start,
+                self._head,
+                *fields,
+                in_set,
+                *values,
+                in_near,
+                *rows.values(),
+                in_events,
+                *events.values(),
+            ]
+        )
 
 
-def _in_cells(by_cell: dict[int, list[T]], cells: Iterable[int]) -> list[T]:
-    return [item for items in filter(None, map(by_cell.get, cells)) for item in items]
+@lru_cache(maxsize=4096)
+def _headers(fields: int, values: int, rows: int, events: int) -> tuple[bytes, bytes, bytes, bytes]:
+    """Return what opens a frame, its `set`, its `near` and its `events`, for these numbers of items."""
+    values += bool(rows)
+    return (
+        map_header(3 + fields + bool(values) + bool(events)),
+        b"\xa3set" + map_header(values) if values else b"",
+        b"\xa4near" + map_header(rows) if rows else b"",
+        b"\xa6events" + array_header(events) if events else b"",
+    )

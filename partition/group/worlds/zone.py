@@ -24,7 +24,6 @@ from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.layout import Region
 
 if TYPE_CHECKING:
-    from partition.group.worlds.frames import Audience
     from partition.group.worlds.ghosts import Borders
     from partition.group.worlds.population import Population
 
@@ -86,11 +85,10 @@ class Zone:
 
         self.players: dict[str, Player] = {}
         self.by_binding: dict[Binding, Player] = {}
-        self.audiences: dict[int, Audience] = {}
+        self.subscribers: defaultdict[int, list[Player]] = defaultdict(list)
+        """The connected players who see each cell."""
         self.unpublished: dict[str, Entry] = {}
         """The entries that have changed since the last frames."""
-        self.changed_items: defaultdict[int, tuple[bytes, ...]] = defaultdict(tuple)
-        """Their items by cell, while frames are sent. Cells stay in it, because a miss is much slower."""
         self.unshared: dict[str, Entry] = {}
         """The own entries that have changed since the neighbors were last told."""
         self.events: list[ZoneEvent] = []
@@ -180,9 +178,18 @@ class Zone:
                 self.unbind(player)
 
     def unbind(self, player: Player) -> None:
-        """Stop taking inputs from a player's connection."""
+        """Stop taking inputs from a player's connection, and queueing news for it."""
+        self.subscribe(player, NOWHERE)
         if player.controller is not None and self.by_binding.get(player.controller.binding) is player:
             del self.by_binding[player.controller.binding]
+
+    def subscribe(self, player: Player, cell: int) -> None:
+        """Subscribe a player to the cells around `cell`, instead of its former ones."""
+        subscribers, before, player.cell = self.subscribers, player.cell, cell
+        for offset in out_of_view(before, cell):
+            subscribers[before + offset].remove(player)
+        for offset in out_of_view(cell, before):
+            subscribers[cell + offset].append(player)
 
     def end_publication(self) -> None:
         """Forget the changes and events that players have been sent."""
@@ -305,10 +312,6 @@ class Zone:
         """Return the position of one avatar, which may be a ghost, in each cell that has any."""
         cells = self._grid_of_class[self.world.avatar.cls].values()
         return [next(iter(entries.values())).route.position(now) for entries in cells]
-
-    def entries_in(self, cells: Iterable[int]) -> list[Entry]:
-        """Return the entries in some cells."""
-        return [entry for entries in filter(None, map(self.cells.get, cells)) for entry in entries.values()]
 
     def check_invariants(self) -> None:
         """Assert that the grids and the counts of watchers agree with the entries."""
