@@ -134,6 +134,8 @@ class Kind(Struct, eq=False):
     """The `rewind_s` of the fast fields that have one."""
     public: tuple[str, ...] = ()
     """The fields of an entity that everyone nearby sees."""
+    visible: frozenset[str] = frozenset()
+    """The `public` fields, and those that only an avatar's player sees."""
     declaration: dict[int, int] = msgspec.field(default_factory=dict)
     """A checksum of each field's declaration, by that of its name, with which groups compare versions."""
     scalar_checks: dict[str, Check] = msgspec.field(default_factory=dict)
@@ -153,7 +155,9 @@ class Kind(Struct, eq=False):
         self.shared = tuple(field for field in fields if field.shared and not field.transient)
         self.fast = tuple(field for field in fields if field.shared and field.transient)
         self.deadlines = tuple(field.name for field in self.shared if field.shared and field.shared.deadline)
-        self.public = visible_fields(self.cls, public=True) if issubclass(self.cls, Entity) else ()
+        if issubclass(self.cls, Entity):
+            self.public = visible_fields(self.cls, public=True)
+            self.visible = frozenset(self.public + visible_fields(self.cls, public=False))
         self.declaration = {crc32(field.name.encode()): self._checksum(field) for field in fields}
         self.scalar_checks = {
             field.name: field.type.check

@@ -91,6 +91,8 @@ class Store:
         """Objects whose fast fields may have changed since they were last sent, with the affected entries."""
         self.changed_entities: dict[int, Entity] = {}
         """The entities that transactions have changed, created or deleted since their zones were updated."""
+        self.changed_visible: defaultdict[int, set[str]] = defaultdict(set)
+        """For `changed_entities`, at least the `Kind.visible` fields that differ. Zones pack no others."""
         self.lent: dict[int, bool] = {}
         """The objects that are lent to transactions → whether handlers of that entity have been deferred."""
         self.deleted_users: list[str] = []

@@ -284,6 +284,8 @@ class Transaction:
 
     def _report_transients(self, kind: Kind, oid: int, entries: Entries) -> None:
         self._store.transients_changed(oid, entries)
+        if not kind.visible.isdisjoint(entries):
+            self._store.changed_visible[oid].update(entries)
         for field in kind.fast:
             if field.name in entries:
                 self._store.fast_changed(oid, {field.name: entries[field.name]})
@@ -350,6 +352,8 @@ class Transaction:
                 store.shared_changes.append(SharedChange(image, store.image(image.oid), change.parts))
             store.update(image, change.live)
             images.append(image)
+            if kind.visible:
+                store.changed_visible[image.oid].update(kind.stored)
             if kind.transients and image.oid in self._created:
                 self._report_transients(kind, image.oid, dict.fromkeys(kind.transients))
         return images

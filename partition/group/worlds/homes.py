@@ -75,6 +75,7 @@ class Homes:
                 self._on_removed(entity)
             elif (current := self._zones.read(body)) is not None:
                 self._settle(current)
+        self._store.changed_visible.clear()
 
     def _settle(self, entity: Entity) -> None:
         zone = self._zones.get(entity.zone) if entity.zone else None
