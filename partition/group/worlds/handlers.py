@@ -123,8 +123,7 @@ class TickHandlers:
 
     def think(self, zone: Zone, entry: Entry) -> None:
         """Run an AI update that is due, and schedule the next."""
-        if entry.cell not in zone.watchers:
-            entry.think_at, entry.is_asleep = 0.0, True
+        if zone.sleep_if_unseen(entry):
             return
         method, entry.think_at = entry.kind.hooks["think"], inf
         outcome = self._run_hook(zone, entry, method, SYSTEM_CALLER)

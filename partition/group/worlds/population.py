@@ -77,7 +77,7 @@ class Population:
             waiting.setdefault(zone.cell_at(points[name].x, points[name].y), set()).add(name)
         avatars = zone.avatar_positions(now) or [(0.0, 0.0)]
         cells = []
-        for cell in {*(waiting.keys() & zone.watchers.keys()), *islice(waiting, MAX_RANKED_CELLS)}:
+        for cell in {*zone.watched(waiting), *islice(waiting, MAX_RANKED_CELLS)}:
             center = [(index + 0.5) * zone.cell_size for index in divmod(cell, COLUMN)]
             avatar = min(avatars, key=partial(dist, center))
             cells.append((dist(center, avatar) - zone.cell_size, cell, avatar))

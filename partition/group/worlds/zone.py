@@ -7,8 +7,9 @@ beats a ghost, and one that leaves stays as a ghost.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from heapq import heappush
+from itertools import product
 from math import floor, hypot, inf
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -35,6 +36,9 @@ AROUND: Final = tuple(dx * COLUMN + dy for dx in _STEPS for dy in _STEPS)
 IN_VIEW: Final = frozenset(AROUND)
 """The offsets of the cells that a player sees."""
 
+_NEAREST_FIRST: Final = tuple(
+    dx * COLUMN + dy for dx, dy in sorted(product(_STEPS, _STEPS), key=lambda step: hypot(*step))
+)
 _BEHIND: Final = {
     step: tuple(offset for offset in AROUND if offset - step not in IN_VIEW)
     for step in {first + second for first in AROUND for second in AROUND}
@@ -71,8 +75,9 @@ class Zone:
             for kind in world.kinds
         ]
         self.cells = self._grid_of_class[Entity]
-        self.watchers: dict[int, int] = {}
-        """How many avatars, including ghosts, see each cell."""
+        self._avatars = self._grid_of_class[world.avatar.cls]
+        self._sleeping_cells: set[int] = set()
+        """The cells that may have an entry that `is_asleep`."""
         self.moving: dict[str, Entry] = {}
         """The entries that may leave their bounds."""
         self.crossing: dict[str, Entry] = {}
@@ -255,27 +260,36 @@ class Zone:
                     del grid[before]
             if cell != NOWHERE:
                 grid.setdefault(cell, {})[entry.id] = entry
-        if entry.kind.is_avatar:
-            self._move_view(before, cell)
-        if entry.is_asleep and cell in self.watchers:
+        if entry.is_asleep and not self.sleep_if_unseen(entry):
             self.schedule_think(entry, 0.0)
+        if self._sleeping_cells and entry.kind.is_avatar:
+            for offset in out_of_view(cell, before):
+                if cell + offset in self._sleeping_cells:
+                    self._wake_cell(cell + offset)
 
-    def _move_view(self, before: int, cell: int) -> None:
-        """Count an avatar's view, and wake the entities that have come into it."""
-        watchers = self.watchers
-        for offset in out_of_view(cell, before):
-            seen = cell + offset
-            watchers[seen] = count = watchers.get(seen, 0) + 1
-            if count == 1 and seen in self.cells:
-                for entry in self.cells[seen].values():
-                    if entry.is_asleep:
-                        self.schedule_think(entry, 0.0)
-        for offset in out_of_view(before, cell):
-            seen = before + offset
-            if watchers[seen] == 1:
-                del watchers[seen]
-            else:
-                watchers[seen] -= 1
+    # --- AI updates ---
+
+    def is_watched(self, cell: int) -> bool:
+        """Whether an avatar, which may be a ghost, sees a cell."""
+        avatars = self._avatars
+        for offset in _NEAREST_FIRST:  # noqa: SIM110 (a generator takes three times as long)
+            if cell + offset in avatars:
+                return True
+        return False
+
+    def sleep_if_unseen(self, entry: Entry) -> bool:
+        """If no avatar sees an entity, postpone its AI update until one does, and return True."""
+        if self.is_watched(entry.cell):
+            return False
+        entry.think_at, entry.is_asleep = 0.0, True
+        self._sleeping_cells.add(entry.cell)
+        return True
+
+    def _wake_cell(self, cell: int) -> None:
+        self._sleeping_cells.remove(cell)
+        for entry in self.cells.get(cell, {}).values():
+            if entry.is_asleep:
+                self.schedule_think(entry, 0.0)
 
     def schedule_think(self, entry: Entry, due: float) -> None:
         """Let an entity think at the first tick from `due` on."""
@@ -310,14 +324,20 @@ class Zone:
 
     def avatar_positions(self, now: float) -> list[tuple[float, float]]:
         """Return the position of one avatar, which may be a ghost, in each cell that has any."""
-        cells = self._grid_of_class[self.world.avatar.cls].values()
-        return [next(iter(entries.values())).route.position(now) for entries in cells]
+        return [next(iter(entries.values())).route.position(now) for entries in self._avatars.values()]
+
+    def watched(self, cells: Collection[int]) -> list[int]:
+        """Return those of some cells that an avatar sees."""
+        if len(cells) <= len(self._avatars):
+            return list(filter(self.is_watched, cells))
+        return list({cell + offset for cell in self._avatars for offset in AROUND if cell + offset in cells})
 
     def check_invariants(self) -> None:
-        """Assert that the grids and the counts of watchers agree with the entries."""
+        """Assert that the grids and the sleeping cells agree with the entries."""
         placed = {key: entry.cell for key, entry in self.entries.items() if entry.cell != NOWHERE}
         assert placed == {key: cell for cell, entries in self.cells.items() for key in entries}
         assert all(key in placed for key, entry in self.entries.items() if entry.body)
+        assert all(entry.cell in self._sleeping_cells for entry in self.entries.values() if entry.is_asleep)
         self.check_entries(())
 
     def check_entries(self, keys: Iterable[str]) -> None:
@@ -325,13 +345,8 @@ class Zone:
         for key in keys:
             entry = self.entries.get(key)
             assert entry is None or entry.cell == NOWHERE or key in self.cells.get(entry.cell, ()), key
-        avatars: set[str] = set()
-        watchers: defaultdict[int, int] = defaultdict(int)
-        for cell, entries in self._grid_of_class[self.world.avatar.cls].items():
-            for offset in AROUND:
-                watchers[cell + offset] += len(entries)
-            avatars.update(key for key, entry in entries.items() if entry.body)
-        assert watchers == self.watchers
+        assert not self.watched(self._sleeping_cells)
+        avatars = {key for entries in self._avatars.values() for key in entries if entries[key].body}
         assert avatars == self.players.keys()
         assert all(self.players.get(player.entry.id) is player for player in self.by_binding.values())
 
