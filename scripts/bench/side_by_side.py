@@ -57,6 +57,17 @@ def colyseus(script: Path, port: int) -> Iterator[ServerProcesses]:
             node.terminate()
 
 
+def use_source(tree: Path) -> None:
+    """Let all later commands and clusters run the code of a source tree. Exits if Python finds other code."""
+    os.environ["PYTHONPATH"] = str(tree)
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each process would compile a new tree again
+    script = "import sys, importlib.util as u; [print(u.find_spec(name).origin) for name in sys.argv[1:]]"
+    command = [sys.executable, "-P", "-c", script, "connserver", "gateway", "gossip", "partition"]
+    for file in subprocess.check_output(command, text=True).splitlines():
+        if not Path(file).is_relative_to(tree):
+            sys.exit(f"servers would run {file} instead of the code in {tree}; choose a later commit")
+
+
 def cs_cluster(file: Path, *words: str, check: bool = True) -> str:
     """Run a command on the cluster of this file, whose state is beside it, and return the output."""
     command = [sys.executable, "-P", "-m", "connserver.cli", "--cluster", str(file)]

@@ -1,19 +1,23 @@
 """Heroes who hunt monsters and pick up their loot. scripts/bench/world writes map.txt.
 
-The game uses only what 537f38ed has, so that it can be compared with that release.
+The game also runs on 537f38ed, so that it can be compared with that release. Only its trades differ there.
 """
 
 import os
+import time
 from collections import Counter
 from pathlib import Path
+from typing import Any
 
-from connserver import Context, Plugin, Result, method
+from connserver import Context, Object, Plugin, Ref, Reply, Result, method
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.world import Avatar, Entity, TileMap, World, nearby, own
 
 PLAYED_TILES = 512
 """Heroes start in a square of this size, however large the map is."""
 REACH = 4
 THINK_S = 1.0
+HAS_TRANSACTIONS = hasattr(FeatureLevel, "CLUSTER_TIME")
 ITEMS = ("jelly", "pelt", "potion", "gem")
 
 plugin = Plugin("realm", "1.0.0")
@@ -38,14 +42,15 @@ class Loot(Entity):
         return {"goods": self.goods}
 
 
-@realm.avatar("hero", linger_s=0)
+@realm.avatar("hero")
 class Hero(Avatar):
     """A player."""
 
     name: str = nearby("")
     hp: int = nearby(100, fast=True)
     bag: dict[str, int] = own({"gold": 0})
-    report: str = own("", fast=True)
+    purse: int = own(100)
+    """Gold that only trades change, so that its sum is constant."""
 
     def on_spawn(self, ctx: Context) -> None:
         """Start anywhere."""
@@ -53,15 +58,51 @@ class Hero(Avatar):
         size = min(PLAYED_TILES, tiles.width)
         self.teleport((ctx.random.uniform(0, size), ctx.random.uniform(0, size)))
 
-    @method("realm.visit", fast=True)
+    @method("realm.visit")
     def visit(self, ctx: Context, x: float, y: float) -> None:
         """Teleport, to form a crowd or to populate a distant zone."""
         self.teleport((x, y))
+        due.clear()  # those left behind fall asleep
 
-    @method("realm.count", fast=True)
-    def count(self, ctx: Context) -> None:
-        """Report how often this worker's monsters ran `think`, which shows whether they keep up."""
-        self.report = f"{os.getpid()} {ctx.now} {in_this_worker['think_calls']}"
+    @method("realm.report")
+    def report(self, ctx: Context) -> dict[str, Any]:
+        """Say whether this worker's monsters keep up. Some that are `waiting` may have left the worker."""
+        late = {f"{key} {epoch}": round((ctx.now - at) * 10) for key, (epoch, at) in due.items()}
+        return {
+            "worker": os.getpid(),
+            "at": ctx.now,
+            "thoughts": in_this_worker["think_calls"],
+            "lateness": list(lateness.items()),
+            "waiting": [(monster, ticks) for monster, ticks in late.items() if ticks > 0],
+        }
+
+    if HAS_TRANSACTIONS:
+
+        @method("realm.give")
+        def give(self, ctx: Context, to: "Hero") -> None:
+            """Give a coin to any other hero, in one transaction."""
+            self.purse -= 1
+            to.purse += 1
+
+    else:
+
+        @method("realm.give")
+        def give(self, ctx: Context, to: Ref[Object]) -> Reply:
+            """Give a coin to any other hero, with a call."""
+            self.purse -= 1
+            return ctx.call(to, Hero.receive)
+
+        def receive(self, ctx: Context) -> None:
+            """Accept a coin."""
+            self.purse += 1
+
+    @method("realm.toil", fast=True, rate_hz=5)
+    def toil(self, ctx: Context, seconds: float) -> None:
+        """Act like a heavier game, whose rules take this much CPU time."""
+        until = time.thread_time() + seconds
+        while time.thread_time() < until:
+            pass
+        self.act(ctx)
 
     @method("realm.act", fast=True, rate_hz=5)
     def act(self, ctx: Context) -> None:
