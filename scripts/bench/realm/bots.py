@@ -170,18 +170,18 @@ class Bots:
         self._timers: list[tuple[float, int, Callable[[float], float | None]]] = []
         self._numbers, self._ids = count(), count(1)
         self._padding = b""
-        self._is_joining = self._awaits_acks = False
+        self._is_resting = self._awaits_acks = False
 
     def join(self, total: int) -> None:
         """Add bots until there are `total`. None acts meanwhile, which makes it quicker."""
-        self._is_joining = True
+        self._is_resting = True
         while len(self.all) < total and self.play_until(lambda: self._count_absent() < JOINING):
             for _ in range(min(JOINING - self._count_absent(), total - len(self.all))):
                 self.all.append(bot := self.log_in())
                 self.schedule(self.random.uniform(0, 2 * INPUT_PERIOD_S), partial(self._act, bot))
         if len(self.all) < total or not self.play_until(lambda: not self._count_absent()):
             raise SystemExit(f"{self._count_absent()} bots could not join: {dict(self.errors)}")
-        self._is_joining = False
+        self._is_resting = False
 
     def _count_absent(self) -> int:
         return sum(not bot.zone for bot in self.all)
@@ -229,10 +229,17 @@ class Bots:
             self.play(0.03)
         return is_done()
 
+    def finish(self, is_done: Callable[[], bool], patience_s: float = 2.0) -> bool:
+        """Like `play_until`, but stop acting after `patience_s`, so that an overloaded server can answer."""
+        self._is_resting = not self.play_until(is_done, patience_s)
+        self.play_until(is_done)
+        self._is_resting = False
+        return is_done()
+
     def _act(self, bot: Bot, due: float) -> float:
         if not bot.is_polled:
             self._read(bot)
-        return self._game.act(self, bot, due) if bot.route and not self._is_joining else INPUT_PERIOD_S
+        return self._game.act(self, bot, due) if bot.route and not self._is_resting else INPUT_PERIOD_S
 
     # --- sending ---
 

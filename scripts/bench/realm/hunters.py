@@ -67,5 +67,5 @@ class Hunters:
 
 def _teleport(bots: Bots, goals: dict[Bot, tuple[float, float]]) -> None:
     calls = [bots.call(bot, "realm.visit", x=x, y=y) for bot, (x, y) in goals.items()]
-    bots.play_until(lambda: all(call.reply for call in calls))
+    bots.finish(lambda: all(call.reply for call in calls), 0)
     bots.play(0.2)  # for a tick in the new zones

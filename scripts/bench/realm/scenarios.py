@@ -26,8 +26,8 @@ from connserver.protocol.ids import named_id
 T = TypeVar("T")
 
 WARM_UP_S = 3.0
-AFTERMATH_S = 2.0
-"""A failover is watched at least this long."""
+MIN_WATCH_S, MAX_WATCH_S = 2.0, 12.0
+"""How long a failover is watched."""
 TRADES_PER_S, LOGINS_PER_S = 20, 5
 PURSE = 100
 PRIMARY_CORES = "Cores: primary of group 0"
@@ -52,11 +52,11 @@ class Scenarios:
         self._seconds = seconds
         self._groups = admin.groups
 
-    def in_background(self, work: Callable[[], T]) -> T:
+    def in_background(self, work: Callable[[], T], patience_s: float = 2.0) -> T:
         """Return the result of work that would block the bots."""
         with ThreadPoolExecutor() as pool:
             future = pool.submit(work)
-            self._bots.play_until(future.done, inf)
+            self._bots.finish(future.done, patience_s)
             return future.result()
 
     def _status(self) -> Status:
@@ -113,7 +113,7 @@ class Scenarios:
         return [self._bots.call(bot, "realm.report") for bot in by_group.values()]
 
     def _monsters(self, reports: list[Call]) -> Figures:
-        self._bots.play_until(lambda: all(call.reply for call in reports))
+        self._bots.finish(lambda: all(call.reply for call in reports), 1.0)
         rows = self.in_background(lambda: list(self._admin.rows(ListObjects(kind="monster", limit=250))))
         alive = {f"{row.fields['entity_id']} {row.fields.get('epoch', 0)}" for row in rows}
         figures: Figures = {"Monsters alive": len(alive)}
@@ -166,7 +166,7 @@ class Scenarios:
         bots = self._bots
         with self._repeat(TRADES_PER_S, self._trade) as trades:
             bots.play(bots.random.uniform(0.5, 0.6))
-            status = self._await_health()
+            status = self.in_background(self._await_health)
             victim = choose_victim(status, target, 0)
             hit = [bot for bot in bots.all if self._group_of(bot.zone) in victim.groups]
             for name, pid in victim.processes:
@@ -174,15 +174,18 @@ class Scenarios:
                     raise SystemExit(f"{name} had already exited; run the benchmark again")
             time.sleep(0.001)  # the time in its last frame may have been rounded up
             recording = bots.record(awaits_acks=True)
-            bots.play(AFTERMATH_S)
-            bots.play_until(lambda: len(recording.first_ack) == len(bots.all))
-        after = self._await_health()  # the new backup's recovery can disturb players too
-        self._check_gold(trades)
-        bots.record()
+            bots.play(MIN_WATCH_S)
+            has_recovered = bots.play_until(
+                lambda: len(recording.first_ack) == len(bots.all), MAX_WATCH_S - MIN_WATCH_S
+            )
         frames, acks = (
             {bot: times.get(bot, inf) - recording.since for bot in bots.all}
             for times in (recording.first_frame, recording.first_ack)
         )
+        # The new backup's recovery can disturb players too.
+        after = self.in_background(self._await_health, MAX_WATCH_S if has_recovered else 0)
+        self._check_gold(trades)
+        bots.record()
         return {
             "Players in the failed groups": len(hit),
             "Sessions resumed": recording.resumed,
@@ -196,11 +199,11 @@ class Scenarios:
         }
 
     def _await_health(self) -> Status:
-        deadline = clock() + 2 * TIMEOUT_S
-        while problem := health_problem(status := self._status()):
+        deadline = clock() + TIMEOUT_S
+        while problem := health_problem(status := self._admin.call(GetStatus())):
             if clock() > deadline:
                 raise SystemExit(f"the cluster has not recovered: {problem}")
-            self._bots.play(0.3)
+            time.sleep(0.3)
         return status
 
     def _check_gold(self, trades: list[Call]) -> None:
@@ -209,9 +212,9 @@ class Scenarios:
         def surplus() -> int:
             return sum(bot.own[2] - PURSE for bot in bots.all)
 
-        if not bots.play_until(lambda: all(call.reply for call in trades)):
+        if not bots.finish(lambda: all(call.reply for call in trades)):
             raise SystemExit(f"{sum(not call.reply for call in trades)} trades were never answered")
-        if not bots.play_until(lambda: not surplus()) or bots.gold_lost:
+        if not bots.finish(lambda: not surplus()) or bots.gold_lost:
             raise SystemExit(f"gold is not conserved: {surplus():+} in purses, {-bots.gold_lost:+} in bags")
 
 
