@@ -41,9 +41,7 @@ def report(
     applied = backup.applied if backup else 0
     damaged = backup.store.damaged()[:MAX_DAMAGED_OBJECTS] if backup else []
     failing = primary.group.dispatcher.failing() if primary else []
-    slow = (
-        primary.group.scheduler.periodic_tasks.slow() + primary.group.worlds.ticks.slow() if primary else []
-    )
+    slow = primary.group.scheduler.slow() if primary else []
     limit_mb = memory.limit >> 20 if memory else 0
     full_mb = limit_mb if memory and memory.is_full(backup.store.size if backup else 0) else 0
 

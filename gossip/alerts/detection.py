@@ -242,8 +242,8 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
     if row.slow:
         names = ", ".join(sorted(str(item.get("method", "?")) for item in row.slow))
         text = (
-            f"The worker of group {row.group} needs more than one CPU core. The tick rate of {names} is "
-            "lower than declared. Do less work per tick, lower the rate, or split the group with "
+            f"The worker of group {row.group} needs more than one CPU core. It cannot keep up with {names}. "
+            "Do less work per tick and input, lower the tick rate, or split the group with "
             f"`cs-cluster group split {row.group}`."
         )
         yield Alert("ticks-late", f"group:{row.group}", text)

@@ -124,6 +124,7 @@ class Group:
         self.inputs = InputRequests(
             core.rooms, self.input_runs, self.held, dispatcher, core.turn, limits, self.worlds.inputs.run
         )
+        self.worlds.inputs.reject = self.inputs.reject
         self._logins = WaitingLogins(self, background)
         self.sync = StateSync(core)
         self.room_services = RoomServices(core, self.input_runs, self.sync.shared, room_idle_s, secret)

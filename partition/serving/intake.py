@@ -61,6 +61,7 @@ class Intake:
         stopwatch: Callable[[], float] = time.perf_counter,
     ) -> None:
         self.clock = clock
+        self._stopwatch = stopwatch
         self._group = group
         self._note = note
         self._quarantine = quarantine
@@ -84,30 +85,43 @@ class Intake:
         check_quarantine = quarantine.any
         now = self.clock()
         group.set_time(now)
-        receive_input = group.inputs.receive
-        until = time.monotonic() + TIME_SLICE_S
+        receive_input, stopwatch = group.inputs.receive, self._stopwatch
+        until, began = stopwatch() + TIME_SLICE_S, group.dispatcher.clock()
+        group.input_runs.defers = self._budgets.must_defer(began)
+        is_finished, after_inputs, have_inputs_run = True, False, False
         note.enter(0, 0, 0)
         with note, self._deadline:
             for connection, kind, sequence, body in rows:
-                if kind == _INPUT:  # never resent, so there is no request to blame for a crash
+                if kind == _INPUT:
+                    if not after_inputs:
+                        after_inputs = True
+                        note.enter(0, 0, 0)  # never resent, so there is no request to blame for a crash
                     if not receive_input(boot, connection, body):
                         # No handler has run, usually because the input waits for its tick.
                         continue
+                    have_inputs_run = True
                 elif check_quarantine and quarantine.request(boot, connection, kind, sequence, body):
                     # This request has crashed earlier workers, and its gateway has resent it.
                     continue
                 else:
+                    if after_inputs:
+                        after_inputs = False
+                        self._check_descriptors()  # or this request would take the blame for them
                     note.enter(boot, connection, sequence)
                     group.request(boot, connection, kind, sequence, body, now)
-                note.step()  # shows progress, so that a long queue is not mistaken for a blocked worker
-                self._check_descriptors()
+                    self._check_descriptors()
                 if group.turn_size > TURN_BYTES:
                     turn_full()
-                if time.monotonic() >= until:
+                if stopwatch() >= until:
                     # Let commits and ticks run. The next call continues `rows` where this one stops.
-                    self._budgets.fall_behind(self._group.dispatcher.clock())
-                    return False
-        return True
+                    self._budgets.fall_behind(group.dispatcher.clock())
+                    is_finished = False
+                    break
+            note.step()  # shows progress, so that a long queue is not mistaken for a blocked worker
+            if have_inputs_run:
+                self._check_descriptors()
+                self._budgets.charge_arrivals(began, group.dispatcher.clock())
+        return is_finished
 
     def refuse(self, boot: int, items: Requests) -> tuple[OutputBatch, Requests]:
         """Refuse the requests of clients, because the log is overloaded.
@@ -145,7 +159,7 @@ class Intake:
         self, source: int, rows: Iterator[tuple[int, bytes]], turn_full: Callable[[], None]
     ) -> bool:
         now = self.clock()
-        until = time.monotonic() + TIME_SLICE_S
+        until = self._stopwatch() + TIME_SLICE_S
         with self._note, self._deadline:
             for number, body in rows:
                 quarantined = self._quarantined(source, number, body) if self._quarantine.any else None
@@ -155,7 +169,7 @@ class Intake:
                 self._check_descriptors()
                 if self._group.turn_size > TURN_BYTES:
                     turn_full()
-                if time.monotonic() >= until:
+                if self._stopwatch() >= until:
                     self._budgets.fall_behind(self._group.dispatcher.clock())
                     return False
             self._note.enter(0, 0, 0)

@@ -99,7 +99,7 @@ class Loop:
             self.now = max(self.now, due)
             if number not in self._cancelled:
                 callback()
-        self.now = until
+        self.now = max(self.now, until)  # a callback can take time
 
 
 class Handle:
@@ -163,7 +163,9 @@ class Archive:
 class PrimaryHarness:
     """The primary of group 0 of `groups`; its state begins after op 10."""
 
-    def __init__(self, folder: Path, *, groups: int = 1, backup: Backup | None = None) -> None:
+    def __init__(
+        self, folder: Path, *, groups: int = 1, backup: Backup | None = None, plugin: Plugin = counting
+    ) -> None:
         self.loop, self.log, self.archive = Loop(), Log(), Archive()
         self.backup = backup or Backup(Store(), 0, 1, 10, self.archive)
         self.sent: list[tuple[bytes, Any]] = []
@@ -173,7 +175,7 @@ class PrimaryHarness:
         self.has_lease = False
         dispatcher = Dispatcher(
             self.backup.store,
-            assemble([counting]),
+            assemble([plugin]),
             random=random.Random(1),
             on_incident=lambda number, text: None,
             clock=self.loop.time,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from math import ceil
 from typing import Final
 
 from partition.callbacks.batches import Step
@@ -9,6 +11,10 @@ from partition.group.messaging.operations import Binding
 
 MAX_INPUTS_PER_MEMBER: Final = 16
 """The maximum number of queued inputs per member: a quarter of a second at 60 Hz."""
+
+MIN_WINDOW_S: Final = 0.05
+MAX_WINDOW_S: Final = 2.0
+"""The range of `Room.input_window_s`. It can at most halve per tick, so one short stall drops nothing."""
 
 
 class InputQueue:
@@ -42,3 +48,15 @@ class InputQueue:
         del self.steps[next(index for index, step in enumerate(self.steps) if step.caller.user == user)]
         self._counts[user] -= 1
         self._counted -= 1
+
+    def keep_newest(self, part: float) -> int:
+        """Keep this part of each user's inputs to each method, rounded up. Returns how many were dropped."""
+        counts = Counter((step.caller.user, step.method.name) for step in self.steps)
+        excess = {key: count - ceil(count * part) for key, count in counts.items()}
+        steps, self.steps, self._counts, self._counted = self.steps, [], {}, 0
+        for step in steps:
+            if excess[key := (step.caller.user, step.method.name)]:
+                excess[key] -= 1
+            else:
+                self.steps.append(step)
+        return len(steps) - len(self.steps)

@@ -80,17 +80,17 @@ class InputRequests:
             try:
                 return self._avatar_input(sender, frame, is_json, refusal)
             except ClientError as rejection:
-                self._reject(sender, frame, rejection)
+                self.reject(sender, frame, rejection)
                 return False
         room = self._room(frame.room) or self._room(composed(frame.room))
         viewer = room.by_binding.get(sender) if room is not None else None
         if room is None or viewer is None:
             # Inputs bypass the session's group, so one can also arrive before its join or after a leave.
             reason = f"not a member of {frame.room}: send room.join first"
-            self._reject(sender, frame, ClientError("forbidden", reason))
+            self.reject(sender, frame, ClientError("forbidden", reason))
             return False
         if refusal is not None:
-            self._reject(sender, frame, refusal)
+            self.reject(sender, frame, refusal)
             return False
         step = None
         try:
@@ -104,7 +104,7 @@ class InputRequests:
                 raise error
             positional, keywords = arguments.decode(frame.arguments, is_json)
         except ClientError as error:
-            self._reject(sender, frame, error)
+            self.reject(sender, frame, error)
         else:
             # Drop the input rather than let it overtake a call to its room that is held behind a join.
             if not (self._held.calls and self._held.mentions(sender, room.name)):
@@ -126,7 +126,8 @@ class InputRequests:
         entry = self._methods[room.kind, name] = method, InputArguments(method.signature, self._limits)
         return entry
 
-    def _reject(self, sender: Binding, frame: InputFrame, error: ClientError) -> None:
+    def reject(self, sender: Binding, frame: InputFrame, error: ClientError) -> None:
+        """Tell a client why its input has not run."""
         gateway, connection = sender
         if not frame.number:
             self._add_receipt(sender, {"msg": frame.method, **error.fields()})

@@ -7,15 +7,17 @@ changes only together with the state that its inputs have produced.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
 
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
 from partition.callbacks.batches import Batch, Step
-from partition.group.inputs.budgets import BEHIND_S, EXPENSIVE_S, MAX_RUN_S, InputBudgets
+from partition.group.faults.crash_guard import CrashGuard
+from partition.group.inputs.budgets import BEHIND_S, EXPENSIVE_S, MAX_RUN_S, SLOWEST_TICK_S, InputBudgets
 from partition.group.inputs.jitter_buffer import BufferedInput, JitterBuffer
-from partition.group.inputs.queue import MAX_INPUTS_PER_MEMBER, InputQueue
+from partition.group.inputs.queue import MAX_INPUTS_PER_MEMBER, MAX_WINDOW_S, MIN_WINDOW_S, InputQueue
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.outcomes import Outcomes
 from partition.group.rooms.room import Room, Viewer
@@ -35,6 +37,9 @@ class InputRuns:
         self.dropped = 0
         self.budgets: InputBudgets | None = None
         """Set by a worker. Without it, as in a TestWorld, nothing depends on how long handlers take."""
+        self.defers = False
+        """Set by a worker while inputs must not run on arrival."""
+        self.deferred = DeferredInputs(self, rooms, turn)
         self._rooms = rooms
         self._outcomes = outcomes
         self._dispatcher = outcomes.dispatcher
@@ -52,6 +57,8 @@ class InputRuns:
         if queue is None:
             queue = room.inputs = InputQueue(self._turn.now, room.departures)
             runs_now = self._schedule.next_room_tick(room.kind) - queue.since > MAX_INPUT_DELAY_S
+            if runs_now and (self.defers or self.deferred.names):
+                self.deferred.names[room.name], runs_now = None, False
         if number:
             queue.acks[viewer.binding] = number
         if step is not None:
@@ -104,6 +111,18 @@ class InputRuns:
                 room.inputs.acks[sender] = number
             if step is not None:
                 room.inputs.steps.append(step)
+
+    def shed(self, room: Room, gathered_s: float) -> None:
+        """Drop the older inputs of a room that keeps running late. They have gathered for this long.
+
+        A late tick has more inputs, so without this each tick would be later than the one before.
+        """
+        if self.budgets is None or room.inputs is None:
+            return
+        factor = max(SLOWEST_TICK_S / max(gathered_s, MIN_WINDOW_S), 0.5)
+        room.input_window_s = min(max(room.input_window_s * factor, MIN_WINDOW_S), MAX_WINDOW_S)
+        if gathered_s > room.input_window_s:
+            self.dropped += room.inputs.keep_newest(room.input_window_s / gathered_s)
 
     def flush(self, name: str) -> Room | None:
         """Run a room's queued inputs and return the room, or None if it does not exist or they closed it."""
@@ -195,3 +214,36 @@ class InputRuns:
         ]
         self.dropped += len(steps) - len(remaining)
         return remaining
+
+
+class DeferredInputs:
+    """The timed work for the inputs that were deferred in rooms without a tick soon. `names`: those rooms."""
+
+    def __init__(self, runs: InputRuns, rooms: RoomRegistry, turn: TurnBuilder) -> None:
+        self.names: OrderedDict[str, None] = OrderedDict()
+        self._runs = runs
+        self._rooms = rooms
+        self._turn = turn
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Give the rooms their turns, until the time slice ends."""
+        while self.names and has_time_left():
+            room = self._rooms.get(self.names.popitem(last=False)[0])
+            if room is not None and room.inputs is not None:
+                self._runs.shed(room, self._turn.now - room.inputs.since)
+                self._runs.run(room)
+                self._turn.end_if_large()
+
+    def next_due(self) -> float:
+        """Return when `run` is next needed: 0 for immediately, infinity if no room waits."""
+        return 0.0 if self.names else inf
+
+    def slow(self) -> list[dict[str, str]]:
+        """The methods whose deferred inputs are being shed."""
+        methods = {
+            (step.method.name, step.method.plugin)
+            for room in map(self._rooms.get, self.names)
+            if room is not None and room.inputs is not None and room.input_window_s < SLOWEST_TICK_S
+            for step in room.inputs.steps
+        }
+        return [{"method": name, "plugin": plugin} for name, plugin in sorted(methods)]

@@ -23,7 +23,7 @@ from connserver.protocol.references import Ref
 from partition.callbacks.effects import Caller, Follow, SetView
 from partition.group.event_log import EventLog
 from partition.group.inputs.jitter_buffer import JitterBuffer
-from partition.group.inputs.queue import InputQueue
+from partition.group.inputs.queue import MAX_WINDOW_S, InputQueue
 from partition.group.messaging.operations import Binding
 from partition.group.sync.grid import View
 from partition.group.sync.rewind import RoomHistory
@@ -143,6 +143,8 @@ class Room(Struct):
     """The viewers that have a connection."""
     inputs: InputQueue | None = None
     """The inputs that wait for the next tick."""
+    input_window_s: float = MAX_WINDOW_S
+    """How many seconds' worth of inputs one tick runs. It shrinks under overload."""
     jitter_buffers: dict[int, JitterBuffer] = field(default_factory=dict)
     """By user, for the members who have sent an input to a method with `step_hz`."""
     senders: dict[int, tuple[Member, Caller]] = field(default_factory=dict)

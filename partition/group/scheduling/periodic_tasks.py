@@ -12,6 +12,7 @@ from functools import partial
 
 from msgspec import Struct
 
+from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
 from connserver.protocol.ids import format_oid, partition_of
 from partition.callbacks.batches import Step
 from partition.callbacks.effects import SYSTEM_CALLER
@@ -19,6 +20,8 @@ from partition.callbacks.input_arguments import NO_KEYWORDS
 from partition.callbacks.plugin_table import Every
 from partition.group.faults.crash_guard import CrashGuard
 from partition.group.faults.suspects import key_of
+from partition.group.inputs.budgets import SLOWEST_TICK_S
+from partition.group.inputs.queue import MAX_WINDOW_S
 from partition.group.inputs.runs import InputRuns
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.outcomes import Outcomes
@@ -122,6 +125,9 @@ class PeriodicTasks:
         if room is not None and room.jitter_buffers:
             self._inputs.release(room)
         if room is not None and room.inputs is not None:
+            if dt > SLOWEST_TICK_S or room.input_window_s < MAX_WINDOW_S:
+                is_frequent = every.period_s <= MAX_INPUT_DELAY_S  # then no input has run since its last run
+                self._inputs.shed(room, dt if is_frequent else now - room.inputs.since)
             tick = None
             if may_run and not self._schedule.has_timed_out(name, target.partition, oid):
                 tick = Step(method, SYSTEM_CALLER, (), NO_KEYWORDS, 0.0, dt, partial(guard.enter, key))

@@ -46,6 +46,7 @@ class Scheduler:
                 rooms.downtime,  # first, because it postpones timers and deadlines after an outage
                 core.loans,
                 TimerRuns(core.timers, outcomes, router, turn),
+                inputs.deferred,
                 self.periodic_tasks,
                 sync.tick_updates,
                 worlds.ticks,
@@ -64,3 +65,8 @@ class Scheduler:
             ],
             slow=(rooms.downtime, waiting_logins, expiry, http_answers),
         )
+        self._may_be_slow = self.periodic_tasks, inputs.deferred, worlds.ticks
+
+    def slow(self) -> list[dict[str, str]]:
+        """The handlers that overload keeps from running as often as they should."""
+        return [row for part in self._may_be_slow for row in part.slow()]

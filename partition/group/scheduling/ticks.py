@@ -7,6 +7,7 @@ together and nothing starves.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from math import inf
 from operator import call
 from typing import Protocol
 
@@ -14,6 +15,9 @@ from partition.group.faults.crash_guard import CrashGuard, NoCrashGuard
 
 SHARE_S = 0.004
 """The time slice of one task in a tick. A callback that is running when it ends is allowed to finish."""
+
+MAX_SHARE_S = 0.025
+"""Unfinished work gets half as much time as the requests that have interrupted it, up to this."""
 
 
 class TimedWork(Protocol):
@@ -40,23 +44,34 @@ class Ticks:
         self.clock: Callable[[], float] = float
         self._until = 0.0
         """When the running task's time slice ends."""
+        self._is_unfinished = False
+        self._interrupted_at = inf
+        """When the last tick ended, if a task ran out of time in it."""
         self._parts = list(parts)
         self._due_times = [part.next_due for part in self._parts]
         self._quick_due_times = [part.next_due for part in self._parts if part not in slow]
 
     def run(self) -> None:
         """Give each task its time slice."""
+        share_s = SHARE_S
+        if self._interrupted_at < inf:
+            share_s = min(max((self.clock() - self._interrupted_at) / 2, SHARE_S), MAX_SHARE_S)
+        self._is_unfinished = False
         for part in self._parts:
-            self.run_one(part)
+            self.run_one(part, share_s)
+        self._interrupted_at = self.clock() if self._is_unfinished else inf
 
-    def run_one(self, part: TimedWork) -> None:
+    def run_one(self, part: TimedWork, share_s: float = SHARE_S) -> None:
         """Give one task its time slice."""
-        self._until = self.clock() + SHARE_S
+        self._until = self.clock() + share_s
         part.run(self.crash_guard, self._has_time_left)
         self.crash_guard.enter(0)
 
     def _has_time_left(self) -> bool:
-        return self.clock() < self._until
+        if self.clock() < self._until:
+            return True
+        self._is_unfinished = True
+        return False
 
     def next_due(self) -> float:
         """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""

@@ -12,6 +12,7 @@ limit or overload keeps it from running, it waits unacknowledged until it can ru
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from math import inf
 
@@ -26,14 +27,19 @@ from partition.group.inputs.budgets import EXPENSIVE_S
 from partition.group.inputs.runs import InputRuns
 from partition.group.messaging.operations import Binding
 from partition.group.worlds.entries import Player
+from partition.group.worlds.input_backlog import InputBacklog
 from partition.group.worlds.zone import Zone
 from partition.group.worlds.zones import ZoneRegistry
 
 
 class AvatarInputs:
-    """Each input is a transaction of its own, which runs on arrival."""
+    """Each input is a transaction of its own, which runs on arrival unless the worker is too busy."""
 
     def __init__(self, core: Core, zones: ZoneRegistry, runs: InputRuns, limits: Limits) -> None:
+        self.backlog = InputBacklog(runs, core.turn)
+        self.is_tick_late = False
+        self.reject: Callable[[Binding, InputFrame, ClientError], None] = lambda sender, frame, error: None
+        """Tells a client that a deferred input was rejected."""
         self._zones = zones
         self._runs = runs
         self._limits = limits
@@ -44,11 +50,32 @@ class AvatarInputs:
         self._arguments: dict[Method, InputArguments] = {}
 
     def clear(self) -> None:
-        """Forget the methods of former plugins."""
+        """Forget the methods and players of former plugins."""
+        self.backlog.queues.clear()
         self._arguments.clear()
 
     def run(self, sender: Binding, frame: InputFrame, is_json: bool, refusal: ClientError | None) -> bool:
-        """Run an input, and return whether a handler has run. Raises ClientError if it is rejected."""
+        """Run or defer an input. Returns whether a handler has run. Raises ClientError if it is rejected."""
+        if not (self.backlog.queues or self._runs.defers or self.is_tick_late):
+            return self._run(sender, frame, is_json, refusal)
+        zone = self._zones.awake.get(frame.room)
+        if zone is not None and (player := zone.by_binding.get(sender)) is not None:
+            self.backlog.add(player, frame, is_json)
+        return False
+
+    def run_deferred(self, until: float) -> Iterator[None]:
+        """Give the waiting players their turns until a time on the dispatcher's clock, one input per step."""
+        while self.backlog.queues and (now := self._dispatcher.clock()) < until:
+            if self._runs.budgets is not None:
+                self._runs.budgets.fall_behind(now)
+            for sender, frame, is_json in self.backlog.take_turn():
+                try:
+                    self._run(sender, frame, is_json, None)
+                except ClientError as error:
+                    self.reject(sender, frame, error)
+                yield
+
+    def _run(self, sender: Binding, frame: InputFrame, is_json: bool, refusal: ClientError | None) -> bool:
         zone = self._zones.awake.get(frame.room)
         player = zone.by_binding.get(sender) if zone is not None else None
         if zone is not None and player is not None and player.entry.crossings:

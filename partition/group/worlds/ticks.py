@@ -3,7 +3,10 @@
 All zones of a world are simulated before any sends its frames, so a change crosses a border within the group
 in the same tick. The work is a generator that is resumed in time slices, so requests run in between, and
 under overload all zones slow down together. AI updates delay the frames by at most a part of a tick. The rest
-run after the frames, so that a burst of them, or overload, slows the monsters before the players.
+run after the frames, so that a burst of them slows the monsters before the players.
+
+Under overload, inputs are deferred and run between ticks. They can stretch the interval to SLOWEST_TICK_S,
+and beyond that get a fixed share of the time, as do the AI updates.
 
 Ticks are scheduled in Unix time, like all timed work. The times within zones are world time.
 """
@@ -11,14 +14,14 @@ Ticks are scheduled in Unix time, like all timed work. The times within zones ar
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from heapq import heappop
-from itertools import islice
 from math import floor, inf
 from typing import Final
 
 from partition.group.core import Core
 from partition.group.faults.crash_guard import CrashGuard
+from partition.group.inputs.budgets import SLOWEST_TICK_S
 from partition.group.worlds.entries import Entry
 from partition.group.worlds.frames import Publication
 from partition.group.worlds.ghosts import GhostExchange
@@ -40,8 +43,14 @@ UNLOAD_S: Final = 60.0
 THINK_SHARE: Final = 0.2
 """The part of a tick for which frames wait for AI updates."""
 
+MAX_STRETCH: Final = 3
+"""Deferred inputs stretch the interval of a fast world to at most this many periods."""
+
+MIN_INPUT_SHARE: Final = 0.25
+"""However long a tick has taken, deferred inputs then run for this part of its duration."""
+
 LATE_THINK_S: Final = 1.0
-"""A world is reported as slow if an AI update has been waiting for this long."""
+"""A world is reported as slow if AI updates have been waiting without a break for this long."""
 
 MESSAGE_ROUNDS: Final = 4
 """Enough for a message and its answer to cross a border within the group."""
@@ -81,13 +90,16 @@ class WorldTicks:
         """The next tick of each world."""
         self._rates: dict[str, float] = {}
         """The recent rate of each world, as a fraction of its `hz`."""
-        self._due_thinks: deque[tuple[Zone, Entry, float]] = deque()
-        """The entities that wait to think, and since when."""
+        self._due_thinks: deque[tuple[Zone, Entry]] = deque()
+        self._thinks_since = 0.0
+        """The entities that wait to think, and when none did."""
+        self._began_at = -inf
+        """When the last tick began, on the dispatcher's clock."""
         self._sweep_at = 0.0
 
     def clear(self) -> None:
         """Abandon the current tick, because the plugins have changed."""
-        self._work = None
+        self._work, self._inputs.is_tick_late = None, False
         self._due_thinks.clear()
         self._handlers.clear()
 
@@ -96,7 +108,7 @@ class WorldTicks:
         zones = self._zones
         if not (zones.loaded or self._spawner.instances):
             return inf
-        if self._work is not None or self._store.changed_entities:
+        if self._work is not None or self._store.changed_entities or self._inputs.backlog.queues:
             return 0.0
         if not zones.awake:
             return 0.0 if self._messages.queue else self._sweep_at
@@ -110,21 +122,27 @@ class WorldTicks:
         work = self._work = self._work or self._run_due()
         began = clock()
         for zone in work:
+            before, began = began, clock()
             if zone is not None:
-                before, began = began, clock()
                 zone.busy_s += began - before
             self._turn.end_if_large()
             if not has_time_left():
+                self._inputs.is_tick_late = began - self._began_at > self._period_s()
                 return
-        self._work = None
+        self._work, self._inputs.is_tick_late = None, False
+
+    def _period_s(self) -> float:
+        """The tick period of the fastest world."""
+        return 1 / max((world.declared.hz for world in self._dispatcher.plugins.worlds.values()), default=1.0)
 
     def _has_clock_gone_back(self) -> bool:
         return self._sweep_at > self._turn.now + SWEEP_INTERVAL_S
 
     def slow(self) -> list[dict[str, str]]:
-        """The worlds that tick much less often than declared, or whose AI updates are late."""
-        oldest = islice(self._due_thinks, 1)
-        late = {zone.world.name for zone, _, since in oldest if self._turn.world_time - since > LATE_THINK_S}
+        """The worlds that tick much less often than declared, or whose AI updates or inputs are late."""
+        late = self._inputs.backlog.late_worlds()
+        if self._turn.world_time - self._thinks_since > LATE_THINK_S:
+            late |= {zone.world.name for zone, _ in self._due_thinks}
         worlds = {zone.world.name: zone.world for zone in self._zones.awake.values()}
         return [
             {"method": f"{name}.tick", "plugin": world.avatar.kind.plugin}
@@ -138,16 +156,21 @@ class WorldTicks:
         if self._has_clock_gone_back():
             self._due.clear()
             self._sweep_at = 0.0
-        due_worlds = self._take_due_worlds()
+        interval_s = self._period_s()
+        if self._inputs.backlog.queues:
+            interval_s = yield from self._run_deferred_inputs(interval_s)
+        if due_worlds := self._take_due_worlds():
+            self._began_at = self._dispatcher.clock()
         zones = [zone for zone in self._zones.awake.values() if zone.world.name in due_worlds]
         self._settle()
+        if not self._due_thinks:
+            self._thinks_since = self._turn.world_time
         for zone in zones:
             self._inputs.run_waiting_moves(zone)
             self._simulate(zone)
             yield zone
         worlds = self._dispatcher.plugins.worlds
-        fastest_hz = max((world.declared.hz for world in worlds.values()), default=1.0)
-        yield from self._run_thinks(self._turn.now + THINK_SHARE / fastest_hz)
+        yield from self._run_thinks(self._turn.now + THINK_SHARE * interval_s)
         yield from self._deliver_messages()
         for zone in zones:
             self._ghosts.send(zone)
@@ -159,6 +182,13 @@ class WorldTicks:
             self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
             yield from self._sweep()
         yield from self._run_thinks(min((self._due[name] for name in worlds), default=0.0))
+
+    def _run_deferred_inputs(self, period_s: float) -> Generator[None, None, float]:
+        """Run deferred inputs for their share of the time. Returns the tick interval that this leads to."""
+        clock, longest_s = self._dispatcher.clock, min(MAX_STRETCH * period_s, SLOWEST_TICK_S)
+        shortest_s = min(MIN_INPUT_SHARE * (clock() - self._began_at), SLOWEST_TICK_S)
+        yield from self._inputs.run_deferred(max(self._began_at + longest_s, clock() + shortest_s))
+        return max(period_s, min(clock() - self._began_at, longest_s))
 
     def _take_due_worlds(self) -> set[str]:
         now, names = self._turn.now, set()
@@ -193,11 +223,11 @@ class WorldTicks:
             thinker = zone.entries.get(key)
             if thinker is not None and thinker.think_at == think_at and not thinker.is_asleep:
                 thinker.think_at = -inf
-                self._due_thinks.append((zone, thinker, now))
+                self._due_thinks.append((zone, thinker))
 
     def _run_thinks(self, until: float) -> Iterator[Zone]:
         while self._due_thinks and self._turn.now < until:
-            zone, entry, _ = self._due_thinks.popleft()
+            zone, entry = self._due_thinks.popleft()
             if entry.think_at == -inf:  # a request may have removed it since
                 self._handlers.think(zone, entry)
                 yield zone

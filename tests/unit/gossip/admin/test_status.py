@@ -313,7 +313,7 @@ def test_what_waits_for_an_operator_is_an_alert(mesh: Mesh) -> None:
         in alert
     )
     assert "`cs-cluster call list`" in alert and "Timers are overdue" in alert
-    assert "tick rate of toy.spin is lower than declared" in alert
+    assert "cannot keep up with toy.spin" in alert
     mesh.report("n1", identity, 20, 17)
     mesh.run(1.5)
     assert mesh.alerts("n3") == []

@@ -9,7 +9,6 @@ import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, every, method, shared
 from partition.group.sync.updates import Updates
-from tests.support import primary as primary_module
 from tests.support.primary import PrimaryHarness
 
 game = Plugin("game", version="1")
@@ -43,9 +42,8 @@ class Canvas(RoomObject):
 
 
 @pytest.fixture
-def race(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PrimaryHarness:
-    monkeypatch.setattr(primary_module, "counting", game)
-    made = PrimaryHarness(tmp_path)
+def race(tmp_path: Path) -> PrimaryHarness:
+    made = PrimaryHarness(tmp_path, plugin=game)
     made.open()
     made.login()
     made.call("room.join", room="race", id=1)

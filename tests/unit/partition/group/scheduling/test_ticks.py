@@ -10,7 +10,6 @@ from connserver.protocol.ids import even_groups, named_id, partition_of
 from partition.group.scheduling.ticks import SHARE_S
 from partition.serving import primary as serving
 from partition.testing import TestWorld
-from tests.support import primary as primary_module
 from tests.support.primary import PrimaryHarness
 
 plugin = Plugin("clock", version="1.0.0")
@@ -209,9 +208,8 @@ def test_a_large_tick_continues_after_the_end_of_its_turn(
             mouth.said += 1
             ctx.room("den").send(text="so")
 
-    monkeypatch.setattr(primary_module, "counting", speaks)
     monkeypatch.setattr(serving, "TURN_BYTES", 10)
-    primary = PrimaryHarness(tmp_path)
+    primary = PrimaryHarness(tmp_path, plugin=speaks)
     primary.open()
     primary.login()
     primary.call("speaks.new")

@@ -1,0 +1,268 @@
+"""A primary at twice its capacity. Time passes only in handlers, and for each zone's frames."""
+
+from collections import Counter, defaultdict, deque
+from itertools import count
+
+import msgpack
+import pytest
+
+from connserver import Context, Member, Object, Plugin, RoomObject, every, method, shared
+from connserver.cluster.messages import OutputKind, RequestKind, Requests
+from connserver.world import Avatar, Entity, World
+from partition.group.worlds.ghosts import GhostExchange
+from partition.group.worlds.input_backlog import MAX_INPUTS_PER_PLAYER
+from partition.serving import intake
+from partition.serving.intake import TIME_SLICE_S
+from tests.support.primary import GRANT, PrimaryHarness
+from tests.support.realm import field
+
+PLAYERS = range(1, 17)
+"""Each has a zone with a monster, or a room, of its own."""
+CORNERS = [(32 * x + 16, 32 * y + 16) for x in range(4) for y in range(4)]
+BATCH_S = 0.05
+
+
+class Game:
+    """A game and its gateway. `cores`: what each kind of work needs if it runs at its full rate."""
+
+    def __init__(self, folder):
+        self.cores = Counter()
+        self.ran = defaultdict(list)
+        self.frames, self.acks, self.numbers, self.rooms = Counter(), {}, Counter(), {}
+        self.waits, self.events = [], []
+        self._asked, self._socket, self._sequences = {}, deque(), count(1_000)
+        self.primary = PrimaryHarness(folder, plugin=self._plugin())
+        self.loop, self.group = self.primary.loop, self.primary.group
+        self.primary.has_lease = True
+        self.primary.open()
+
+    def work(self, kind, hz, who=None, value=None):
+        self.loop.now += self.cores[kind] / hz / len(PLAYERS)
+        self.ran[kind, who].append(value)
+
+    def _plugin(self):
+        plugin, work = Plugin("game", "1"), self.work
+        world = World(plugin, "realm", field(128, 128, monster=CORNERS), zone_size=32, sight=8)
+
+        @world.avatar("hero")
+        class Hero(Avatar):
+            def on_spawn(self, ctx: Context) -> None:
+                self.teleport(CORNERS[int(ctx.user_name) - 1])
+
+            @method("avatar.walk", fast=True)
+            def walk(self, ctx: Context, number: int) -> None:
+                work("moves", 20, int(ctx.user_name), number)
+
+            @method("realm.act", fast=True)
+            def act(self, ctx: Context, number: int) -> None:
+                work("inputs", 20, int(ctx.user_name), number)
+
+        @world.entity("monster")
+        class Monster(Entity):
+            def think(self, ctx: Context) -> float:
+                work("thinks", 2, self.ref)
+                return 0.5
+
+        @plugin.room("board")
+        class Board(RoomObject):
+            last: dict[str, int] = shared({}, fast=True)
+
+            @method("game.act", fast=True)
+            def act(self, ctx: Context, member: Member, number: int) -> None:
+                self.last[member.key] = number
+                work("inputs", 20, int(ctx.user_name), number)
+
+        @plugin.room("match")
+        class Match(Board):
+            @every(hz=20)
+            def tick(self, ctx: Context) -> None:
+                work("ticks", 20)
+
+        @plugin.method("game.trade")
+        def trade(ctx: Context, me: Object) -> None:
+            work("calls", 20)
+
+        return plugin
+
+    def join(self, room):
+        for player in PLAYERS:
+            self.primary.login(str(player), player)
+        for player in PLAYERS:
+            self.rooms[player] = room.format(player)
+            self.send([self.call(player, "room.join", room=self.rooms[player])])
+        self.play(0.3)
+
+    def call(self, player, name, **fields):
+        return player, RequestKind.CALL, {"msg": name, **fields}
+
+    def input(self, player, name):
+        number = self.numbers[player] = self.numbers[player] + 1
+        return player, RequestKind.INPUT, [self.rooms[player], number, name, {"number": number}]
+
+    def send(self, items, delay_s=0.0):
+        self._socket.append((self.loop.now + delay_s, items))
+
+    def play(self, seconds, name=None, calls=1):
+        """Let each player send 20 inputs a second, with calls behind them. Counting starts over."""
+        for counts in (self.ran, self.frames, self.waits):
+            counts.clear()
+        for batch in range(round(seconds / BATCH_S)):
+            inputs = [self.input(player, name) for player in PLAYERS if name]
+            self.send(inputs + [self.call(1, "game.trade")] * calls, batch * BATCH_S)
+        until = self.loop.now + seconds
+        while self.loop.now < until:
+            began = self.loop.now
+            while self._socket and self._socket[0][0] <= began and self.primary.reading[-1:] != [False]:
+                self._deliver(*self._socket.popleft())
+            self.loop.run(0.0 if self.loop.now > began else 0.002)
+            if not self.primary.worker.queue.all_committed:
+                self.primary.worker.committed(self.primary.worker.queue.head)
+            self._read()
+
+    def _deliver(self, sent_at, items):
+        sequences = [next(self._sequences) for _ in items]
+        self._asked |= dict.fromkeys(sequences, sent_at)
+        players, kinds, bodies = zip(*items, strict=True)
+        self.primary._numbers[b"gw"] += 1
+        columns = [*players], [*map(int, kinds)], sequences, [*map(msgpack.packb, bodies)]
+        self.primary.worker.receive(b"gw", Requests(GRANT, self.primary._numbers[b"gw"], 0, *columns))
+
+    def _read(self):
+        for batch in self.primary.outputs():
+            self.primary.ack(batch.number)
+            rows = zip(batch.targets, batch.kinds, batch.answers, batch.bodies, strict=True)
+            for targets, kind, answer, body in rows:
+                if kind == OutputKind.REPLY:
+                    self.waits.append(self.loop.now - self._asked[answer])
+                elif kind == OutputKind.STATE:
+                    self.frames.update(targets)
+                elif kind == OutputKind.EVENT:
+                    self.events.append(msgpack.unpackb(body))
+                elif kind == OutputKind.FRAME:
+                    frame = msgpack.unpackb(body)
+                    self.frames.update(targets)
+                    self.rooms[targets[0]], self.acks[targets[0]] = frame["room"], frame.get("ack")
+
+    def slow(self):
+        return [row["method"] for row in self.group.scheduler.slow()]
+
+    def fewest(self, kind):
+        counts = [len(values) for key, values in self.ran.items() if key[0] == kind]
+        return min(counts) if len(counts) == len(PLAYERS) else 0
+
+
+@pytest.fixture
+def game(tmp_path, monkeypatch):
+    game, send = Game(tmp_path), GhostExchange.send
+
+    def send_slowly(self, zone):
+        game.work("frames", 10)
+        for player in zone.players.values():
+            player.needs_snapshot = True  # so that each tick has a frame for it
+        send(self, zone)
+
+    monkeypatch.setattr(intake, "TIME_SLICE_S", TIME_SLICE_S)
+    monkeypatch.setattr(GhostExchange, "send", send_slowly)
+    return game
+
+
+def assert_overloaded_evenly(game, name, slow):
+    game.play(4, name)
+    game.play(4, name)
+    assert min(game.frames[player] for player in PLAYERS) >= 3 * 4
+    assert len(game.waits) >= 75 and max(game.waits) < 0.15
+    assert game.fewest("inputs") >= 20
+    assert all(game.ran["inputs", player] == sorted(set(game.ran["inputs", player])) for player in PLAYERS)
+    assert game.slow() == [slow]
+
+
+def assert_recovers(game, name):
+    game.cores.clear()
+    game.play(0.5, name)
+    dropped = game.group.input_runs.dropped
+    game.play(2, name)
+    assert min(game.frames.values()) >= 19 and game.fewest("inputs") >= 39
+    assert game.group.input_runs.dropped == dropped and game.slow() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("inputs", "thinks", "frames"), [(0.9, 0.4, 0.7), (1.8, 0.1, 0.1), (0.4, 0.1, 1.5), (0.3, 1.5, 0.2)]
+)
+def test_a_world_slows_down_evenly_and_recovers(game, inputs, thinks, frames):
+    game.join("realm")
+    game.cores.update(inputs=inputs, thinks=thinks, frames=frames)
+    assert_overloaded_evenly(game, "realm.act", "realm.tick")
+    assert game.fewest("thinks") >= 2
+    assert_recovers(game, "realm.act")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("room", "inputs", "slow"),
+    [("match:{}", 1.8, "match.tick"), ("match:{}", 1.0, "match.tick"), ("board:{}", 2.0, "game.act")],
+)
+def test_rooms_slow_down_evenly_and_recover(game, room, inputs, slow):
+    game.join(room)
+    game.cores.update(inputs=inputs, ticks=2 - inputs)
+    assert_overloaded_evenly(game, "game.act", slow)
+    assert_recovers(game, "game.act")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("room", "name"), [("realm", "realm.act"), ("match:{}", "game.act"), ("board:{}", "game.act")]
+)
+def test_a_worker_within_its_capacity_drops_nothing(game, room, name):
+    game.join(room)
+    game.cores.update(inputs=0.8)
+    game.play(4, name)
+    assert game.group.input_runs.dropped == 0 and game.fewest("inputs") >= 76 and game.slow() == []
+
+
+@pytest.mark.slow
+def test_a_flood_of_calls_leaves_time_for_frames(game):
+    game.join("realm")
+    game.cores.update(calls=1.4, frames=0.7)
+    game.play(4, calls=len(PLAYERS))
+    assert min(game.frames[player] for player in PLAYERS) >= 3 * 4
+
+
+@pytest.fixture
+def deferring(game):
+    """A world in which no input runs on arrival."""
+    game.join("realm")
+    game.group.input_runs.budgets.must_defer = lambda now: True
+    return game
+
+
+def test_a_full_queue_keeps_the_last_move(deferring):
+    game = deferring
+    game.send([game.input(1, name) for name in ["avatar.walk"] * 2 + ["realm.act"] * 100])
+    game.play(0.3)
+    assert game.ran["moves", 1] == [2] and game.acks[1] == 102
+    assert game.ran["inputs", 1] == list(range(104 - MAX_INPUTS_PER_PLAYER, 103))
+
+
+def test_of_stale_inputs_the_last_of_each_kind_runs(deferring):
+    game = deferring
+    game.cores.update(inputs=200)  # the first makes the others stale
+    game.send(
+        [game.input(2, "realm.act"), *(game.input(1, name) for name in ["avatar.walk", "realm.act"] * 3)]
+    )
+    game.play(2)
+    assert (game.ran["moves", 1], game.ran["inputs", 1]) == ([5], [6])
+
+
+def test_a_deferred_input_that_is_invalid_is_rejected(deferring):
+    deferring.send([deferring.input(1, "realm.fly")])
+    deferring.play(0.3)
+    assert deferring.events[-1]["error"] == "unknown_method" and deferring.acks[1] == 1
+
+
+def test_deferred_inputs_end_with_their_join(deferring):
+    game = deferring
+    rejoin = [game.call(1, name, room="realm") for name in ("room.leave", "room.join")]
+    game.send([game.input(1, "realm.act"), *rejoin])
+    game.play(0.3)
+    assert game.ran["inputs", 1] == [] and game.acks[1] is None
