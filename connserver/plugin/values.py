@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from math import isfinite
 from typing import Any
 
+from msgspec import Struct
+
 from connserver.errors import ClientError
 from connserver.limits import LARGEST_INTEGER, OUTGOING_BYTES, OUTGOING_DEPTH, OUTGOING_VALUES, Limits
 from connserver.protocol.model import RESERVED, Message, Value, bad_key, check_value, is_key, is_name
@@ -56,14 +58,11 @@ def unreserved(fields: Message, what: str) -> Message:
     return fields
 
 
-class _Copier:
+class _Copier(Struct, gc=False):
     """Copies the values of one message, and enforces the limits on its total size."""
 
-    __slots__ = ("bytes_left", "values_left")
-
-    def __init__(self) -> None:
-        self.values_left = OUTGOING_VALUES
-        self.bytes_left = OUTGOING_BYTES
+    values_left: int = OUTGOING_VALUES
+    bytes_left: int = OUTGOING_BYTES
 
     def copy(self, value: Any, levels: int, path: str) -> Value:
         kind = type(value)

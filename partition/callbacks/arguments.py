@@ -12,6 +12,7 @@ import builtins
 import inspect
 import typing
 from collections.abc import Callable, Iterable, Mapping
+from operator import attrgetter
 from typing import Any
 
 from msgspec import Struct
@@ -209,9 +210,10 @@ class Signature(Struct, frozen=True):
 
     def takes(self, name: str) -> bool:
         """Whether the callback declares an argument of this name."""
-        return any(parameter.name == name for parameter in self.parameters)
+        return name in map(_name_of, self.parameters)
 
 
+_name_of = attrgetter("name")
 _any_value = converter(Any)
 
 

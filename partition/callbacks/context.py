@@ -198,7 +198,7 @@ class RunContext(Context):
         """The queries and effects of entities."""
         zones = self._environment.zones
         assert zones is not None, "only a group runs worlds"
-        return RunEntities(self, zones)
+        return RunEntities(self, zones, self._environment.plugins.entities)
 
     def stored_id(self, target: Target) -> int:
         """Return the ID under which a target is stored. For an entity away from home, that is not its own."""
@@ -540,15 +540,15 @@ class RunContext(Context):
         self, callee: Method | DurableFunction, continuation: Method | None, arguments: Mapping[str, Any]
     ) -> Message:
         """Copy the arguments of a call. Raises TypeError unless they fit the method and its `then`."""
-        packed = {name: outgoing_argument(name, value) for name, value in arguments.items()}
-        methods = [callee, continuation] if continuation else [callee]
-        for name in packed:
-            if not any(method.signature.takes(name) for method in methods):
-                raise TypeError(
-                    f"{' and '.join(method.name for method in methods)}: unknown argument `{name}`"
-                )
-        for method in methods:
-            method.signature.check_call(packed)
+        packed = {}
+        for name, value in arguments.items():
+            packed[name] = outgoing_argument(name, value)
+            if not (callee.signature.takes(name) or (continuation and continuation.signature.takes(name))):
+                label = f"{callee.name} and {continuation.name}" if continuation else callee.name
+                raise TypeError(f"{label}: unknown argument `{name}`")
+        callee.signature.check_call(packed)
+        if continuation is not None:
+            continuation.signature.check_call(packed)
         return packed
 
     # --- for the dispatcher, rooms and timers ---
@@ -565,7 +565,7 @@ class RunContext(Context):
 
     def check_size(self) -> None:
         """ValueError if the effects are too large for one log entry."""
-        if len(self.effects) > 1 and (size := carried_bytes(self.effects)) > CALLBACK_SENDS_BYTES:
+        if (size := carried_bytes(self.effects)) > CALLBACK_SENDS_BYTES:
             raise ValueError(
                 f"the {len(self.effects)} sends, calls and timers of this callback have {size} bytes, and "
                 f"{CALLBACK_SENDS_BYTES} are allowed; spread them over several callbacks with ctx.timer or "
@@ -641,11 +641,7 @@ class RunTimer(Timer):
         if not isfinite(due):
             raise ValueError(f"timer {self._name!r}: the time must be finite, not {due!r}")
         method = self._context.plain_method(callback)
-        packed = {name: outgoing_argument(name, value) for name, value in arguments.items()}
-        for name in packed:
-            if not method.signature.takes(name):
-                raise TypeError(f"{method.name}: unknown argument `{name}`")
-        method.signature.check_call(packed)
+        packed = self._context.checked_arguments(method, None, arguments)
         self._context.add(
             SetTimer(oid=self._oid, name=self._name, method=method.name, due=due, arguments=packed)
         )

@@ -5,15 +5,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
+from msgspec import Struct
+
 from connserver.plugin.context import Callback, Target
 from connserver.plugin.values import outgoing_fields
-from connserver.protocol.model import is_name, pack
+from connserver.protocol.model import is_name
+from connserver.protocol.objects import Object
+from connserver.protocol.packing import reusable_packer
 from connserver.protocol.references import Ref
+from connserver.protocol.routes import to_units
 from connserver.world import Entity
 from connserver.world.entity import SERVER_FIELDS
 from partition.callbacks.context_objects import with_references
 from partition.callbacks.effects import ClearInstance, EmitEvent, SendToEntity, WakeEntity
 from partition.callbacks.environment import Zones
+from partition.callbacks.world_table import EntityKind
 from partition.objects.references import oid_of
 
 if TYPE_CHECKING:
@@ -27,15 +33,15 @@ EXPIRY_TIMER: Final = "cs.expiry"
 
 _NO_ID: Final = Ref[Any](0)
 
+_pack = reusable_packer()
 
-class RunEntities:
+
+class RunEntities(Struct, gc=False):
     """Implements `EntityActions`."""
 
-    __slots__ = ("_context", "_zones")
-
-    def __init__(self, context: RunContext, zones: Zones) -> None:
-        self._context = context
-        self._zones = zones
+    _context: RunContext
+    _zones: Zones
+    _kinds: Mapping[type[Object], EntityKind]
 
     def neighbors(self, entity: Entity, kind: type[E], radius: float, limit: int | None = None) -> list[E]:
         """See `Entity.neighbors`."""
@@ -54,7 +60,7 @@ class RunEntities:
         """Create an entity in the handler's partition."""
         context = self._context
         context.require_open()
-        declared, known_id = context.plugins.entities[kind], fields.get("entity_id")
+        declared, known_id = self._kinds[kind], fields.get("entity_id")
         values = {"entity_id": _NO_ID, **with_references(fields)}
         entity = cast(E, context.transaction.create(declared.kind, values, known_id and known_id.oid))
         entity.entity_id = Ref(entity._oid)
@@ -80,14 +86,15 @@ class RunEntities:
             raise ValueError(
                 f"{event!r} is not a valid event name: use ASCII letters, digits, '_', '.' and '-'"
             )
-        data = pack(outgoing_fields(fields, f"the event {event}"))
-        if len(data) > MAX_EVENT_BYTES:
-            raise ValueError(
-                f"the event {event} has {len(data)} bytes; at most {MAX_EVENT_BYTES} are allowed"
-            )
-        x, y = entity.position
-        emitted = EmitEvent(entity.zone, entity.place, str(entity.entity_id), event, x, y, radius, data)
-        self._context.add(emitted)
+        copy, (x, y), key = (
+            outgoing_fields(fields, f"the event {event}"),
+            entity.position,
+            str(entity.entity_id),
+        )
+        data = _pack((event, key, to_units(x), to_units(y), copy))
+        if len(data) > MAX_EVENT_BYTES and (size := len(_pack(copy))) > MAX_EVENT_BYTES:
+            raise ValueError(f"the event {event} has {size} bytes; at most {MAX_EVENT_BYTES} are allowed")
+        self._context.add(EmitEvent(entity.zone, entity.place, key, x, y, radius, data))
 
     def send(self, entity: Entity, target: Target, method: Callback, arguments: Mapping[str, Any]) -> None:
         """See `Entity.send`."""
@@ -127,7 +134,7 @@ class RunEntities:
         context = self._context
         context.require_open()
         borrowed = context.transaction.borrowed
-        if type(entity) not in context.plugins.entities or (borrowed and entity.oid in borrowed):
+        if type(entity) not in self._kinds or (borrowed and entity.oid in borrowed):
             raise TypeError(
                 f"another entity cannot {what} here; run one of its methods with self.send or ctx.call"
             )

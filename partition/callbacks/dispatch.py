@@ -202,7 +202,7 @@ class Dispatcher:
         if method.roles and (error := missing_role(method, caller)) is not None:
             return error
         if method.rate_hz:
-            session = caller.session if method.fast else 0
+            session = caller.session if method.fast and not method.attribute else 0  # an avatar has one
             credit_s = STEP_CREDIT_S if method.step_hz else 0.0
             error = self._rates.take(
                 caller.user, method.name, method.rate_hz, now, fair_to=session, credit_s=credit_s
@@ -275,10 +275,11 @@ class Dispatcher:
         positional: Sequence[Any] = (),
         keywords: Mapping[str, Any] = NO_KEYWORDS,
         input_time: float = 0.0,
+        begun: bool = False,
     ) -> Outcome:
-        """Execute an input or a hook of an entity, with arguments that are already converted.
+        """Execute an input, message or hook of an entity, with arguments that are already converted.
 
-        Its zone must be awake.
+        Its zone must be up to date. For `begun`, see `Transaction.finish`.
         """
         return self._run(
             method,
@@ -289,7 +290,8 @@ class Dispatcher:
             positional,
             keywords,
             input_time=input_time,
-            is_awake=True,
+            on_entity=True,
+            begun=begun,
             stale_reads=True,
         )
 
@@ -337,7 +339,6 @@ class Dispatcher:
         now: float,
         result: Result | None = None,
         runs_again: bool = False,
-        stale_reads: bool = False,
         borrowed: Borrowed | None = None,
     ) -> Outcome:
         """Execute a stored call: for `ctx.call`, a `then` (with its `result`) or a timer.
@@ -372,7 +373,6 @@ class Dispatcher:
             named=str(named or ""),
             begun=not is_clients,
             runs_again=runs_again,
-            stale_reads=stale_reads,
             borrowed=borrowed,
         )
         return _with_stored_cause(outcome)
@@ -576,7 +576,7 @@ class Dispatcher:
         *,
         dt: float = 0.0,
         input_time: float = 0.0,
-        is_awake: bool = False,
+        on_entity: bool = False,
         named: str = "",
         values: Message | None = None,
         begun: bool = False,
@@ -588,14 +588,15 @@ class Dispatcher:
         """Run a callback, or a `batch` of them, in one transaction.
 
         If `me` does not exist and is `named`, it is created with `values`. For `begun`, see
-        `Transaction.finish`; for `runs_again`, see `RunContext`. `is_awake`: `me` is in a zone that ticks.
+        `Transaction.finish`; for `runs_again`, see `RunContext`.
         """
         assert self._context is None, "callbacks run one at a time"
         lent = self.store.lent
         # Once a handler of an entity has been deferred, only moves may overtake it.
         if me in lent and (not stale_reads or (lent[me] and method.name not in MOVES)):
             return Outcome(error=ObjectLent(me))
-        if (quarantined := self.hang_guard.enter_callback(method, caller)) is not None:
+        has_client = not on_entity or caller is not SYSTEM_CALLER
+        if has_client and (quarantined := self.hang_guard.enter_callback(method, caller)) is not None:
             return Outcome(error=quarantined, failed=True)
         self.runs += 1
         if method.payment:
@@ -606,7 +607,7 @@ class Dispatcher:
             running.set(context)
             context.world_time = context.present = now + self.world_offset
             context.input_time = input_time and input_time - self.world_offset
-            if not is_awake and me is not None and self._zones is not None:
+            if not on_entity and me is not None and self._zones is not None:
                 self._zones.prepare(me)
         context.started = self.clock()
         try:
@@ -622,7 +623,12 @@ class Dispatcher:
             if avatar is not None and avatar.cs_input_lag_s:
                 context.world_time = avatar._own_time(context.present)
             self._context = context
-            if batch is None:
+            if on_entity and targets:
+                handler = getattr(targets[0], method.attribute)
+                value = (
+                    handler(context, *positional, **keywords) if positional or keywords else handler(context)
+                )
+            elif batch is None:
                 value = method.function(context, *targets, *positional, **keywords)
             else:
                 assert targets
@@ -654,7 +660,8 @@ class Dispatcher:
             return self._failure(context, error, caller, batch)
         finally:
             context.closed = True
-            self.hang_guard.leave_callback()
+            if has_client:
+                self.hang_guard.leave_callback()
             elapsed_s = self.clock() - context.started
             if batch is not None:
                 batch.last_s = elapsed_s
@@ -667,10 +674,10 @@ class Dispatcher:
     ) -> Outcome:
         """Check and apply what a callback has done that has returned `value`."""
         transaction, caller, me, name = context.transaction, context.caller, context.me, context.method.name
-        outcome = Outcome(effects=context.effects, partition=transaction.partition)
+        outcome = Outcome(context.effects, transaction.partition)
         if value is not None:
             outcome.result, outcome.error, outcome.deferred = read_return_value(value, context, caller.http)
-        if context.effects:
+        if len(context.effects) > 1:
             context.check_size()
         if caller.http and me:
             outcome.before = self.store.image(me) or Image(me, "", 0, None)

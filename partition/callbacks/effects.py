@@ -227,16 +227,15 @@ class SendToEntity(Struct, frozen=True):
 
 
 class EmitEvent(Struct, frozen=True):
-    """`entity.emit(name, …)`: an event for the players near a point. `fields` is a packed map."""
+    """`entity.emit(name, …)`: an event for the players near a point. `data` is packed for clients."""
 
     zone: str
     place: str
     entity: str
-    name: str
     x: float
     y: float
     radius: float
-    fields: bytes
+    data: bytes
 
 
 class ClearInstance(Struct, frozen=True):
@@ -292,20 +291,20 @@ _LOGGED_FIELD: dict[type[CallEffect], str] = {
 
 def carried_bytes(effects: list[CallEffect]) -> int:
     """Size of the data that these effects add to the log, in bytes."""
-    return sum(
-        len(pack(getattr(effect, _LOGGED_FIELD[type(effect)])))
-        for effect in effects
-        if type(effect) in _LOGGED_FIELD
-    )
+    size = 0
+    for effect in effects:
+        if type(effect) in _LOGGED_FIELD:
+            size += len(pack(getattr(effect, _LOGGED_FIELD[type(effect)])))
+    return size
 
 
-VOLATILE = (RoomUpdate, BotUpdate, SetView, SendToEntity, EmitEvent, WakeEntity)
+VOLATILE = frozenset({RoomUpdate, BotUpdate, SetView, SendToEntity, EmitEvent, WakeEntity})
 """Effects that may be lost in a crash; a callback with no others has nothing to commit."""
 
 
 def any_durable(effects: list[CallEffect]) -> bool:
     """Whether one of these effects must be committed."""
-    return bool(effects) and any(not isinstance(effect, VOLATILE) for effect in effects)
+    return not VOLATILE.issuperset(map(type, effects))
 
 
 class Caller(Record, kw_only=True, omit_defaults=True):
@@ -346,13 +345,12 @@ def operator(name: str) -> Caller:
     return replace(OPERATOR, name=f"{OPERATOR.name} {name}") if name else OPERATOR
 
 
-class Outcome(Struct, kw_only=True):
+class Outcome(Struct):
     """The result of one callback. `result`, which can be None, is valid only if `error` is None.
 
     * `deferred`: the client's reply comes from the `then` of one of the calls in `effects`.
     * `failed`: the callback raised an exception, was interrupted or does not exist. A refusal by the plugin
-      is
-      an ordinary reply, not a failure.
+      is an ordinary reply, not a failure.
     * `is_raised`: the callback did not return `error` but raised it, and was rolled back.
     * `caller`: the cause of the effects, if a history is kept or they belong to a payment.
     * `payers`: the user objects that a payment has reached.
@@ -360,23 +358,22 @@ class Outcome(Struct, kw_only=True):
     * `before`: for HTTP requests, the image of `me` before the callback. It has no data if `me` is new.
     * `partition`: where the callback ran, or -1.
     * `has_stored_cause`: the log records that the callback has run, for example because it consumed a call or
-      a
-      timer. Its transient changes must then be saved too.
+      a timer. Its transient changes must then be saved too.
     * `edits`: the changes of the borrowed objects that are in other groups.
     """
 
+    effects: list[CallEffect] = field(default_factory=list)
+    partition: int = -1
     result: Value = None
     error: ClientError | None = None
     deferred: bool = False
     images: list[Image] = field(default_factory=list)
-    effects: list[CallEffect] = field(default_factory=list)
     failed: bool = False
     is_raised: bool = False
     caller: Caller | None = None
     payers: tuple[int, ...] = ()
     is_temporary_user: bool = False
     before: Image | None = None
-    partition: int = -1
     has_stored_cause: bool = False
     edits: dict[int, dict[str, Edit] | None] | None = None
 

@@ -58,6 +58,8 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     step_hz: float = 0.0
     unbound: Callable[..., Any] | None = None
     """For a room: the class's own function, which takes `self` before `ctx`."""
+    attribute: str = ""
+    """For an entity: the name of the method that `function` calls."""
 
     def describe(self) -> Message:
         """Name, plugin, arguments and rate, for the built-in `methods`."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from connserver.errors import ClientError
 from connserver.limits import METHOD_BURST_S
 from connserver.runtime.rate_limits import ROUNDING_S, Buckets
@@ -21,6 +23,9 @@ class MethodRates(Buckets[tuple[int, str]]):
         """
         key = (sender, method)
         spacing = 1.0 / rate_hz
+        if not fair_to and self._empty_at.get(key, inf) <= now:
+            self._empty_at[key] = now + spacing
+            return None
         allowance = max(METHOD_BURST_S, spacing) + credit_s
         level = self.level(key, allowance + spacing * bool(fair_to), now) + spacing
         if fair_to and not self.level((fair_to, method), 2 * spacing, now):

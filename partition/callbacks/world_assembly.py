@@ -159,6 +159,7 @@ def _add_internal_methods(
             plugin=plugin.name,
             version=plugin.version,
             function=_calling(attribute),
+            attribute=attribute,
             source=source,
             signature=replace(signature, me=target),
         )
@@ -187,6 +188,7 @@ def _client_methods(avatar: EntityKind, plugin: Plugin) -> dict[str, Method]:
             plugin=plugin.name,
             version=plugin.version,
             function=_calling(attribute),
+            attribute=attribute,
             source=source,
             signature=read_room_signature(function, declared.name, source, avatar.cls, member=False),
             roles=declared.roles,

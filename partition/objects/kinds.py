@@ -122,6 +122,8 @@ class Kind(Struct, eq=False):
     stored: tuple[str, ...] = ()
     """Names of the fields that are not transient."""
     transients: tuple[str, ...] = ()
+    transient_scalars: Mapping[str, Check] = msgspec.field(default_factory=dict)
+    """The type checks of the transient fields that cannot hold lists or maps."""
     containers: tuple[str, ...] = ()
     """Stored fields that may hold lists or maps."""
     shared: tuple[Field, ...] = ()
@@ -149,6 +151,9 @@ class Kind(Struct, eq=False):
         fields = self.fields.values()
         self.stored = tuple(field.name for field in fields if not field.transient)
         self.transients = tuple(field.name for field in fields if field.transient)
+        self.transient_scalars = {
+            field.name: field.type.check for field in fields if field.transient and not field.type.container
+        }
         self.containers = tuple(
             field.name for field in fields if field.type.container and not field.transient
         )

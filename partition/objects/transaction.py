@@ -8,7 +8,12 @@ WrongPartition even if they are in the same group, so that plugins cannot depend
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import compress
+from operator import is_not
 from typing import Any
+
+import msgspec
+from msgspec import Struct
 
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, WrongPartition
@@ -27,11 +32,6 @@ from partition.objects.shared_change import SharedChange
 from partition.objects.store import Entries, IdRange, Store
 from partition.objects.storing import Change
 
-_NONE_CREATED: dict[int, tuple[Kind, Object]] = {}
-_NONE_DELETED: dict[int, Draft] = {}
-_NONE_BORROWED: dict[int, Draft | CopyDraft] = {}
-"""Always empty. Most transactions create and delete nothing, and share these to save allocations."""
-
 
 class ObjectLent(ClientError):
     """A callback has used the object `oid`, which is lent. It is rolled back, and can run again later."""
@@ -42,38 +42,23 @@ class ObjectLent(ClientError):
         self.oid = oid
 
 
-class Transaction:
+class Transaction(Struct, eq=False):
     """Gives a callback its objects and collects the changes."""
 
-    __slots__ = (
-        "_created",
-        "_deleted",
-        "_id_images",
-        "_id_mark",
-        "_kinds",
-        "_read_only_reason",
-        "_store",
-        "_touched",
-        "borrowed",
-        "is_applied",
-        "partition",
-    )
-
-    def __init__(self, store: Store, kinds: Kinds, partition: int) -> None:
-        self.partition = partition
-        self.is_applied = False
-        """The store has changed, or is changing: the transaction cannot be rolled back any more."""
-        self._store = store
-        self._kinds = kinds
-        self._touched: dict[int, Draft] = {}
-        self._created: dict[int, tuple[Kind, Object]] = _NONE_CREATED
-        self._deleted: dict[int, Draft] = _NONE_DELETED
-        self.borrowed: dict[int, Draft | CopyDraft] = _NONE_BORROWED
-        """By the IDs that callbacks know."""
-        self._id_images: list[Image] = []
-        self._id_mark: IdRange | None = None
-        self._read_only_reason = ""
-        """Why the callback must not have changed anything, or ""."""
+    _store: Store
+    _kinds: Kinds
+    partition: int
+    is_applied: bool = False
+    """The store has changed, or is changing: the transaction cannot be rolled back any more."""
+    borrowed: dict[int, Draft | CopyDraft] = msgspec.field(default_factory=dict)
+    """By the IDs that callbacks know."""
+    _touched: dict[int, Draft] = msgspec.field(default_factory=dict)
+    _created: dict[int, tuple[Kind, Object]] = msgspec.field(default_factory=dict)
+    _deleted: dict[int, Draft] = msgspec.field(default_factory=dict)
+    _id_images: list[Image] = msgspec.field(default_factory=list)
+    _id_mark: IdRange | None = None
+    _read_only_reason: str = ""
+    """Why the callback must not have changed anything, or ""."""
 
     # --- what a callback does ---
 
@@ -102,7 +87,7 @@ class Transaction:
             live = self._store.live(source)
             assert live is not None
             draft = self._touched[source] = live._draft = Draft(live, live.__dict__.copy(), {})
-        self.borrowed = {**self.borrowed, draft.live.oid: draft}
+        self.borrowed[draft.live.oid] = draft
         return draft.live
 
     def get_borrowed(self, oid: int) -> Object | None:
@@ -132,8 +117,6 @@ class Transaction:
         if self._exists(oid):
             raise ClientError("conflict", f"{kind.name} {named or format_oid(oid)} already exists")
         live = kind.make(oid, named, values)
-        if self._created is _NONE_CREATED:
-            self._created = {}
         self._created[oid] = (kind, live)
         return live
 
@@ -143,8 +126,6 @@ class Transaction:
         if live is None:
             return
         if self._created.pop(oid, None) is None:
-            if self._deleted is _NONE_DELETED:
-                self._deleted = {}
             # In this order, because the time limit may interrupt a callback between any two steps.
             self._deleted[oid] = self._touched[oid]
             del self._touched[oid]
@@ -221,8 +202,12 @@ class Transaction:
         taken (`conflict`) or there is not enough `memory` (`too_large`). After an exception, call
         `roll_back`. If `is_applied` is set, though, the store is partly changed and the process must exit.
         """
-        changes: list[Change] = []
         touched = self._touched
+        if len(touched) == 1 and not (self._created or self._deleted or self.borrowed or self._id_images):
+            (draft,) = touched.values()
+            if not draft.used and self._finish_in_memory(draft):
+                return []
+        changes: list[Change] = []
         changed = bool(self._created or self._deleted)
         known: Parts | None = self._invisible_parts() if self._deleted or self.borrowed else None
         for draft in touched.values():
@@ -265,6 +250,38 @@ class Transaction:
         if changed and self._kinds.has_entities:
             self._report_entities()
         return self._apply(changes) if changes or self._deleted else self._id_images
+
+    def _finish_in_memory(self, draft: Draft) -> bool:
+        """Commit the only object of most inputs and AI updates, which assign at most transient scalars.
+
+        Returns False, and leaves the work and the error messages to `finish`, for anything else.
+        """
+        live, before = draft.live, draft.before
+        attributes = live.__dict__
+        if attributes == before:
+            live.__dict__, live._draft = before, None
+            return True
+        kind = self._kinds.by_class.get(type(live))
+        if kind is None or self._read_only_reason or [*attributes] != [*before]:
+            return False
+        assigned: dict[str, None] = {}
+        try:
+            for name in compress(before, map(is_not, attributes.values(), before.values())):
+                value, former = attributes[name], before[name]
+                kind.transient_scalars[name](value)
+                if value != former or type(value) is not type(former):
+                    assigned[name] = None
+                else:
+                    attributes[name] = former
+        except (KeyError, ValueError):
+            return False
+        if not assigned.keys().isdisjoint(kind.public):
+            kind.check_public_size(live)
+        self.is_applied, live._draft = True, None
+        self._report_transients(kind, live._oid, assigned)
+        if isinstance(live, Entity):
+            self._store.changed_entities[live._oid] = live
+        return True
 
     def _check_borrowed(self, known: Parts | None) -> bool:
         """Check the changes of the borrowed objects, and return whether a copy has any."""

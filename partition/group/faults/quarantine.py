@@ -124,12 +124,13 @@ class Quarantine(HangGuard):
 
     def enter_callback(self, method: Method, caller: Caller) -> ClientError | None:
         """See HangGuard."""
-        source = self._input_sources.get((caller.session, method)) if method.fast else None
+        is_frequent = method.fast or (method.attribute and caller.session)
+        source = self._input_sources.get((caller.session, method)) if is_frequent else None
         if source is None:
             source = self._culprit(method, caller, self._group.people.address(caller))
             if source is None:
                 return None
-            if method.fast:
+            if is_frequent:
                 if len(self._input_sources) >= CACHED_SOURCES:
                     self._input_sources.clear()
                 self._input_sources[caller.session, method] = source

@@ -103,7 +103,7 @@ def footprint_of(outcome: Outcome, kinds: Kinds) -> frozenset[str]:
         elif kinds.of_image(image) is not None:
             changed.add(format_oid(image.oid))
     for effect in outcome.effects:
-        if not isinstance(effect, VOLATILE) and not getattr(effect, "deferred", False):
+        if type(effect) not in VOLATILE and not getattr(effect, "deferred", False):
             changed.add(format_oid(effect.target) if isinstance(effect, Call) else IRREVERSIBLE)
     return frozenset(changed)
 

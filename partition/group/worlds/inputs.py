@@ -158,7 +158,8 @@ class AvatarInputs:
             )  # its acknowledgement, or it would run twice after a failover
             return self._outcomes.loans.defer(body, method, fields, caller)
         self._outcomes.apply(outcome, caller)
-        self._zones.cross_areas(zone, player.entry, 0.0)  # a backdated step has already reached some
+        if player.entry.crossings:  # a backdated step has already reached some
+            self._zones.cross_areas(zone, player.entry, 0.0)
         self._router.deliver_local()
         ended = dispatcher.clock()
         zone.busy_s += ended - began

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from connserver.protocol.packing import reusable_packer
+from connserver.errors import ClientError
 from connserver.protocol.records import replace
-from connserver.protocol.routes import to_units
+from partition.callbacks.borrowing import cannot_borrow
 from partition.callbacks.effects import CallEffect, Caller, EmitEvent, Outcome, SendToEntity, WakeEntity
 from partition.group.core import Core
 from partition.group.messaging.operations import EntityMessage, ZoneEvent
@@ -30,8 +30,6 @@ zone.
 """
 
 MAX_EVENTS_PER_TICK: Final = 1_024
-
-_pack = reusable_packer()
 
 
 class Messages:
@@ -73,25 +71,30 @@ class Messages:
             onward = replace(message, zone=entry.source, hops=message.hops + 1)
             self._router.send_volatile(zone_address(entry.source), onward)
         elif entry.body and may_run:
-            caller = message.caller
-            outcome = self._dispatcher.internal(
-                message.method,
-                message.arguments,
-                me=entry.body,
-                caller=caller,
-                now=self._outcomes.now,
-                stale_reads=True,
-            )
-            if outcome.waits_for:
-                method = self._outcomes.plugins.internals[message.method]
-                self._outcomes.loans.defer(entry.body, method, message.arguments, caller)
-                return
-            outcome.has_stored_cause = False
+            if message.zone not in self._zones.awake:
+                self._zones.prepare(entry.body)
+            self._run(message, entry.body)
+
+    def _run(self, message: EntityMessage, body: int) -> None:
+        dispatcher, caller = self._dispatcher, message.caller
+        method = dispatcher.plugins.internals[message.method]
+        try:
+            if method.signature.borrows:  # since a reload
+                raise ClientError("bad_argument", cannot_borrow(method))
+            positional, keywords = method.signature.bind_internal(message.arguments, None)
+        except ClientError as error:
+            dispatcher.report_unheard(message.method, body, caller, error)
+            return
+        outcome = dispatcher.on_entity(method, body, caller, self._turn.now, positional, keywords, begun=True)
+        if outcome.waits_for:
+            self._outcomes.loans.defer(body, method, message.arguments, caller)
+            return
+        if SendToEntity in map(type, outcome.effects):
             self._share_allowance(message, outcome)
-            self._outcomes.apply(outcome, caller)
-            self._allowance = MAX_CHAIN
-            if outcome.error is not None:
-                self._dispatcher.report_unheard(message.method, entry.body, caller, outcome.error)
+        self._outcomes.apply(outcome, caller)
+        self._allowance = MAX_CHAIN
+        if outcome.error is not None:
+            dispatcher.report_unheard(message.method, body, caller, outcome.error)
 
     def _share_allowance(self, message: EntityMessage, outcome: Outcome) -> None:
         """Divide a message's allowance among those that its handler has sent, or drop them if it is used
@@ -107,14 +110,13 @@ class Messages:
                 f"{message.method}: its messages were dropped, because one `send` can lead to at most "
                 f"{MAX_CHAIN} others; end the chain sooner, for example with a counter in its arguments"
             )
-        elif count:
+        else:
             self._allowance = (message.allowance - count) // count
 
     def _emit(self, effect: EmitEvent, caller: Caller, request: PendingRequest | None) -> None:
         zone = self._zones.awake.get(effect.zone)
         if zone is not None and effect.place == zone.region.place and len(zone.events) < MAX_EVENTS_PER_TICK:
-            head = _pack([effect.name, effect.entity, to_units(effect.x), to_units(effect.y), None])
-            event = ZoneEvent(effect.x, effect.y, effect.radius, head[:-1] + effect.fields, effect.entity)
+            event = ZoneEvent(effect.x, effect.y, effect.radius, effect.data, effect.entity)
             zone.events.append(event)
             self._ghosts.share_event(zone, event)
 
