@@ -86,7 +86,8 @@ class Intake:
         now = self.clock()
         group.set_time(now)
         receive_input, stopwatch = group.inputs.receive, self._stopwatch
-        until, began = stopwatch() + TIME_SLICE_S, group.dispatcher.clock()
+        began = stopwatch()
+        until = began + TIME_SLICE_S
         group.input_runs.defers = self._budgets.must_defer(began)
         is_finished, after_inputs, have_inputs_run = True, False, False
         note.enter(0, 0, 0)
@@ -120,7 +121,7 @@ class Intake:
             note.step()  # shows progress, so that a long queue is not mistaken for a blocked worker
             if have_inputs_run:
                 self._check_descriptors()
-                self._budgets.charge_arrivals(began, group.dispatcher.clock())
+                self._budgets.charge_arrivals(began, stopwatch())
         return is_finished
 
     def refuse(self, boot: int, items: Requests) -> tuple[OutputBatch, Requests]:

@@ -1,4 +1,4 @@
-"""Keeps inputs from delaying everything else in the group. Times are on the dispatcher's clock.
+"""Keeps inputs from delaying everything else in the group. Times are monotonic seconds.
 
 Inputs get no reply, so their senders feel no backpressure. Two budgets take its place:
 
