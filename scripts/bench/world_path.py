@@ -1,11 +1,15 @@
 """Compares what the workers of several source trees spend on the game of scripts/bench/world.
 
-    .venv/bin/python scripts/bench/world_path.py [--small] [--profile] TREE...
+    .venv/bin/python scripts/bench/world_path.py [--small] [--profile] [--costs] TREE...
 
 Each tree plays in a process of its own, with a simulated clock, so it does all its work however slow it is.
 They take turns at every tick, and their ratio therefore holds even on a busy machine. Figures are per
 simulated second, and times are milliseconds of CPU time. `workers` counts the primaries and two backups of
 each, without their event loops. Trees with the same digest have sent the same frames.
+
+With `--costs`, variants of the game take turns instead. A player's cost is that of the second half of the
+players, with their fights. A monster's is what monsters add for the first half. A border's is what four
+groups cost more than one, which includes the calls to players' homes in other groups.
 """
 
 from __future__ import annotations
@@ -60,7 +64,7 @@ def play(options: argparse.Namespace, folder: Path) -> None:
     from realm.offline import STEP_S, OfflineWorld
 
     scale = 2 if options.small else 1
-    world = OfflineWorld(folder, 512 // scale, options.players // scale**2, options.groups)
+    world = OfflineWorld(folder, 512 // scale, options.players // scale**2, options.groups, options.monsters)
     gc.freeze()
     gc.set_threshold(50_000, 20, 100)  # as in a worker
     for _ in range(round(options.warm_up / STEP_S)):
@@ -77,31 +81,56 @@ def play(options: argparse.Namespace, folder: Path) -> None:
         replicas.group.check_invariants()
 
 
-def compare(options: argparse.Namespace) -> None:
-    """Run the trees in turns, and print a line for each."""
+def take_turns(games: list[tuple[Path, str]], seconds: int) -> list[tuple[Counter[str], int, str]]:
+    """Play on each tree with its further options. Returns their totals per second, digests and profiles."""
     players = [
         subprocess.Popen(
-            [sys.executable, *sys.argv, "--play"],
+            [sys.executable, *sys.argv, "--play", *variant.split()],
             env={**os.environ, "PYTHONHASHSEED": "0", "PYTHONPATH": str(tree.resolve())},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             bufsize=0,
         )
-        for tree in options.trees
+        for tree, variant in games
     ]
-    for tick in range(1 + TICKS_PER_S * options.seconds):
-        for tree, player in zip(options.trees, players, strict=True):
+    for tick in range(1 + TICKS_PER_S * seconds):
+        for (tree, _), player in zip(games, players, strict=True):
             assert player.stdin is not None and player.stdout is not None
             player.stdin.write(b"\n" if tick else b"")
             if not player.stdout.readline():
                 sys.exit(f"the game has failed on {tree}")
-    costs = []
-    for tree, player in zip(options.trees, players, strict=True):
-        totals, digest, profile = json.loads(player.communicate()[0])
-        costs.append(sum(totals.get(stage, 0) * count for stage, count in STAGES.items()) / options.seconds)
+    results = [json.loads(player.communicate()[0]) for player in players]
+    return [
+        (Counter({name: value / seconds for name, value in totals.items()}), digest, profile)
+        for totals, digest, profile in results
+    ]
+
+
+def compare(options: argparse.Namespace) -> None:
+    """Run the trees in turns, and print a line for each."""
+    results, costs = take_turns([(tree, "") for tree in options.trees], options.seconds), []
+    for tree, (totals, digest, profile) in zip(options.trees, results, strict=True):
+        costs.append(sum(totals[stage] * count for stage, count in STAGES.items()))
         ratio = costs[-1] / costs[0]
-        details = ", ".join(f"{name} {value / options.seconds:.0f}" for name, value in sorted(totals.items()))
+        details = ", ".join(f"{name} {value:.0f}" for name, value in sorted(totals.items()))
         print(f"{profile}{tree}: workers {costs[-1]:.0f} ({ratio:.3f} ×); {details}; {digest:08x}")
+
+
+def print_costs(tree: Path, options: argparse.Namespace) -> None:
+    """Run variants of the game in turns, and print what their differences cost."""
+    scale, fewer = 2 if options.small else 1, f"--groups 1 --players {options.players // 2}"
+    games = [(tree, variant) for variant in (f"{fewer} --no-monsters", fewer, "--groups 1", "--groups 4")]
+    peaceful, half, whole, divided = (totals for totals, _, _ in take_turns(games, options.seconds))
+    print(f"| CPU time on {tree}, ms per second | Primary | Each backup |\n|---|---|---|")
+    for name, more, less, count in (
+        ("The whole game in one group", whole, Counter[str](), 1),
+        ("100 players", whole, half, options.players / 2 / scale**2 / 100),
+        ("100 awake monsters", half, peaceful, half["thoughts"] / 100),
+        ("128 tiles of border between groups, both sides", divided, whole, 2 * 512 / scale / 128),
+    ):
+        added = {stage: (more[stage] - less[stage]) / count for stage in STAGES}
+        backup = added.pop("backup")
+        print(f"| {name} | {sum(added.values()):.1f} | {backup:.1f} |")
 
 
 def main() -> None:
@@ -114,13 +143,19 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=4)
     parser.add_argument("--warm-up", type=float, default=5.0, metavar="SECONDS")
     parser.add_argument("--profile", action="store_true", help="print where the time goes")
+    parser.add_argument("--costs", action="store_true", help="print what players, monsters and borders cost")
+    parser.add_argument("--no-monsters", dest="monsters", action="store_false", help=argparse.SUPPRESS)
     parser.add_argument("--play", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if not options.play:
         for tree in options.trees:
             if not (tree / "partition").is_dir():
                 parser.error(f"{tree} is not a source tree; create one with `git worktree add FOLDER COMMIT`")
-        compare(options)
+        if options.costs:
+            for tree in options.trees:
+                print_costs(tree, options)
+        else:
+            compare(options)
         return
     with tempfile.TemporaryDirectory() as folder:
         play(options, Path(folder))

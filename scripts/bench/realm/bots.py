@@ -259,7 +259,9 @@ class Bots:
         """Send a request to the world, and repeat it until it has a final reply."""
         number = next(self._ids)
         call = bot.calls[number] = Call({"msg": method, "room": "realm", "id": number, **arguments})
-        self._set_polled(bot, True)
+        if not bot.is_polled:
+            bot.read_at = call.sent_at  # or the frames that it has left unread would count as silence
+            self._set_polled(bot, True)
         self._send_call(bot, call)
         return call
 

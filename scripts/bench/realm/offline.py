@@ -115,11 +115,14 @@ class Client:
 class OfflineWorld:
     """`totals` has the milliseconds of CPU time of each stage, and counts of the work done."""
 
-    def __init__(self, folder: Path, tiles: int, players: int, groups: int) -> None:
-        write_plugin(folder / "plugin", tiles)
+    def __init__(
+        self, folder: Path, tiles: int, players: int, groups: int, has_monsters: bool = True
+    ) -> None:
+        write_plugin(folder / "plugin", tiles, has_monsters)
         plugins = assemble([load_plugin(folder / "plugin")])
         self.totals: defaultdict[str, float] = defaultdict(float)
         self.digest = 0
+        self._game = sys.modules[plugins.worlds["realm"].avatar.cls.__module__]
         self._tiles, self._players, self._groups = tiles, players, even_groups(groups)
         self._steps = 0
         self._random = Random(1)
@@ -151,6 +154,7 @@ class OfflineWorld:
         while sum(map(self._commit, self.replicas)):
             pass
         self.totals["handlers"] += sum(each.group.dispatcher.runs for each in self.replicas)
+        self.totals["thoughts"] += self._game.in_this_worker.pop("think_calls", 0)
 
     def timed(self, stage: str, work: Callable[..., T], *arguments: Any) -> T:
         """Run a worker's code."""

@@ -165,7 +165,7 @@ class Scenarios:
         """Kill the primary of group 0, or its whole node, while players trade. Exits if gold is lost."""
         bots = self._bots
         with self._repeat(TRADES_PER_S, self._trade) as trades:
-            bots.play(bots.random.uniform(0.5, 0.6))
+            bots.play(bots.random.uniform(1.0, 1.1))  # until any phase of a tick
             status = self.in_background(self._await_health)
             victim = choose_victim(status, target, 0)
             hit = [bot for bot in bots.all if self._group_of(bot.zone) in victim.groups]

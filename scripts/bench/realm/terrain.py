@@ -23,7 +23,7 @@ def draw_map(size: int) -> str:
     return b"\n".join(rows).decode()
 
 
-def write_plugin(folder: Path, size: int) -> None:
+def write_plugin(folder: Path, size: int, has_monsters: bool = True) -> None:
     """Create the plugin's folder."""
     shutil.copytree(Path(__file__).with_name("plugin"), folder)
-    (folder / "map.txt").write_text(draw_map(size))
+    (folder / "map.txt").write_text(draw_map(size).replace("m", "m" if has_monsters else "."))
