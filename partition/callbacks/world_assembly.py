@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 from zlib import crc32
 
+import msgpack
 from msgspec.structs import replace
 
 from connserver.errors import PluginLoadError
@@ -15,10 +16,12 @@ from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RoomMethod
 from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.objects import Object
+from connserver.protocol.packing import array_header
 from connserver.world import Avatar, Entity
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from partition.callbacks.arguments import read_room_signature
+from partition.callbacks.entity_copies import read_only_class
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import Method, PluginTable
@@ -96,7 +99,8 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
         private=visible_fields(cls, public=False),
         hooks=hooks,
         has_containers=any(kind.fields[name].type.container for name in public),
-        read_only_class=_read_only_class(cls, kind, public),
+        read_only_class=read_only_class(kind),
+        row_head=array_header(2 + len(public)) + msgpack.packb(number),
     )
 
 
@@ -198,28 +202,3 @@ def _client_methods(avatar: EntityKind, plugin: Plugin) -> dict[str, Method]:
             room=avatar.declared.world.name,
         )
     return methods
-
-
-def _read_only_class(cls: type[Entity], kind: Kind, public: tuple[str, ...]) -> type[Entity]:
-    """Return the class of the copies that other entities see."""
-
-    def refuse_change(self: Entity, name: str, value: object) -> None:
-        raise AttributeError(
-            f"this {kind.name} is another entity, so it is read-only here; change it in one of its own "
-            "methods, with self.send or ctx.call, or borrow it with a parameter annotated with its kind"
-        )
-
-    def hidden(name: str) -> property:
-        def refuse_read(self: Entity) -> None:
-            raise AttributeError(
-                f"other entities cannot see the field {name!r} of a {kind.name}; declare it with nearby(), "
-                "or borrow the entity with a parameter that is annotated with its kind"
-            )
-
-        return property(refuse_read)
-
-    shown = {*public, "entity_id", "user", "place", "route"}
-    attributes: dict[str, object] = {name: hidden(name) for name in kind.fields if name not in shown}
-    return type(
-        cls.__name__, (cls,), {**attributes, "__setattr__": refuse_change, "__module__": cls.__module__}
-    )

@@ -23,6 +23,7 @@ class EntityKind(Struct, frozen=True, kw_only=True, eq=False):
     * `hooks`: the handlers that the class overrides, by name. "areas" runs those for areas.
     * `has_containers`: whether a public field can hold a list or map.
     * `read_only_class`: the class of the copies that other entities see.
+    * `row_head`: the bytes with which its rows begin.
     """
 
     declared: EntityDeclaration
@@ -35,6 +36,7 @@ class EntityKind(Struct, frozen=True, kw_only=True, eq=False):
     hooks: Mapping[str, Method]
     has_containers: bool
     read_only_class: type[Entity]
+    row_head: bytes
 
 
 class SpawnPoint(Struct, frozen=True, eq=False):

@@ -518,6 +518,10 @@ class Store:
             del self._unread_transients[oid]
         return live
 
+    def is_live(self, oid: int, instance: Object) -> bool:
+        """Whether an instance is still the live object, which has been neither deleted nor replaced."""
+        return self._live.get(oid) is instance
+
     # --- finding ---
 
     def of_kind(self, kind: Kind, partition: int) -> Set[int]:

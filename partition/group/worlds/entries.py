@@ -10,16 +10,15 @@ from math import inf
 from sys import maxsize
 from typing import TYPE_CHECKING, Final
 
-import msgpack
 from msgspec import Struct, field
 
 from connserver.cluster.messages.inputs import InputFrame
-from connserver.protocol.packing import array_header
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import Route, forget_route
 from connserver.world import Entity
 from connserver.world.avatar import MAX_LAG_S
 from partition.callbacks.effects import Caller
+from partition.callbacks.entity_copies import new_copy
 from partition.callbacks.world_table import EntityKind
 from partition.group.messaging.operations import Controller
 from partition.group.worlds.crossings import Crossing
@@ -33,6 +32,8 @@ MAX_OLDER_ROUTES: Final = 6
 NOWHERE: Final = -1 << 40
 """The cell of an entity that is not in the grid."""
 
+NO_BOUNDS: Final = inf, inf, -inf, -inf
+
 
 class Entry(Struct, eq=False, gc=False):
     """An entity in a zone's index. `id` is its ID as clients see it.
@@ -43,6 +44,7 @@ class Entry(Struct, eq=False, gc=False):
     id: str
     kind: EntityKind
     route: Route
+    packed_id: bytes
     values: bytes = b""
     """The packed items of the row after the route."""
     row: bytes = b""
@@ -52,6 +54,9 @@ class Entry(Struct, eq=False, gc=False):
     epoch: int = 0
     body: int = 0
     """0 for a ghost."""
+    entity: Entity | None = None
+    """The live object from which an own entry was last updated."""
+    ref: Ref[Entity] | None = None
     source: str = ""
     """The zone that owns a ghost."""
     expires: float = inf
@@ -63,7 +68,7 @@ class Entry(Struct, eq=False, gc=False):
     published_item: bytes = b""
     changed_at: float = -inf
     """The item that was last queued for them, and when."""
-    bounds: tuple[float, float, float, float] = (inf, inf, -inf, -inf)
+    bounds: tuple[float, float, float, float] = NO_BOUNDS
     """The rectangle in which it stays in its cell and zone."""
     check_at: float = 0.0
     """The earliest time at which it can leave `bounds`."""
@@ -73,6 +78,8 @@ class Entry(Struct, eq=False, gc=False):
 
     links: tuple[Link, ...] = ()
     """The neighboring zones that have it as a ghost."""
+    shared_cell: int = NOWHERE
+    """The cell for which `links` were chosen."""
     think_at: float = inf
     is_asleep: bool = False
     """Whether its AI update is due, but waits until a player can see it."""
@@ -83,17 +90,21 @@ class Entry(Struct, eq=False, gc=False):
     """The borders of areas whose handlers have yet to run, up to the end of the route `planned`."""
     planned: Route | None = None
 
-    def set_row(self, kind: EntityKind, route: Route, values: bytes) -> bool:
+    def set_row(self, route: Route, values: bytes) -> bool:
         """Set what others see, and return whether it has changed."""
-        if route.data == self.route.data and values == self.values and kind is self.kind and self.row:
+        former, data = self.route, route.data
+        if data != former.data:
+            forget_route(former)
+            if route.start - former.start < MAX_LAG_S:
+                self.previous = former, *self.previous[:MAX_OLDER_ROUTES]
+            else:
+                self.previous = (former,)
+            self.route = route
+        elif values == self.values and self.row:
             return False
-        if route.data != self.route.data:
-            forget_route(self.route)
-            older = self.previous[:MAX_OLDER_ROUTES] if route.start - self.route.start < MAX_LAG_S else ()
-            self.previous = self.route, *older
-        self.kind, self.route, self.values, self.copy = kind, route, values, None
-        self.row = b"%b%c%b%b" % (array_header(2 + len(kind.public)), kind.number, route.data, values)
-        self.item = b"\xb0%b%b" % (self.id.encode(), self.row)
+        self.values, self.copy = values, None
+        row = self.row = self.kind.row_head + data + values
+        self.item = self.packed_id + row
         return True
 
     def route_at(self, time: float) -> Route:
@@ -107,25 +118,13 @@ class Entry(Struct, eq=False, gc=False):
 
     def read_only_copy(self, place: str, time: float) -> Entity:
         """Return the entity as other entities see it. It is built from the row, so a ghost looks the same."""
-        route = self.route_at(time)
+        route = self.route if time >= self.route.start else self.route_at(time)
         if self.copy is not None and route is self.route:
             return self.copy
+        if self.ref is None:
+            self.ref = Ref(self.id)
         kind = self.kind
-        reference: Ref[Entity] = Ref(self.id)
-        attributes = {"entity_id": reference, "place": place, "route": route.data}
-        if self.user:
-            attributes["user"] = Ref(self.user)
-        for name, value in zip(kind.public, msgpack.unpackb(self.row)[2:], strict=True):
-            convert = kind.kind.fields[name].type.convert
-            attributes[name] = value if convert is None else convert(value)
-        copy = object.__new__(kind.read_only_class)
-        for name, value in (
-            ("_oid", reference.oid),
-            ("_named", ""),
-            ("_draft", None),
-            ("__dict__", attributes),
-        ):
-            object.__setattr__(copy, name, value)
+        copy = new_copy(kind.read_only_class, self.ref, place, route.data, self.user, self.row)
         # A handler could change a list or map of a shared copy for all later ones.
         if route is self.route and not kind.has_containers:
             self.copy = copy

@@ -3,22 +3,24 @@
 An awake zone sends each neighbor a numbered stream of volatile changes. A neighbor that is asleep ignores it
 unless it contains an avatar. A neighbor that misses a number, as after a failover of either side, asks for
 the whole set again. The ghosts of a stream that has gone silent expire.
+
+Within a group, the messages carry no rows. The ghosts share the rows and cells of their originals instead.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection, Container
 from math import inf
 from typing import Final
 
 from msgspec import Struct, field
 
-from connserver.protocol.routes import read_route
-from connserver.world.declarations import CELL_HYSTERESIS
+from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
 from partition.group.core import Core
 from partition.group.messaging.operations import GhostRow, Ghosts, GhostsWanted, ZoneEvent
 from partition.group.worlds.entries import NOWHERE, Entry
 from partition.group.worlds.layout import Region, neighbors_of, zone_address
-from partition.group.worlds.zone import COLUMN, HANDOVER_GRACE_S, Zone
+from partition.group.worlds.zone import COLUMN, Zone
 from partition.group.worlds.zones import ZoneRegistry
 
 HEARTBEAT_S: Final = 1.0
@@ -31,12 +33,15 @@ class Link(Struct, eq=False):
     """The streams to and from one neighbor."""
 
     region: Region
-    rows: list[GhostRow] = field(default_factory=list)
+    is_local: bool
+    changed: dict[str, Entry] = field(default_factory=dict)
     gone: list[str] = field(default_factory=list)
     handed_over: list[tuple[str, str]] = field(default_factory=list)
     events: list[ZoneEvent] = field(default_factory=list)
     number: int = 0
     sent_at: float = -inf
+    avatars: int = 0
+    """How many of the zone's avatars are near enough to keep the neighbor awake."""
     had_avatar: bool = False
 
     expected: tuple[int, int] = (0, 0)
@@ -45,28 +50,68 @@ class Link(Struct, eq=False):
     asked_at: float = -inf
 
 
+class LinksInReach(dict[int, tuple[Link, ...]]):
+    """For each cell, the links to the zones that are less than `reach` tiles away from it."""
+
+    def __init__(self, links: Collection[Link], cell_size: float, reach: float) -> None:
+        self._links = links
+        self._size = cell_size
+        self._reach = reach
+        self._distinct: dict[tuple[Link, ...], tuple[Link, ...]] = {}
+        self[NOWHERE] = ()
+
+    def __missing__(self, cell: int) -> tuple[Link, ...]:
+        left, top, reach = cell // COLUMN * self._size, cell % COLUMN * self._size, self._reach
+        links = tuple(
+            link
+            for link in self._links
+            if link.region.left - reach - self._size < left < link.region.right + reach
+            and link.region.top - reach - self._size < top < link.region.bottom + reach
+        )
+        return self.setdefault(cell, self._distinct.setdefault(links, links))
+
+
 class Borders:
     """A zone's links. `stream` identifies this run of the zone to its neighbors."""
 
-    def __init__(self, zone: Zone, stream: int) -> None:
+    def __init__(self, zone: Zone, stream: int, is_local: Callable[[int], bool]) -> None:
+        world, size = zone.world.declared, zone.cell_size
         self.stream = stream
-        self.links = {region.name: Link(region) for region in neighbors_of(zone.world.declared, zone.region)}
-        self._size = zone.cell_size
-        self._range = zone.world.declared.ghost_range + CELL_HYSTERESIS
-        self._by_cell: dict[int, tuple[Link, ...]] = {NOWHERE: ()}
+        self.links = {
+            each.name: Link(each, is_local(each.address)) for each in neighbors_of(world, zone.region)
+        }
+        self.seeing = LinksInReach(
+            self.links.values(), size, HANDOVER_MARGIN + VIEW_CELLS * size + zone.slack
+        )
+        """The neighbors whose avatars can see into a cell."""
+        self._woken = LinksInReach(self.links.values(), size, world.ghost_range + CELL_HYSTERESIS)
+        """The neighbors that an avatar in a cell keeps awake, so that they are ready before it sees them."""
 
-    def links_of(self, cell: int) -> tuple[Link, ...]:
-        """Return the neighbors whose avatars can see into a cell."""
-        links = self._by_cell.get(cell)
-        if links is None:
-            left, top, reach = cell // COLUMN * self._size, cell % COLUMN * self._size, self._range
-            links = self._by_cell[cell] = tuple(
-                link
-                for link in self.links.values()
-                if link.region.left - reach - self._size < left < link.region.right + reach
-                and link.region.top - reach - self._size < top < link.region.bottom + reach
-            )
-        return links
+    def collect(self, unshared: dict[str, Entry]) -> None:
+        """Move changed entries to the links of the neighbors that see them."""
+        for key, entry in unshared.items():
+            cell = entry.cell if entry.body else NOWHERE
+            if cell != entry.shared_cell:
+                self._relink(entry, cell)
+            for link in entry.links:
+                link.changed[key] = entry
+        unshared.clear()
+
+    def _relink(self, entry: Entry, cell: int) -> None:
+        if entry.kind.is_avatar:
+            for link in self._woken[entry.shared_cell]:
+                link.avatars -= 1
+            for link in self._woken[cell]:
+                link.avatars += 1
+        links = self.seeing[cell]
+        for link in entry.links:
+            if link not in links:
+                link.changed.pop(entry.id, None)
+                if entry.source:
+                    link.handed_over.append((entry.id, entry.source))
+                else:
+                    link.gone.append(entry.id)
+        entry.links, entry.shared_cell = links, cell
 
 
 class GhostExchange:
@@ -82,7 +127,7 @@ class GhostExchange:
 
     def _borders(self, zone: Zone) -> Borders:
         if zone.borders is None:
-            zone.borders = Borders(zone, 1 + self._dispatcher.random.getrandbits(40))
+            zone.borders = Borders(zone, 1 + self._dispatcher.random.getrandbits(40), self._router.is_local)
             zone.unshared |= {key: entry for key, entry in zone.entries.items() if entry.body}
         return zone.borders
 
@@ -90,18 +135,17 @@ class GhostExchange:
 
     def share_event(self, zone: Zone, event: ZoneEvent) -> None:
         """Queue an event of an awake zone for the neighbors whose players may get it."""
-        for link in self._borders(zone).links_of(zone.cell_at(event.x, event.y)):
+        for link in self._borders(zone).seeing[zone.cell_at(event.x, event.y)]:
             link.events.append(event)
 
     def send(self, zone: Zone) -> None:
         """Send an awake zone's changes to its neighbors, and expire the ghosts of silent ones."""
         borders, now = self._borders(zone), self._turn.world_time
-        self._collect(zone, borders)
-        with_avatar = {link for player in zone.players.values() for link in player.entry.links}
+        borders.collect(zone.unshared)
         for link in borders.links.values():
-            has_avatar = link in with_avatar
+            has_avatar = link.avatars > 0
             has_news = (
-                link.rows or link.gone or link.handed_over or link.events or has_avatar > link.had_avatar
+                link.changed or link.gone or link.handed_over or link.events or has_avatar > link.had_avatar
             )
             if has_news or now - link.sent_at >= HEARTBEAT_S:
                 link.had_avatar = has_avatar
@@ -123,27 +167,13 @@ class GhostExchange:
         if zone.borders is not None:
             zone.borders = None
             for entry in list(zone.entries.values()):
-                entry.links = ()
+                entry.links, entry.shared_cell = (), NOWHERE
                 if not entry.body and entry.cell != NOWHERE:
                     zone.remove(entry)
         zone.unshared.clear()
 
-    def _collect(self, zone: Zone, borders: Borders) -> None:
-        for entry in zone.unshared.values():
-            links = borders.links_of(entry.cell) if entry.body else ()
-            for link in entry.links if entry.links is not links else ():
-                if not entry.body and entry.source:
-                    link.handed_over.append((entry.id, entry.source))
-                elif link not in links:
-                    link.gone.append(entry.id)
-            entry.links = links
-            if links:
-                row = _row_of(entry)
-                for link in links:
-                    link.rows.append(row)
-        zone.unshared.clear()
-
     def _send(self, zone: Zone, borders: Borders, link: Link, *, is_whole: bool) -> None:
+        changed, now = link.changed, self._turn.world_time
         link.number += 1
         ghosts = Ghosts(
             zone=link.region.name,
@@ -153,75 +183,73 @@ class GhostExchange:
             row_format=zone.world.row_format,
             has_avatar=link.had_avatar,
             is_whole=is_whole,
-            rows=link.rows,
+            rows=[] if link.is_local else list(map(_row_of, changed.values())),
             gone=link.gone,
             handed_over=link.handed_over,
             events=link.events,
         )
-        link.rows, link.gone, link.handed_over, link.events, link.sent_at = (
-            [],
-            [],
-            [],
-            [],
-            self._turn.world_time,
-        )
-        self._router.send_volatile(link.region.address, ghosts)
+        link.changed, link.gone, link.handed_over, link.events, link.sent_at = {}, [], [], [], now
+        if not link.is_local:
+            self._router.send_volatile(link.region.address, ghosts)
+        elif (neighbor := self._receive(ghosts, now)) is not None:
+            neighbor.mirror(changed.values(), zone.name)
+            if is_whole:
+                _drop_ghosts(neighbor, zone.name, changed)
 
     def _on_wanted(self, wanted: GhostsWanted) -> None:
         zone = self._zones.awake.get(wanted.zone)
         borders = self._borders(zone) if zone is not None else None
         link = borders.links.get(wanted.by) if borders is not None else None
         if zone is not None and borders is not None and link is not None:
-            self._collect(zone, borders)
-            link.rows = [_row_of(entry) for entry in zone.entries.values() if link in entry.links]
+            borders.collect(zone.unshared)
+            link.changed = {key: entry for key, entry in zone.entries.items() if link in entry.links}
             self._send(zone, borders, link, is_whole=True)
 
     # --- receiving ---
 
     def _on_ghosts(self, ghosts: Ghosts) -> None:
+        now = self._turn.world_time
+        if (zone := self._receive(ghosts, now)) is not None:
+            for row in ghosts.rows:
+                zone.update_ghost(row, ghosts.source, now)
+            if ghosts.is_whole:
+                _drop_ghosts(zone, ghosts.source, {row.id for row in ghosts.rows})
+
+    def _receive(self, ghosts: Ghosts, now: float) -> Zone | None:
+        """Apply all of a message but its rows, and return its zone. None if the zone ignores the message."""
+        zone, source = self._zones.awake.get(ghosts.zone), ghosts.source
         # Volatile messages are not rerouted after a split, so this one may be for a zone that has moved away.
-        may_wake = ghosts.has_avatar and self._router.is_local(zone_address(ghosts.zone))
-        zone = self._zones.awake.get(ghosts.zone) or (self._zones.get(ghosts.zone) if may_wake else None)
+        if zone is None and ghosts.has_avatar and self._router.is_local(zone_address(ghosts.zone)):
+            zone = self._zones.get(ghosts.zone)
         if zone is None or zone.world.row_format != ghosts.row_format:
-            return
-        if ghosts.has_avatar:
+            return None
+        if ghosts.has_avatar and not zone.players:  # its own players keep it awake
             self._zones.wake(zone)
-        link, now = self._borders(zone).links.get(ghosts.source), self._turn.world_time
+        link = self._borders(zone).links.get(source)
         if link is None:
-            return
+            return None
         if not ghosts.is_whole and (ghosts.stream, ghosts.number) != link.expected:
             if now - link.asked_at >= REQUEST_INTERVAL_S:
                 link.asked_at = now
-                self._router.send_volatile(link.region.address, GhostsWanted(ghosts.source, zone.name))
-            return
+                self._router.send_volatile(link.region.address, GhostsWanted(source, zone.name))
+            return None
         link.expected, link.heard_at = (ghosts.stream, ghosts.number + 1), now
-        _apply(zone, ghosts, now)
-
-
-def _apply(zone: Zone, ghosts: Ghosts, now: float) -> None:
-    source, kinds = ghosts.source, zone.world.kinds
-    for key in ghosts.gone:
-        if (entry := zone.entries.get(key)) is not None and entry.source == source:
-            zone.remove(entry)
-    for key, destination in ghosts.handed_over:
-        # The new zone's row may arrive before or after this. Waiting for it keeps the entity from flickering.
-        if (entry := zone.entries.get(key)) is not None and entry.source == source:
-            entry.source, entry.expires = destination, now + HANDOVER_GRACE_S
-            zone.expiring[key] = entry
-    for row in ghosts.rows:
-        zone.update_ghost(
-            row.id, row.epoch, source, row.user, kinds[row.kind], read_route(row.route), row.values, now
-        )
-    if ghosts.is_whole:
-        _drop_ghosts(zone, source, {row.id for row in ghosts.rows})
-    zone.events += ghosts.events
+        for key in ghosts.gone:
+            if (entry := zone.entries.get(key)) is not None and entry.source == source:
+                zone.remove(entry)
+        for key, destination in ghosts.handed_over:
+            # The new zone's row may arrive before or after this. Waiting for it prevents flicker.
+            if (entry := zone.entries.get(key)) is not None and entry.source == source:
+                zone.hand_over(entry, destination, now)
+        zone.events += ghosts.events
+        return zone
 
 
 def _row_of(entry: Entry) -> GhostRow:
     return GhostRow(entry.id, entry.epoch, entry.user, entry.kind.number, entry.route.data, entry.values)
 
 
-def _drop_ghosts(zone: Zone, source: str, kept: set[str]) -> None:
+def _drop_ghosts(zone: Zone, source: str, kept: Container[str]) -> None:
     for key, entry in list(zone.entries.items()):
         if entry.source == source and key not in kept and key not in zone.expiring:
             zone.remove(entry)

@@ -71,6 +71,8 @@ class Homes:
         while changed:
             body = next(iter(changed))
             entity = changed.pop(body)
+            if self._zones.index_within_cell(body, entity):
+                continue
             if body not in self._store:
                 self._on_removed(entity)
             elif (current := self._zones.read(body)) is not None:

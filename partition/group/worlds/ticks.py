@@ -233,10 +233,9 @@ class WorldTicks:
                 yield zone
 
     def _hand_over_leaving(self, zone: Zone) -> None:
-        for entry in zone.leaving.values():
+        for entry in zone.take_leaving():
             if (entity := self._zones.read(entry.body)) is not None:
                 self._store.changed_entities[entry.body] = entity
-        zone.leaving.clear()
         self._settle()
 
     def _settle(self) -> None:

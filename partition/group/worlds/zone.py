@@ -7,21 +7,22 @@ beats a ghost, and one that leaves stays as a ghost.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Set
 from heapq import heappush
 from itertools import product
-from math import floor, hypot, inf
+from math import dist, floor, hypot, inf
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from connserver.protocol.packing import reusable_item_packer, reusable_packer
 from connserver.protocol.routes import Route, read_route
 from connserver.world import Entity
 from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
 from connserver.world.entity import MAX_SPEED
+from connserver.world.places import Point
 from partition.callbacks.world_table import EntityKind, WorldKind
-from partition.group.messaging.operations import Binding, ZoneEvent
-from partition.group.worlds.entries import NOWHERE, Entry, Player
+from partition.group.messaging.operations import Binding, GhostRow, ZoneEvent
+from partition.group.worlds.entries import NO_BOUNDS, NOWHERE, Entry, Player
 from partition.group.worlds.layout import Region
 
 if TYPE_CHECKING:
@@ -43,6 +44,13 @@ _BEHIND: Final = {
     step: tuple(offset for offset in AROUND if offset - step not in IN_VIEW)
     for step in {first + second for first in AROUND for second in AROUND}
 }
+
+_SPANS = range(2 * VIEW_CELLS + 4)
+_BLOCKS: Final = {
+    last_x * COLUMN + last_y: tuple(dx * COLUMN + dy for dx in range(last_x + 1) for dy in range(last_y + 1))
+    for last_x, last_y in product(_SPANS, _SPANS)
+}
+"""The offsets of the cells in each rectangle that a query can cover, by the offset of its last cell."""
 
 Grid: TypeAlias = dict[int, dict[str, Entry]]
 
@@ -100,7 +108,14 @@ class Zone:
         self.published_at = now
         self.borders: Borders | None = None
         self.population: Population | None = None
-        self._slack = CELL_HYSTERESIS + min(MAX_SPEED / world.declared.hz, 2.0)
+        margin = HANDOVER_MARGIN
+        self._limits = (
+            region.left - margin,
+            region.top - margin,
+            region.right + margin,
+            region.bottom + margin,
+        )
+        self.slack = CELL_HYSTERESIS + min(MAX_SPEED / world.declared.hz, 2.0)
         """How far outside its cell an entity can be between two ticks."""
 
     def cell_at(self, x: float, y: float) -> int:
@@ -117,63 +132,124 @@ class Zone:
         is_new = not entry.body
         if is_new:
             entry.body, entry.source, entry.epoch = entity._oid, "", entity.epoch
-            entry.user = str(attributes.get("user", ""))
-            entry.bounds = inf, inf, -inf, -inf  # those of a ghost ignore the zone's borders
+            entry.user, entry.ref = str(attributes.get("user", "")), key
+            entry.bounds = NO_BOUNDS  # those of a ghost ignore the zone's borders
             self.expiring.pop(key, None)
-        values = b"".join(_pack_each(map(attributes.__getitem__, kind.public)))
-        if entry.set_row(kind, route, values) or is_new:
             self.unpublished[entry.id] = self.unshared[entry.id] = entry
-            self.place(entry, now)
-        if kind.is_avatar:
-            player = self.players.get(key) or self.players.setdefault(
-                entry.id, Player(entry, alone_since=now)
-            )
-            player.own = _pack([attributes[name] for name in kind.private])
-            player.ack = attributes["input_ack"]
+            if kind.is_avatar:
+                self.players[entry.id] = Player(
+                    entry, alone_since=now, own=_pack([]), ack=attributes["input_ack"]
+                )
+            if attributes["place"] == self.region.place:
+                # Every transaction reads these strings, which stay in the CPU's cache if they are shared.
+                attributes["zone"], attributes["place"] = self.name, self.region.place
+        entry.entity = entity
+        self._pack_changes(entry, attributes, route, kind.kind.visible)
+        self.place(entry, now)
         return entry
 
-    def update_ghost(
-        self,
-        key: str,
-        epoch: int,
-        source: str,
-        user: str,
-        kind: EntityKind,
-        route: Route,
-        values: bytes,
-        now: float,
+    def update_within_cell(self, entity: Entity, changed: Set[str] | None, now: float) -> Entry | None:
+        """Like `update`, for a known entity that is still in its bounds. Returns None for any other.
+
+        `changed` has the visible fields that may have changed.
+        """
+        attributes = entity.__dict__
+        entry = self.entries.get(attributes["entity_id"])
+        if entry is None or entry.entity is not entity or attributes["place"] != self.region.place:
+            return None
+        route = entry.route
+        if attributes["route"] != route.data or entry.check_at <= now:
+            route = read_route(attributes["route"])
+            x, y = route.position(now)
+            left, top, right, bottom = entry.bounds
+            if not (left <= x < right and top <= y < bottom):
+                return None
+            entry.x, entry.y = x, y
+            entry.check_at = route.exit_time(left, top, right, bottom, now)
+            if entry.check_at < inf:
+                self.moving[entry.id] = entry
+            else:
+                self.moving.pop(entry.id, None)
+        self._pack_changes(entry, attributes, route, changed)
+        return entry
+
+    def _pack_changes(
+        self, entry: Entry, attributes: dict[str, Any], route: Route, changed: Set[str] | None
     ) -> None:
-        """Add a neighbor's entity or note its changes, unless the zone has newer knowledge of it."""
-        entry = self.entries.get(key) or self._add(key, kind, route)
-        if entry.body or (epoch < entry.epoch and entry.cell != NOWHERE):
+        values = entry.values
+        if changed:
+            kind = entry.kind
+            if not changed.isdisjoint(kind.public):
+                values = b"".join(_pack_each(map(attributes.__getitem__, kind.public)))
+            if kind.is_avatar and not changed.isdisjoint(kind.private):
+                self.players[entry.id].own = _pack(list(map(attributes.__getitem__, kind.private)))
+        if entry.set_row(route, values):
+            self.unpublished[entry.id] = entry
+            if entry.links:
+                self.unshared[entry.id] = entry
+
+    def update_ghost(self, row: GhostRow, source: str, now: float) -> None:
+        """Add an entity of a neighbor in another group, or note its changes."""
+        route = read_route(row.route)
+        entry = self.entries.get(row.id) or self._add(row.id, self.world.kinds[row.kind], route)
+        if not self._claim_ghost(entry, row.epoch, source, row.user):
             return
-        entry.epoch, entry.source, entry.user = epoch, source, user
-        self.expiring.pop(key, None)
-        if entry.set_row(kind, route, values) or entry.cell == NOWHERE:
-            self.unpublished[key] = entry
+        if entry.set_row(route, row.values) or entry.bounds is NO_BOUNDS:
+            self.unpublished[entry.id] = entry
             self.place(entry, now)
 
+    def mirror(self, originals: Iterable[Entry], source: str) -> None:
+        """Like `update_ghost`, for a neighbor in this group, whose rows and cells the ghosts take over."""
+        entries, unpublished = self.entries, self.unpublished
+        for original in originals:
+            key = original.id
+            entry = entries.get(key) or self._add(key, original.kind, original.route)
+            if entry.bounds is not NO_BOUNDS or entry.source != source or entry.epoch != original.epoch:
+                if not self._claim_ghost(entry, original.epoch, source, original.user):
+                    continue
+                entry.bounds, entry.ref = NO_BOUNDS, original.ref
+                self.moving.pop(key, None)
+            if entry.row != original.row:
+                entry.route, entry.previous, entry.values = original.route, original.previous, original.values
+                entry.row, entry.item, entry.copy = original.row, original.item, None
+                unpublished[key] = entry
+            entry.x, entry.y = original.x, original.y
+            if entry.cell != original.cell:
+                self._move(entry, original.cell)
+
+    def _claim_ghost(self, entry: Entry, epoch: int, source: str, user: str) -> bool:
+        """Record who owns a ghost, or return False if the zone has newer knowledge of it."""
+        if entry.body or (epoch < entry.epoch and entry.cell != NOWHERE):
+            return False
+        entry.epoch, entry.source, entry.user = epoch, source, user
+        self.expiring.pop(entry.id, None)
+        return True
+
     def _add(self, key: str, kind: EntityKind, route: Route) -> Entry:
-        entry = self.entries[key] = Entry(key, kind, route)
+        entry = self.entries[key] = Entry(key, kind, route, b"\xb0" + key.encode())
         return entry
 
     def remove(self, entry: Entry) -> None:
         """Take an entry out of the grid. It is forgotten once players have been told."""
         self._disown(entry)
-        entry.source, entry.bounds = "", (inf, inf, -inf, -inf)
+        entry.source, entry.bounds = "", NO_BOUNDS
         self.moving.pop(entry.id, None)
         self.expiring.pop(entry.id, None)
         self._move(entry, NOWHERE)
 
     def hand_over(self, entry: Entry, destination: str, now: float) -> None:
         """Keep an entity that has gone to another zone as a ghost, until that zone reports it."""
-        self._disown(entry)
-        entry.source, entry.epoch, entry.expires = destination, entry.epoch + 1, now + HANDOVER_GRACE_S
+        if entry.body:
+            self._disown(entry)
+            entry.epoch += 1
+        else:
+            self.place(entry, now)  # until then, no neighbor reports its cell
+        entry.source, entry.expires = destination, now + HANDOVER_GRACE_S
         self.expiring[entry.id] = entry
 
     def _disown(self, entry: Entry) -> None:
         if entry.body:
-            entry.body, entry.think_at, entry.is_asleep = 0, inf, False
+            entry.body, entry.entity, entry.think_at, entry.is_asleep = 0, None, inf, False
             self.unshared[entry.id] = entry
             self.leaving.pop(entry.id, None)
             self.crossing.pop(entry.id, None)
@@ -223,43 +299,52 @@ class Zone:
         x, y = entry.x, entry.y = route.position(now)
         left, top, right, bottom = entry.bounds
         if not (left <= x < right and top <= y < bottom):
-            left, top, right, bottom = entry.bounds = self._bounds_at(x, y, is_own=bool(entry.body))
-            if (cell := self.cell_at(x, y)) != entry.cell:
+            size = self.cell_size
+            column, row = floor(x / size), floor(y / size)
+            left, top = column * size - CELL_HYSTERESIS, row * size - CELL_HYSTERESIS
+            right, bottom = left + size + 2 * CELL_HYSTERESIS, top + size + 2 * CELL_HYSTERESIS
+            if (cell := column * COLUMN + row) != entry.cell:
                 self._move(entry, cell)
-            if entry.body and not self.region.holds(x, y):
-                self.leaving[entry.id] = entry
-        check_at = route.exit_time(left, top, right, bottom, now)
-        if check_at == inf:
-            self.moving.pop(entry.id, None)
+            min_x, min_y, max_x, max_y = self._limits
+            if entry.body and (left < min_x or top < min_y or right > max_x or bottom > max_y):
+                if not self.region.holds(x, y):
+                    self.leaving[entry.id] = entry
+                left, top, right, bottom = (
+                    max(left, min_x),
+                    max(top, min_y),
+                    min(right, max_x),
+                    min(bottom, max_y),
+                )
+            entry.bounds = left, top, right, bottom
+        entry.check_at = route.exit_time(left, top, right, bottom, now)
+        if entry.check_at < inf:
+            self.moving[entry.id] = entry
         else:
-            self.moving[entry.id], entry.check_at = entry, check_at
+            self.moving.pop(entry.id, None)
 
-    def _bounds_at(self, x: float, y: float, *, is_own: bool) -> tuple[float, float, float, float]:
-        size, region = self.cell_size, self.region
-        left, top = floor(x / size) * size - CELL_HYSTERESIS, floor(y / size) * size - CELL_HYSTERESIS
-        right, bottom = left + size + 2 * CELL_HYSTERESIS, top + size + 2 * CELL_HYSTERESIS
-        if not is_own:
-            return left, top, right, bottom
-        margin = HANDOVER_MARGIN
-        return (
-            max(left, region.left - margin),
-            max(top, region.top - margin),
-            min(right, region.right + margin),
-            min(bottom, region.bottom + margin),
-        )
+    def take_leaving(self) -> list[Entry]:
+        """Empty `leaving`. The next update of each of its entries checks the position again."""
+        entries = list(self.leaving.values())
+        for entry in entries:
+            entry.check_at = -inf
+        self.leaving.clear()
+        return entries
 
     def _move(self, entry: Entry, cell: int) -> None:
-        before, entry.cell = entry.cell, cell
-        self.unpublished[entry.id] = entry
+        key, before, entry.cell = entry.id, entry.cell, cell
+        self.unpublished[key] = entry
         if entry.body:
-            self.unshared[entry.id] = entry
+            self.unshared[key] = entry
         for grid in self._grids_of_kind[entry.kind.number]:
             if before != NOWHERE:
-                del grid[before][entry.id]
-                if not grid[before]:
+                entries = grid[before]
+                del entries[key]
+                if not entries:
                     del grid[before]
-            if cell != NOWHERE:
-                grid.setdefault(cell, {})[entry.id] = entry
+            if cell in grid:
+                grid[cell][key] = entry
+            elif cell != NOWHERE:
+                grid[cell] = {key: entry}
         if entry.is_asleep and not self.sleep_if_unseen(entry):
             self.schedule_think(entry, 0.0)
         if self._sleeping_cells and entry.kind.is_avatar:
@@ -299,7 +384,7 @@ class Zone:
     # --- queries ---
 
     def neighbors(
-        self, key: str, x: float, y: float, cls: type[Entity], radius: float, limit: int | None, now: float
+        self, key: str, point: Point, cls: type[Entity], radius: float, limit: int | None, now: float
     ) -> list[Entity]:
         """Return up to `limit` entities of a class within `radius` of a point, nearest first, without the
         entity `key`.
@@ -307,20 +392,21 @@ class Zone:
         grid = self._grid_of_class.get(cls)
         if not grid:
             return []
-        size, reach, found = self.cell_size, radius + self._slack, []
-        top, bottom = floor((y - reach) / size), floor((y + reach) / size) + 1
-        for column in range(floor((x - reach) / size), floor((x + reach) / size) + 1):
-            for cell in range(column * COLUMN + top, column * COLUMN + bottom):
-                if cell in grid:
-                    for entry in grid[cell].values():
-                        route = entry.route if now >= entry.route.start else entry.route_at(now)
-                        other_x, other_y = route.position(now)
-                        if (distance := hypot(other_x - x, other_y - y)) <= radius and entry.id != key:
-                            found.append((distance, entry))
-        if not found:
-            return []
-        found.sort(key=_first)
-        return [entry.read_only_copy(self.region.place, now) for _, entry in found[:limit]]
+        x, y = point
+        size, reach, found = self.cell_size, radius + self.slack, []
+        first = floor((x - reach) / size) * COLUMN + floor((y - reach) / size)
+        for offset in _BLOCKS[floor((x + reach) / size) * COLUMN + floor((y + reach) / size) - first]:
+            if first + offset in grid:
+                for entry in grid[first + offset].values():
+                    route = entry.route if now >= entry.route.start else entry.route_at(now)
+                    if (distance := dist(route.position(now), point)) <= radius and entry.id != key:
+                        found.append((distance, entry))
+        if len(found) > 1:
+            found.sort(key=_first)
+        copies = []
+        for _, entry in found[:limit]:
+            copies.append(entry.read_only_copy(self.region.place, now))
+        return copies
 
     def avatar_positions(self, now: float) -> list[tuple[float, float]]:
         """Return the position of one avatar, which may be a ghost, in each cell that has any."""

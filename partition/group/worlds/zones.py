@@ -114,11 +114,25 @@ class ZoneRegistry:
         if is_new and "think" in kind.hooks:
             zone.schedule_think(entry, self._turn.world_time + think_in_s)
         if "areas" in kind.hooks:
-            self.plan_crossings(entity, zone, entry)
-            if self._turn.world_time < entry.route.end:
-                self.wake(zone, entry.route.end)
+            self._watch_areas(entity, zone, entry)
         if is_new and kind.is_avatar:
             self.attach(zone, zone.players[entry.id])
+
+    def index_within_cell(self, body: int, entity: Entity) -> bool:
+        """Note the changes of an entity that has stayed in its cell, as most do, or else return False."""
+        zone, store = self.loaded.get(entity.zone), self._store
+        if zone is None or not store.is_live(body, entity):
+            return False
+        now = zone.used_at = self._turn.world_time
+        entry = zone.update_within_cell(entity, store.changed_visible.get(body), now)
+        if entry is not None and entry.planned is not None:
+            self._watch_areas(entity, zone, entry)
+        return entry is not None
+
+    def _watch_areas(self, entity: Entity, zone: Zone, entry: Entry) -> None:
+        self.plan_crossings(entity, zone, entry)
+        if self._turn.world_time < entry.route.end:
+            self.wake(zone, entry.route.end)
 
     def _forget_future(self, entity: Entity) -> None:
         """Restart a route that an earlier release has stored while the system clock was ahead."""
@@ -215,8 +229,9 @@ class ZoneRegistry:
         zone = self.loaded.get(entity.zone)
         if zone is None or entity.place != zone.region.place:
             return []
-        x, y = read_route(entity.route).position(now)
-        return zone.neighbors(entity.entity_id, x, y, cls, radius, limit, now)
+        return zone.neighbors(
+            entity.entity_id, read_route(entity.route).position(now), cls, radius, limit, now
+        )
 
     def find(self, entity: Entity, key: str, now: float) -> Entity | None:
         """Return a read-only copy of an entity that this one's zone knows."""
