@@ -1,128 +1,169 @@
-"""Selects what a player is sent when its queues exceed the byte budget.
+"""Selects what a player is sent when its news exceeds the byte budget.
 
-Events get a part of the credit, and those that do not fit are dropped. Rows are taken from widening *rings*
-of the nearest entities, and finally from the whole view. Each ring leaves a part of the credit to the next,
-and serves the rows that have waited longest, so every row is sent eventually.
+The credit goes to these in turn, and each leaves a part of it to the next:
 
-This module needs the `world` extra.
+1. Events, the nearest first. The others are dropped.
+2. *Urgent* rows, which changed while their entities were among the avatar's nearest.
+3. Other rows of the backlog, the nearest first.
+4. The whole backlog in round-robin order, so that every row is sent eventually.
+
+Nothing is sorted per player: distance is measured in widening squares, each of which is a mask.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from bisect import bisect_left, bisect_right
+from collections import Counter, defaultdict
 from collections.abc import Iterable
-from functools import cached_property
-from typing import Final, Generic, TypeVar
+from itertools import accumulate
+from operator import and_, or_
+from statistics import median_low
+from typing import Final
 
-import numpy as np
-
+from connserver.world.places import Point
 from partition.group.worlds.entries import Player
-from partition.group.worlds.interest import TYPICAL_ITEM_BYTES
-from partition.group.worlds.zone import AROUND, Zone
+from partition.group.worlds.interest import VisibleEntities, VisibleEvents, items_in, slots_in
 
-K = TypeVar("K")
+REACHES: Final = (1.25, 1.75, 2.25, 2.75, 3.5, 4.5, 6, 8, 11, 16)
+"""How many tiles each square extends from the avatar."""
+
+NEIGHBORS: Final = 48
+"""Changes are urgent in the smallest square with this many entities that players wait for. That covers the
+nearest 20, although it is no circle and they move during a tick.
+"""
+
+STEPS_PER_TILE: Final = 4
+"""The precision of the squares."""
 
 EVENTS_PART: Final = 0.35
-"""The part of the credit that events can take while rows wait."""
+URGENT_PART: Final = 0.8
+NEAREST_PART: Final = 0.4
+"""The part of the remaining credit that each of the first three steps can take."""
 
-RINGS: Final = (32, 80)
-"""How many of the nearest active entities each ring has."""
+LARGE_ROW: Final = 4
+"""A row of more than this many times the median size is in no square, where it would delay many others."""
 
-RING_PART: Final = 0.7
-"""The part of the remaining credit that a ring can take."""
-
-ACTIVE_S: Final = 5.0
-"""An entity that has not changed for this long is in no ring, so that scenery does not fill them."""
-
-SPOTS_PER_CELL: Final = 6
-"""Along each axis. The players in one *spot* share the ranking of what is nearest."""
+FAIR_EVENT_BYTES: Final = 256
+"""What an entity emits beyond this in one tick comes last, so that it cannot drown out the others."""
 
 
-class _Ranking(Generic[K]):
-    """Orders keys by their weighted distance from a spot. Points are complex numbers."""
+class _Axis(dict[int, list[int]]):
+    """Maps a coordinate to the masks of what is within each reach of it, and finally at any distance."""
 
-    def __init__(self, candidates: list[tuple[K, complex, float]], limit: int | None = None) -> None:
-        keys, points, weights = zip(*candidates, strict=True) if candidates else ((), (), ())
-        self._keys, self._points, self._weights = np.array(keys, object), np.array(points), np.array(weights)
-        self._limit = limit
-        self._by_spot: dict[complex, list[K]] = {}
+    def __init__(self, masks: dict[int, int]) -> None:
+        self._coordinates = sorted(masks)
+        self._before = [0, *accumulate(map(masks.__getitem__, self._coordinates), or_)]
 
-    def nearest(self, spot: complex) -> list[K]:
-        """Return the first `limit` keys."""
-        if spot not in self._by_spot:
-            ranks = (abs(self._points - spot) + 1) * self._weights
-            self._by_spot[spot] = self._keys[ranks.argsort()[: self._limit]].tolist()
-        return self._by_spot[spot]
+    def __missing__(self, center: int) -> list[int]:
+        spans = self[center] = [
+            self._before[bisect_left(self._coordinates, center - reach * STEPS_PER_TILE)]
+            ^ self._before[bisect_right(self._coordinates, center + reach * STEPS_PER_TILE)]
+            for reach in REACHES
+        ] + self._before[-1:]
+        return spans
+
+
+class _Squares:
+    """Finds the slots that are near a point."""
+
+    def __init__(self, positions: Iterable[tuple[int, Point]]) -> None:
+        by_x, by_y = defaultdict[int, int](int), defaultdict[int, int](int)
+        for slot, (x, y) in positions:
+            by_x[int(x * STEPS_PER_TILE)] |= 1 << slot
+            by_y[int(y * STEPS_PER_TILE)] |= 1 << slot
+        self._x, self._y = _Axis(by_x), _Axis(by_y)
+
+    def around(self, x: float, y: float) -> Iterable[int]:
+        """Return a mask for each of REACHES, and one of everything."""
+        return map(and_, self._x[int(x * STEPS_PER_TILE)], self._y[int(y * STEPS_PER_TILE)])
+
+
+class _Selection:
+    """Takes items until their total `size` reaches a limit. The methods return the rest of their mask.
+
+    The last item may exceed the limit, or a large one would never be sent.
+    """
+
+    __slots__ = ("_items", "size", "taken")
+
+    def __init__(self, items: list[bytes]) -> None:
+        self._items = items
+        self.taken: list[bytes] = []
+        self.size = 0
+
+    def take_nearest(self, mask: int, squares: Iterable[int], limit: int) -> int:
+        """Take from one square after the other."""
+        for square in squares:
+            if not mask or self.size >= limit:
+                break
+            if inside := mask & square:
+                mask ^= inside ^ self._take(inside, limit)
+        return mask
+
+    def take_in_turn(self, mask: int, cursor: int, limit: int) -> tuple[int, int]:
+        """Take the slots below `cursor`, and then start again from the top. Also returns the next cursor."""
+        below = mask & ((1 << cursor) - 1)
+        if rest := below and self._take(below, limit):
+            return mask ^ below ^ rest, rest.bit_length()
+        rest = self._take(mask ^ below, limit)
+        return rest, rest.bit_length()
+
+    def _take(self, mask: int, limit: int) -> int:
+        items, taken, size = self._items, self.taken, self.size
+        while mask and size < limit:
+            slot = mask.bit_length() - 1
+            mask ^= 1 << slot
+            taken.append(item := items[slot])
+            size += len(item)
+        self.size = size
+        return mask
 
 
 class Crowd:
-    """The selections of one tick of one zone."""
+    """The selections of one tick of one zone. `waiting` is the union of its players' backlogs."""
 
-    def __init__(self, zone: Zone, now: float) -> None:
-        self._zone = zone
-        self._now = now
-        self._active: dict[int, list[tuple[str, complex, float]]] = {}
-        self._views: dict[int, _Ranking[str]] = {}
-
-    def select(self, player: Player, credit: float) -> tuple[dict[str, bytes], dict[int, bytes]]:
-        """Take rows and events out of a player's queues. The last may overdraw the credit."""
-        (x, y), step = player.entry.route.position(self._now), self._zone.cell_size / SPOTS_PER_CELL
-        spot = complex(x // step + 0.5, y // step + 0.5) * step
-        rows: dict[str, bytes] = {}
-        events: dict[int, bytes] = {}
-        if player.events:
-            audible = filter(player.events.__contains__, self._events.nearest(spot))
-            credit -= _take(player.events, audible, events, credit * EVENTS_PART)
-            events = dict(sorted(events.items()))
-            player.events.clear()
-        queue, nearest = player.rows, self._view_from(player.cell).nearest(spot)
-        for size in RINGS:
-            waiting: Iterable[str] = [*filter(queue.__contains__, nearest[:size])]
-            if sum(map(len, map(queue.__getitem__, waiting))) > credit * RING_PART:
-                waiting = filter(set(waiting).__contains__, queue)
-            credit -= _take(queue, waiting, rows, credit * RING_PART)
-        _take(queue, queue, rows, credit)
-        return rows, events
-
-    @cached_property
-    def _events(self) -> _Ranking[int]:
-        """The more an entity emits, the lower its events rank, so that it cannot drown out others."""
-        emitted, candidates = Counter[str](), []
-        for index, event in enumerate(self._zone.events):
+    def __init__(
+        self, entities: VisibleEntities, waiting: int, changed: int, events: VisibleEvents, now: float
+    ) -> None:
+        self._now, self._rows, self._events = now, entities.items, events.items
+        self._changed = changed
+        sizes = {slot: len(self._rows[slot]) for slot in slots_in(waiting)}
+        large = LARGE_ROW * median_low(sizes.values() or [0])
+        self._row_squares = _Squares(
+            (slot, entities.entries[slot].route.position(now)) for slot in sizes if sizes[slot] <= large
+        )
+        self._event_squares = _Squares(enumerate((event.x, event.y) for event in events.events))
+        self._excess_events, emitted = 0, Counter[str]()
+        for slot, event in reversed(list(enumerate(events.events))):
             emitted[event.entity] += len(event.data)
-            candidates.append((index, complex(event.x, event.y), _weight(emitted[event.entity])))
-        return _Ranking(candidates)
+            self._excess_events |= (emitted[event.entity] > FAIR_EVENT_BYTES) << slot
 
-    def _view_from(self, cell: int) -> _Ranking[str]:
-        if cell not in self._views:
-            candidates = [each for offset in AROUND for each in self._active_in(cell + offset)]
-            self._views[cell] = _Ranking(candidates, RINGS[-1])
-        return self._views[cell]
+    def select(self, player: Player, events: int, credit: int) -> tuple[list[bytes], list[bytes]]:
+        """Return rows, which it takes out of the player's backlog, and some of a mask of events."""
+        if credit <= 0:
+            return [], []
+        x, y = player.entry.route.position(self._now)
+        heard: list[bytes] = []
+        if events:
+            heard = self._select_events(x, y, events, int(credit * EVENTS_PART))
+            credit -= sum(map(len, heard))
+        for square in self._row_squares.around(x, y):
+            if square.bit_count() >= NEIGHBORS:
+                break
+        selection, backlog = _Selection(self._rows), player.backlog
+        urgent = (player.urgent | self._changed & square) & backlog
+        player.urgent, player.urgent_cursor = selection.take_in_turn(
+            urgent, player.urgent_cursor, int(credit * URGENT_PART)
+        )
+        limit = selection.size + int((credit - selection.size) * NEAREST_PART)
+        backlog = selection.take_nearest(backlog ^ urgent, self._row_squares.around(x, y), limit)
+        limit = max(credit, selection.size + 1)  # even if the other steps have overdrawn it
+        player.backlog, player.cursor = selection.take_in_turn(backlog | player.urgent, player.cursor, limit)
+        player.urgent &= player.backlog
+        return selection.taken, heard
 
-    def _active_in(self, cell: int) -> list[tuple[str, complex, float]]:
-        if cell not in self._active:
-            self._active[cell] = [
-                (entry.id, complex(*entry.route.position(self._now)), _weight(len(entry.item)))
-                for entry in self._zone.cells.get(cell, {}).values()
-                if self._now - entry.changed_at < ACTIVE_S
-            ]
-        return self._active[cell]
-
-
-def _weight(size: int) -> float:
-    """Large items count as farther away, so that a few of them do not delay many small ones."""
-    return max(size / TYPICAL_ITEM_BYTES, 1.0)
-
-
-def _take(queue: dict[K, bytes], keys: Iterable[K], taken: dict[K, bytes], credit: float) -> int:
-    """Move items from `queue` to `taken` until they have used up the credit, and return their size."""
-    size, limit, moved = 0, int(credit), []
-    for key in keys:
-        if size >= limit:
-            break
-        item = taken[key] = queue[key]
-        size += len(item)
-        moved.append(key)
-    for key in moved:
-        del queue[key]
-    return size
+    def _select_events(self, x: float, y: float, events: int, credit: int) -> list[bytes]:
+        selection, excess = _Selection(self._events), events & self._excess_events
+        dropped = selection.take_nearest(events ^ excess, self._event_squares.around(x, y), credit)
+        dropped |= excess and selection.take_nearest(excess, self._event_squares.around(x, y), credit)
+        return items_in(events ^ dropped, self._events)  # in their original order

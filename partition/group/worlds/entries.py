@@ -10,7 +10,7 @@ from math import inf
 from sys import maxsize
 from typing import TYPE_CHECKING, Final
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from connserver.cluster.messages.inputs import InputFrame
 from connserver.protocol.references import Ref
@@ -63,11 +63,6 @@ class Entry(Struct, eq=False, gc=False):
     """When a ghost that was handed over disappears, unless its new zone reports it."""
 
     cell: int = NOWHERE
-    published_cell: int = NOWHERE
-    """The cell in which the zone's players last saw it."""
-    published_item: bytes = b""
-    changed_at: float = -inf
-    """The item that was last queued for them, and when."""
     bounds: tuple[float, float, float, float] = NO_BOUNDS
     """The rectangle in which it stays in its cell and zone."""
     check_at: float = 0.0
@@ -148,14 +143,17 @@ class Player(Struct, eq=False):
     """The first and last input that failed to arrive since its last move, until the client is told."""
 
     needs_snapshot: bool = True
-    cell: int = NOWHERE
-    """The center of the cells to which it subscribes."""
-    rows: dict[str, bytes] = field(default_factory=dict)
-    """The items of the entities in view that the client lacks, by ID. The first has waited longest."""
-    gone: dict[str, None] = field(default_factory=dict)
-    """The IDs of the entities that have left the view in this tick."""
-    events: dict[int, bytes] = field(default_factory=dict)
-    """The packed events that reach it in this tick, by their index in the zone's."""
+    slot: int = 0
+    """The avatar's slot in the zone's `VisibleEntities`."""
+    view: int = 0
+    """The mask of the entities that were in view at the last tick."""
+    backlog: int = 0
+    """The mask of those whose current rows the client lacks."""
+    urgent: int = 0
+    """The part of the backlog that a `Crowd` sends first."""
+    cursor: int = 0
+    urgent_cursor: int = 0
+    """The slots at which the round robins over `backlog` and `urgent` continue."""
     sent_own: bytes = b""
     sent_ack: int = 0
     credit: int = maxsize

@@ -1,4 +1,4 @@
-"""Sends each player one frame per tick with what is queued for it, within the world's byte budget.
+"""Sends each player one frame per tick with the changes in its view, within the world's byte budget.
 
 A row is packed once per change, and a frame concatenates rows. The budget is a token bucket, the player's
 *credit*. A frame that would exceed it has only a selection of the rows and events. What cannot wait, such as
@@ -10,19 +10,20 @@ Invariant: a client gets no entity outside the cells around its avatar, and no p
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
-from functools import cached_property, lru_cache
-from typing import TYPE_CHECKING, Final
+from functools import cached_property, reduce
+from operator import or_
+from typing import Final
+
+from msgspec import Struct
 
 from connserver.protocol.packing import array_header, map_header, reusable_packer
 from connserver.world.places import split_place
+from partition.group.messaging.operations import Binding
 from partition.group.turn import TurnBuilder
+from partition.group.worlds.crowds import Crowd
 from partition.group.worlds.entries import Player
-from partition.group.worlds.interest import queue_news
+from partition.group.worlds.interest import VisibleEntities, VisibleEvents, items_in
 from partition.group.worlds.zone import Zone
-
-if TYPE_CHECKING:
-    from partition.group.worlds.crowds import Crowd
 
 BURST_S: Final = 1.0
 """For how long unused budget accumulates. A player who arrives in a zone has the full burst."""
@@ -33,13 +34,23 @@ REPAYMENT_PART: Final = 0.25
 SNAPSHOT_OVERDRAFT_S: Final = 3.0
 """How much debt a full snapshot can cause. What it omits disappears from the screen until it is sent."""
 
-MIN_ITEM_BYTES: Final = 22
-"""No row or event is smaller, so a long queue is known to exceed the credit without being packed."""
+_HEADERS: Final = [map_header(size) for size in range(3, 16)]
+"""What opens a frame, by the number of its fields besides `msg`, `room` and `t`."""
 
-_GONE_PATH: Final = "\x92\xa4near\xb0"
-"""The start of the packed list `["near", ID]`, in Latin-1."""
+_SET: Final = b"", b"\xa3set\x81", b"\xa3set\x82", b"\xa3set\x83"
+"""What opens a frame's `set`, by the number of its items."""
 
 _pack = reusable_packer()
+
+
+class _Oversized(Struct, gc=False):
+    """A frame that needs a selection from its player's backlog and from the mask `events`."""
+
+    binding: Binding
+    player: Player
+    fields: tuple[bytes, ...]
+    values: tuple[bytes, ...]
+    events: int
 
 
 class Publication:
@@ -53,102 +64,113 @@ class Publication:
         self._turn = turn
         self._now = now = turn.world_time
         self._head = _pack({"msg": "room.shared", "room": zone.name, "t": round(now, 3)})[1:]
+        self._frames: defaultdict[int, dict[int, bytes]] = defaultdict(dict)
+        """By gateway and connection."""
 
     def send(self) -> None:
         """Send the frames, and start collecting the changes for the next ones."""
         zone = self._zone
         if zone.by_binding:
-            queue_news(zone, self._now)
-            self._send_frames()
+            if zone.visible is None:
+                zone.visible = VisibleEntities()
+                zone.visible.update(zone.entries)
+            entities, events = zone.visible, VisibleEvents(zone)
+            changed = entities.update(zone.unpublished)
+            if oversized := self._add_frames(entities, changed, events):
+                waiting = reduce(or_, [frame.player.backlog for frame in oversized])
+                crowd = Crowd(entities, waiting, changed, events, self._now)
+                for frame in oversized:
+                    self._add_selection(frame, crowd)
+            for gateway, frames in self._frames.items():
+                self._turn.world_frames(gateway, frames)
         zone.published_at = self._now
         zone.end_publication()
 
-    def _send_frames(self) -> None:
+    def _add_frames(self, entities: VisibleEntities, changed: int, events: VisibleEvents) -> list[_Oversized]:
+        """Add the frames that fit their players' credit, and return the others."""
         zone, budget = self._zone, self._zone.world.declared.bytes_per_s
         allowance, max_credit = int(budget * max(self._now - zone.published_at, 0.0)), int(budget * BURST_S)
-        by_gateway: defaultdict[int, dict[int, bytes]] = defaultdict(dict)
-        fields: Sequence[bytes]
-        values: Sequence[bytes]
+        packed_rows, packed_events = {0: b""}, {0: b""}  # by mask, since neighbors get the same
+        oversized = []
         for (gateway, connection), player in zone.by_binding.items():
-            credit, rows, events = player.credit + allowance, player.rows, player.events
+            credit = player.credit + allowance
             if player.debt:
                 repaid = min(player.debt, max(int(allowance * REPAYMENT_PART), credit - max_credit))
                 credit, player.debt = credit - repaid, player.debt - repaid
-            if credit > max_credit:
-                credit = max_credit
-            if (
-                player.gone
-                or player.ack != player.sent_ack
-                or player.own is not player.sent_own
-                or player.entry.id in rows
-            ):
-                fields, values = self._take_urgent(player)
-            else:
-                fields = values = ()
-            if not (rows or events or fields or values):
-                player.credit = credit
-                continue
-            if (len(rows) + len(events)) * MIN_ITEM_BYTES <= credit and len(
-                frame := self._pack_frame(fields, values, rows, events)
-            ) <= credit:
-                player.credit = credit - len(frame)
-                rows.clear()
-                events.clear()
-            elif not (frame := self._pack_selection(player, credit, fields, values)):
-                continue
-            player.needs_snapshot = False
-            by_gateway[gateway][connection] = frame
-        for gateway, frames in by_gateway.items():
-            self._turn.world_frames(gateway, frames)
+            player.credit = credit = credit if credit < max_credit else max_credit
 
-    def _take_urgent(self, player: Player) -> tuple[list[bytes], list[bytes]]:
-        """Return the fields and values that are sent whatever the budget."""
-        entry, is_full = player.entry, player.needs_snapshot
-        fields, values = self._snapshot_fields(player) if is_full else [], []
-        if player.rows.pop(entry.id, None):
-            values.append(b"\xa4self" + entry.row)
-        if is_full or player.own != player.sent_own:
-            values.append(b"\xa3own" + player.own)
-        if (is_full or player.ack != player.sent_ack) and player.ack:
-            fields.append(b"\xa3ack" + _pack(player.ack))
-        player.sent_own, player.sent_ack = player.own, player.ack
-        if player.lost:
-            fields.append(b"\xa4lost" + _pack(player.lost))
-            player.lost = None
-        if gone := player.gone:
-            paths = (_GONE_PATH + _GONE_PATH.join(gone)).encode("latin-1")
-            fields.append(b"\xa4gone" + array_header(len(gone)) + paths)
-            gone.clear()
-        return fields, values
+            if player.needs_snapshot:
+                player.slot, player.view, player.backlog = entities.slots[player.entry.id], 0, 0
+            column, row = entities.coordinates[player.slot]
+            view = entities.from_column[column] & entities.from_row[row]
+            rows, heard = view & changed, events.from_column[column] & events.from_row[row]
+            if heard & events.with_radius:
+                heard = events.reaching(player.entry.route.position(self._now), heard)
 
-    def _pack_selection(
-        self, player: Player, credit: int, fields: Sequence[bytes], values: Sequence[bytes]
-    ) -> bytes:
-        """Return a frame with what the credit allows, and charge for it. It may be `b""`."""
-        loan = sum(map(len, (*fields, *values)))
+            fields: tuple[bytes, ...] = ()
+            values: tuple[bytes, ...] = ()
+            if view != player.view:
+                kept = view & player.view
+                if kept != player.view:
+                    paths = items_in(player.view ^ kept, entities.paths)
+                    fields = (b"\xa4gone" + array_header(len(paths)) + b"".join(paths),)
+                rows |= view ^ kept
+                player.view = view
+            if rows >> player.slot & 1:
+                rows ^= 1 << player.slot
+                values = (b"\xa4self" + player.entry.row,)
+            if player.own != player.sent_own or player.needs_snapshot:
+                values += (b"\xa3own" + player.own,)
+                player.sent_own = player.own
+            if player.ack != player.sent_ack or player.needs_snapshot:
+                fields += self._own_fields(player)
+
+            if not player.backlog:
+                if not (rows or heard or fields or values):
+                    continue
+                if (near := packed_rows.get(rows)) is None:
+                    near = packed_rows[rows] = _near_value(items_in(rows, entities.items))
+                if (happened := packed_events.get(heard)) is None:
+                    happened = packed_events[heard] = _events_field(items_in(heard, events.items))
+                if len(near) + len(happened) < credit:
+                    frame = self._pack_frame(fields, values, near, happened)
+                    if len(frame) <= credit:
+                        self._frames[gateway][connection] = frame
+                        player.credit, player.needs_snapshot = credit - len(frame), False
+                        continue
+            player.backlog = player.backlog & view | rows
+            oversized.append(_Oversized((gateway, connection), player, fields, values, heard))
+        return oversized
+
+    def _add_selection(self, oversized: _Oversized, crowd: Crowd) -> None:
+        player, fields, values = oversized.player, oversized.fields, oversized.values
         overdraft = 0
         if player.needs_snapshot:
-            overdraft = max(
-                int(self._zone.world.declared.bytes_per_s * SNAPSHOT_OVERDRAFT_S) - player.debt, 0
-            )
-        rows, events = self._crowd.select(player, credit + overdraft - len(self._head))
-        frame = self._pack_frame(fields, values, rows, events) if rows or events or loan else b""
-        loan = min(loan + overdraft, len(frame)) if rows or events else len(frame)
-        player.credit, player.debt = credit + loan - len(frame), player.debt + loan
-        return frame
+            max_debt = int(self._zone.world.declared.bytes_per_s * SNAPSHOT_OVERDRAFT_S)
+            overdraft, player.needs_snapshot = max(max_debt - player.debt, 0), False
+        rows, events = crowd.select(player, oversized.events, player.credit + overdraft - len(self._head))
+        if not (rows or events or fields or values):
+            return
+        gateway, connection = oversized.binding
+        frame = self._pack_frame(fields, values, _near_value(rows), _events_field(events))
+        self._frames[gateway][connection] = frame
+        charge = max(len(frame) - sum(map(len, fields + values), overdraft), 0) if rows or events else 0
+        player.credit -= charge
+        player.debt += len(frame) - charge
 
-    @cached_property
-    def _crowd(self) -> Crowd:
-        from partition.group.worlds.crowds import Crowd  # workers without worlds may lack numpy
+    def _own_fields(self, player: Player) -> tuple[bytes, ...]:
+        """Return the fields that acknowledge a player's inputs, and those of its full snapshot."""
+        fields = self._snapshot_fields(player) if player.needs_snapshot else ()
+        if player.ack:
+            fields += (b"\xa3ack" + _pack(player.ack),)
+        if player.lost:
+            fields += (b"\xa4lost" + _pack(player.lost),)
+        player.sent_ack, player.lost = player.ack, None
+        return fields
 
-        return Crowd(self._zone, self._now)
-
-    def _snapshot_fields(self, player: Player) -> list[bytes]:
+    def _snapshot_fields(self, player: Player) -> tuple[bytes, ...]:
         fields = {"all": True, "epoch": player.entry.epoch, "avatar": player.entry.id}
-        return [
-            *(_pack(name) + _pack(value) for name, value in fields.items()),
-            self._world_field,
-        ]
+        return *(_pack(name) + _pack(value) for name, value in fields.items()), self._world_field
 
     @cached_property
     def _world_field(self) -> bytes:
@@ -164,36 +186,19 @@ class Publication:
         return _pack({"world": description})[1:]
 
     def _pack_frame(
-        self,
-        fields: Sequence[bytes],
-        values: Sequence[bytes],
-        rows: dict[str, bytes],
-        events: dict[int, bytes],
+        self, fields: tuple[bytes, ...], values: tuple[bytes, ...], near: bytes, events: bytes
     ) -> bytes:
-        """Pack a `room.shared` message."""
-        start, in_set, in_near, in_events = _headers(len(fields), len(values), len(rows), len(events))
-        return b"".join(
-            [
-                start,
-                self._head,
-                *fields,
-                in_set,
-                *values,
-                in_near,
-                *rows.values(),
-                in_events,
-                *events.values(),
-            ]
-        )
+        """Pack a `room.shared` message. `near` is a value and `events` a field, unless they are empty."""
+        in_set = len(values) + 1 if near else len(values)
+        header = _HEADERS[len(fields) + (1 if in_set else 0) + (1 if events else 0)]
+        if fields or values:
+            return b"".join([header, self._head, *fields, _SET[in_set], *values, near, events])
+        return b"".join((header, self._head, _SET[in_set], near, events))
 
 
-@lru_cache(maxsize=4096)
-def _headers(fields: int, values: int, rows: int, events: int) -> tuple[bytes, bytes, bytes, bytes]:
-    """Return what opens a frame, its `set`, its `near` and its `events`, for these numbers of items."""
-    values += bool(rows)
-    return (
-        map_header(3 + fields + bool(values) + bool(events)),
-        b"\xa3set" + map_header(values) if values else b"",
-        b"\xa4near" + map_header(rows) if rows else b"",
-        b"\xa6events" + array_header(events) if events else b"",
-    )
+def _near_value(rows: list[bytes]) -> bytes:
+    return b"\xa4near" + map_header(len(rows)) + b"".join(rows) if rows else b""
+
+
+def _events_field(events: list[bytes]) -> bytes:
+    return b"\xa6events" + array_header(len(events)) + b"".join(events) if events else b""

@@ -1,91 +1,130 @@
-"""Interest management: queues a tick's changes and events for the players who see them.
+"""Interest management: which entities and events are seen from a cell, and which entities have changed.
 
-A player subscribes to the cells around the avatar, and a change is pushed to the subscribers of its cell. The
-work is therefore proportional to what clients are told, whatever the size of the zone.
-
-Invariant: a client that applies its player's `gone` and `rows` has exactly the entities in those cells.
+Each entity of a zone has a *slot*, and a set of entities is a *mask*: an integer with the bits of their
+slots. What has entered, left or changed in a view is then a few operations on integers, whether the entities
+have moved or the viewer has, and even a long backlog takes a few bytes. A tick's events have slots of their
+own.
 """
 
 from __future__ import annotations
 
-from math import dist, hypot
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from heapq import heappop, heappush
+from math import dist
 from typing import Final
 
+from connserver.world.declarations import VIEW_CELLS
 from connserver.world.places import Point
-from partition.group.worlds.entries import NOWHERE, Entry, Player
-from partition.group.worlds.zone import IN_VIEW, Zone, out_of_view
+from partition.group.worlds.entries import NOWHERE, Entry
+from partition.group.worlds.zone import COLUMN, Zone
 
-TYPICAL_ITEM_BYTES: Final = 128
-"""The items of most entities are smaller than this."""
-
-
-def queue_news(zone: Zone, now: float) -> None:
-    """Queue all that has happened since the last frames."""
-    # The changes go to the former views, which then match the grid and can be moved over it.
-    _queue_changes(zone, now)
-    for player in zone.by_binding.values():
-        if player.needs_snapshot:
-            zone.subscribe(player, NOWHERE)
-            player.rows, player.gone, player.events = {}, {}, {}
-        if player.cell != player.entry.cell:
-            _move_view(zone, player)
-    if zone.events:
-        _queue_events(zone, now)
+_STEPS: Final = tuple(range(-VIEW_CELLS, VIEW_CELLS + 1))
 
 
-def _queue_changes(zone: Zone, now: float) -> None:
-    subscribers = zone.subscribers
-    for key, entry in zone.unpublished.items():
-        cell, before, item = entry.cell, entry.published_cell, entry.item
-        if item is not entry.published_item:
-            entry.published_item, entry.changed_at = item, now
-            for player in subscribers.get(cell, ()):
-                player.rows[key] = item
-        else:
-            for player in subscribers.get(cell, ()):
-                if before - player.cell not in IN_VIEW:
-                    player.rows[key] = item
-        if before != cell:
-            for player in subscribers.get(before, ()):
-                if cell - player.cell not in IN_VIEW:
-                    player.gone[key] = None
-                    player.rows.pop(key, None)
+class Visible:
+    """Packed `items` by slot. A cell sees those that are in the masks of both its column and its row."""
+
+    def __init__(self) -> None:
+        self.items: list[bytes] = []
+        self.from_column: defaultdict[int, int] = defaultdict(int)
+        self.from_row: defaultdict[int, int] = defaultdict(int)
+
+    def _toggle(self, bit: int, cell: int) -> tuple[int, int]:
+        """Add a slot to a cell or take it out again, and return the cell's column and row."""
+        column, row = coordinates = divmod(cell + 1, COLUMN)  # rounding can put a point into row -1
+        from_column, from_row = self.from_column, self.from_row
+        for step in _STEPS:
+            from_column[column + step] ^= bit
+            from_row[row + step] ^= bit
+        return coordinates
 
 
-def _move_view(zone: Zone, player: Player) -> None:
-    cells, rows, gone = zone.cells, player.rows, player.gone
-    old, new = player.cell, player.entry.cell
-    zone.subscribe(player, new)
-    entered: list[Entry] = []
-    for offset in out_of_view(new, old):
-        if entries := cells.get(new + offset):
-            entered += entries.values()
-    if old == NOWHERE or len(entered) * TYPICAL_ITEM_BYTES > player.credit:  # they may take several frames
-        x, y = player.entry.x, player.entry.y
-        entered.sort(key=lambda entry: hypot(entry.x - x, entry.y - y))
-    for entry in entered:
-        rows[entry.id] = entry.item
-    if gone:  # an entity that has moved along with the avatar stays in view
-        gone = player.gone = {key: None for key in gone if key not in rows}
-    for offset in out_of_view(old, new):
-        for key in cells.get(old + offset, ()):
-            gone[key] = None
-            if key in rows:
-                del rows[key]
+class VisibleEntities(Visible):
+    """A zone's entities as of its last frames. The lists are indexed by slot."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.slots: dict[str, int] = {}
+        self.entries: list[Entry] = []
+        self.coordinates: list[tuple[int, int]] = []
+        self.paths: list[bytes] = []
+        """The packed items for a frame's `gone`."""
+        self._cells: list[int] = []
+        self._free: list[int] = []
+        """A heap, because low slots keep the masks short."""
+
+    def update(self, entries: Mapping[str, Entry]) -> int:
+        """Take the entries that have changed, moved or been removed. Returns the mask of the new items."""
+        slots, items, cells = self.slots, self.items, self._cells
+        changed, freed = 0, []
+        for key, entry in entries.items():
+            slot, cell = slots.get(key), entry.cell
+            if slot is None:
+                slot = slots[key] = self._add(entry)
+            if entry.item is not items[slot]:
+                items[slot] = entry.item
+                changed |= 1 << slot
+            if cell != cells[slot]:
+                if cells[slot] != NOWHERE:
+                    self._toggle(1 << slot, cells[slot])
+                if cell != NOWHERE:
+                    self.coordinates[slot] = self._toggle(1 << slot, cell)
+                cells[slot] = cell
+            if cell == NOWHERE:
+                freed.append(slots.pop(key))
+        for slot in freed:  # not earlier, because this tick's frames must report their entities as gone
+            heappush(self._free, slot)
+        return changed
+
+    def _add(self, entry: Entry) -> int:
+        path = b"\x92\xa4near\xb0" + entry.id.encode()
+        if self._free:
+            slot = heappop(self._free)
+            self.entries[slot], self.paths[slot] = entry, path
+            return slot
+        self.entries.append(entry)
+        self.paths.append(path)
+        self.items.append(b"")
+        self.coordinates.append((0, 0))
+        self._cells.append(NOWHERE)
+        return len(self.entries) - 1
 
 
-def _queue_events(zone: Zone, now: float) -> None:
-    subscribers = zone.subscribers
-    positions: dict[Player, Point] = {}
-    for index, event in enumerate(zone.events):
-        players, data = subscribers.get(zone.cell_at(event.x, event.y), ()), event.data
-        if not event.radius:
-            for player in players:
-                player.events[index] = data
-            continue
-        origin = event.x, event.y
-        for player in players:
-            if (position := positions.get(player)) is None:
-                position = positions[player] = player.entry.route.position(now)
-            if dist(position, origin) <= event.radius:
-                player.events[index] = data
+class VisibleEvents(Visible):
+    """The events of one tick by slot. The first has the highest, because masks are read from the top."""
+
+    def __init__(self, zone: Zone) -> None:
+        super().__init__()
+        self.events = zone.events[::-1]
+        self.with_radius = 0
+        for slot, event in enumerate(self.events):
+            self.items.append(event.data)
+            self._toggle(1 << slot, zone.cell_at(event.x, event.y))
+            if event.radius:
+                self.with_radius |= 1 << slot
+
+    def reaching(self, position: Point, mask: int) -> int:
+        """Return a mask without the events whose radius ends before a position."""
+        for slot in slots_in(mask & self.with_radius):
+            event = self.events[slot]
+            if dist(position, (event.x, event.y)) > event.radius:
+                mask ^= 1 << slot
+        return mask
+
+
+def slots_in(mask: int) -> Iterator[int]:
+    """Yield the slots in a mask, the highest first."""
+    while mask:
+        yield (slot := mask.bit_length() - 1)
+        mask ^= 1 << slot
+
+
+def items_in(mask: int, items: list[bytes]) -> list[bytes]:
+    """Return the items of `slots_in(mask)`, without the cost of a generator."""
+    selected = []
+    while mask:
+        slot = mask.bit_length() - 1
+        selected.append(items[slot])
+        mask ^= 1 << slot
+    return selected

@@ -27,6 +27,7 @@ from partition.group.worlds.layout import Region
 
 if TYPE_CHECKING:
     from partition.group.worlds.ghosts import Borders
+    from partition.group.worlds.interest import VisibleEntities
     from partition.group.worlds.population import Population
 
 COLUMN: Final = 1 << 16
@@ -98,8 +99,8 @@ class Zone:
 
         self.players: dict[str, Player] = {}
         self.by_binding: dict[Binding, Player] = {}
-        self.subscribers: defaultdict[int, list[Player]] = defaultdict(list)
-        """The connected players who see each cell."""
+        self.visible: VisibleEntities | None = None
+        """What the players can see. It is kept only while some are connected."""
         self.unpublished: dict[str, Entry] = {}
         """The entries that have changed since the last frames."""
         self.unshared: dict[str, Entry] = {}
@@ -259,29 +260,21 @@ class Zone:
                 self.unbind(player)
 
     def unbind(self, player: Player) -> None:
-        """Stop taking inputs from a player's connection, and queueing news for it."""
-        self.subscribe(player, NOWHERE)
+        """Stop taking inputs from a player's connection."""
         if player.controller is not None and self.by_binding.get(player.controller.binding) is player:
             del self.by_binding[player.controller.binding]
-
-    def subscribe(self, player: Player, cell: int) -> None:
-        """Subscribe a player to the cells around `cell`, instead of its former ones."""
-        subscribers, before, player.cell = self.subscribers, player.cell, cell
-        for offset in out_of_view(before, cell):
-            subscribers[before + offset].remove(player)
-        for offset in out_of_view(cell, before):
-            subscribers[cell + offset].append(player)
 
     def end_publication(self) -> None:
         """Forget the changes and events that players have been sent."""
         published, self.unpublished = self.unpublished, {}
         for key, entry in published.items():
-            entry.published_cell = entry.cell
             if entry.cell == NOWHERE and key in self.unshared:
                 self.unpublished[key] = entry  # a new entry would not know which neighbors have the ghost
             elif entry.cell == NOWHERE:
                 del self.entries[key]
         self.events.clear()
+        if not self.by_binding:
+            self.visible = None
 
     # --- the grid ---
 
