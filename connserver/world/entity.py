@@ -123,7 +123,7 @@ class Entity(Object):
     @property
     def ref(self) -> Ref[Self]:
         """A reference to the entity, which stays valid wherever it goes. Clients know it as `id`."""
-        return Ref(self.oid)
+        return self.entity_id  # type: ignore[return-value]
 
     @property
     def position(self) -> Point:

@@ -1,4 +1,4 @@
-"""Routes: when an entity leaves its cell."""
+"""Routes: when an entity leaves its cell, and which corner it has passed."""
 
 from __future__ import annotations
 
@@ -28,3 +28,14 @@ def test_the_exit_time_is_the_first_moment_outside_the_rectangle() -> None:
             exits += 1
             assert not is_inside(route.position(exit_time + 1e-6))
     assert exits > 50
+
+
+def test_the_last_corner_is_where_the_current_leg_begins() -> None:
+    route = read_route(pack_route(100, 1, [1, 1, 3, 1, 3, 4]))
+    assert [route.last_corner(now) for now in (99, 101, 102, 104, 106)] == [
+        (1, 1),
+        (1, 1),
+        (3, 1),
+        (3, 1),
+        (3, 4),
+    ]
