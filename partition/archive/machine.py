@@ -46,7 +46,7 @@ from partition.archive.outcomes import (
     Woke,
     Write,
 )
-from partition.archive.pending_images import Causes, PendingImages, check_image
+from partition.archive.pending_images import Causes, PendingImages, checked_kinds
 from partition.objects.groups import GROUPS
 from partition.objects.kinds import SYSTEM, TIME, TRANSIENT, TRANSIENT_PART
 from partition.objects.rounds import ROUND, round_in
@@ -138,15 +138,9 @@ class ArchiveMachine:
             raise ValueError(
                 f"operation {op} was added after {self.head}: every operation must be added, in order"
             )
-        new_round, can_wait, is_split = 0, bool(images), False
-        for image in images:
-            check_image(image)
-            if image.kind not in DEFERRED_KINDS:
-                can_wait = False
-                if image.kind == ROUND:
-                    new_round = round_in(image)
-                elif image.kind == GROUPS:
-                    is_split = True
+        kinds, new_round = checked_kinds(images), 0
+        if ROUND in kinds:
+            new_round = max(round_in(image) for image in images if image.kind == ROUND)
         if new_round > self.round:
             if self.head > self.archived:
                 self._ended.append((self.round, self.head))
@@ -159,19 +153,22 @@ class ArchiveMachine:
         if self._dirty_since is None:
             self._dirty_since = now
             self._write_at = max(self._write_at, now + self._interval)
-        if not can_wait:
+        if not kinds or not kinds <= DEFERRED_KINDS:
             if self._deferred_until > now + self._interval:
                 self._deferred_until = now + self._interval
         elif op - 1 == (self.archived if self._write is None else self._write.op):
             # Only the first unwritten operation starts the delay, so later ones cannot extend it.
             self._deferred_until = now + DEFER_S
         self._dirty.put(op, images, self.round)
-        if is_split:
+        if GROUPS in kinds:
             self._write_at = self._deferred_until = now  # a new group may wait for it
-        if self._history and (causes or any(not image.kind.startswith(SYSTEM) for image in images)):
+        if self._history and (causes or any(not kind.startswith(SYSTEM) for kind in kinds)):
             self._dirty.put_causes(op, causes)
         if self._dirty.size + self._in_flight.size > self._limit:
-            self._drop_images(Overflowed(op))
+            self._dirty.compact()
+            self._in_flight.compact()
+            if self._dirty.size + self._in_flight.size > self._limit:
+                self._drop_images(Overflowed(op))
 
     def readd_all(self, op: int, images: Iterable[Image], now: float) -> None:
         """Add the complete committed state as of `op`, the last operation added or a later one.
@@ -308,7 +305,7 @@ class ArchiveMachine:
 
     def status(self, now: float) -> ArchiveStatus:
         """The state of the archiver."""
-        objects = len(self._dirty.by_key) + len(self._in_flight.by_key)
+        objects = self._dirty.count() + self._in_flight.count()
         size = self._dirty.size + self._in_flight.size
         lag = max(0, self.head - self.archived)
         state = self._state(now)
@@ -318,7 +315,7 @@ class ArchiveMachine:
     def check_invariants(self) -> None:
         """Assert the invariants that hold between calls."""
         self._dirty.check_invariants()
-        assert all(self.archived < op <= self.head for op, _ in self._dirty.by_key.values())
+        assert all(self.archived < op <= self.head for op in self._dirty.ops())
         assert self._dirty.size + self._in_flight.size <= self._limit, "the memory for images is limited"
         assert (self._write is not None) == (self.phase is Phase.WRITING)
         assert self._missing_through is None or self._missing_through > self.archived
@@ -359,7 +356,7 @@ class ArchiveMachine:
                 self._in_flight = self._dirty.take_upto(upto)
             else:
                 self._in_flight, self._dirty = self._dirty, PendingImages()
-            images = [image for _, image in self._in_flight.by_key.values()]
+            images = self._in_flight.latest()
             causes = list(self._in_flight.causes) if self._history else None
             write = Write(upto, self.view, self.archived, images, False, number, causes)
         self._write = write

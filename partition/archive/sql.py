@@ -29,6 +29,7 @@ from connserver.storage.connection import BoundedConnection, Bounds, storage_err
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.ranges import bigint_ranges
 from partition.archive import history
+from partition.archive.arrays import bytes_array, id_array, integer_array, text_array
 from partition.archive.outcomes import GroupRow, WentBack, Write
 from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT, NEXT_LOCAL, groups_in
 from partition.objects.rounds import ROUND
@@ -181,7 +182,7 @@ def write(
             previous_op, first, last, current_round, previous_at = fenced_row
             if previous_op < request.expected_op:
                 raise _Rollback(previous_op)
-            _write_rows(connection, request, bigint_ranges(first, last))
+            _write_rows(connection, request, first, last)
             if request.causes is not None:
                 history.write(connection, group, request, previous_op, previous_at)
             _insert_new_groups(connection, group, last, request.images)
@@ -194,8 +195,9 @@ def write(
 
 def _insert_new_groups(connection: BoundedConnection, group: int, last: int, images: Iterable[Image]) -> None:
     """If the group was split, reassign its last partitions, with their rows, to the new groups."""
-    if any(image.kind in (GROUPS, NEXT) for image in images):
-        connection.execute(BEGIN_ROUNDS)
+    if {image.kind for image in images}.isdisjoint((GROUPS, NEXT)):
+        return
+    connection.execute(BEGIN_ROUNDS)
     groups_image = next((image for image in images if image.kind == GROUPS), None)
     if groups_image is None:
         return
@@ -225,18 +227,15 @@ def set_bounds(connection: BoundedConnection, bounds: Bounds) -> None:
     connection.bounds = bounds
 
 
-def _write_rows(connection: BoundedConnection, request: Write, ranges: tuple[tuple[int, int], ...]) -> None:
+def _write_rows(connection: BoundedConnection, request: Write, first: int, last: int) -> None:
     """Write the images: to `objects` in round 0, otherwise to `newer`, with tombstones for deletions."""
-    for image in request.images:
-        number = to_bigint(image.oid)
+    for partition in {image.oid >> 48 for image in request.images}:
         # The fence protects only this group's rows.
-        assert any(low <= number <= high for low, high in ranges), (
-            f"{image.oid:016x} belongs to another group"
-        )
+        assert first <= partition <= last, f"partition {partition} belongs to another group"
     stored = [image for image in request.images if request.round or image.data is not None]
     deleted = [to_bigint(image.oid) for image in request.images if image.data is None]
     if request.whole:
-        deleted = _find_deleted(connection, request.images, ranges)
+        deleted = _find_deleted(connection, request.images, bigint_ranges(first, last))
         if request.round:
             stored += [Image(from_bigint(number), "", 0, None) for number in deleted]
     statement = INSERT_NEWER if request.round else INSERT
@@ -245,10 +244,10 @@ def _write_rows(connection: BoundedConnection, request: Write, ranges: tuple[tup
     for rows in statements(stored):
         columns = {
             "round": request.round,
-            "oids": [to_bigint(image.oid) for image in rows],
-            "kinds": [image.kind for image in rows],
-            "schemas": [image.schema for image in rows],
-            "data": [image.data for image in rows],
+            "oids": id_array([image.oid for image in rows]),
+            "kinds": text_array([image.kind for image in rows]),
+            "schemas": integer_array([image.schema for image in rows]),
+            "data": bytes_array([image.data for image in rows]),
         }
         connection.execute(statement, columns)
     if not request.round:

@@ -24,7 +24,7 @@ from connserver.cluster.messages import Deliver, Image, OutboxBatch, OutputKind,
 from connserver.protocol.ids import Groups, even_groups, named_id
 from connserver.protocol.model import pack
 from connserver.protocol.routes import Route
-from partition.archive.pending_images import PendingImages, check_image
+from partition.archive.machine import ArchiveMachine
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import Deadline
 from partition.callbacks.dispatch import Dispatcher
@@ -47,14 +47,19 @@ GATEWAYS = (1, 2, 3)
 JOINS_PER_STEP = 100
 
 
-class Archive(PendingImages):
-    """Collects images as an archiver does, and never writes them."""
+class Archive:
+    """Buffers images as a backup's archiver does."""
+
+    LAG_OPS = 20
+
+    def __init__(self) -> None:
+        self._machine = ArchiveMachine(era=0, view=0, archived_op=0, interval_ms=200)
 
     def add(self, op: int, images: list[Image], causes: object = None) -> None:
         """Take the images of an entry."""
-        for image in images:
-            check_image(image)
-        self.put(op, images, 0)
+        self._machine.add(op, images, 0.0)
+        if op % self.LAG_OPS == 0:
+            self._machine.archived_by_primary(op - self.LAG_OPS)
 
 
 class Replicas:

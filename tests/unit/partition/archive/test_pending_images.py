@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from connserver.cluster.messages import Image
 from connserver.limits import ARCHIVE_ROW_BYTES, ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS, NAME_CHARS
-from partition.archive.pending_images import PendingImages, check_image
+from partition.archive import pending_images
+from partition.archive.pending_images import PendingImages, checked_kinds
 from partition.archive.sql import statements
 
 
@@ -21,19 +22,31 @@ def test_the_last_image_of_an_object_wins() -> None:
     kept.put(1, [image(7, b"one")], 1)
     kept.put(1, [image(8, b"other")], 1)
     kept.put(2, [image(7, None)], 1)
+    assert kept.latest() == [image(7, None), image(8, b"other")]
+    kept.compact()
     kept.check_invariants()
     assert list(kept.by_key.items()) == [((1, 8), (1, image(8, b"other"))), ((1, 7), (2, image(7, None)))]
     assert kept.size == 2 * ARCHIVE_ROW_BYTES + len(b"other")
 
 
-def test_each_round_keeps_its_last_image() -> None:
+@pytest.mark.parametrize("recent", [0, 1, 2, 3])
+def test_each_round_keeps_its_last_image(recent: int) -> None:
     kept = PendingImages()
     for op, round_ in ((1, 1), (2, 1), (3, 2)):
         kept.put(op, [image(7, b"%d" % op)], round_)
+    kept.compact(recent * (ARCHIVE_ROW_BYTES + 1))
     taken = kept.take_upto(2)
     for each in (kept, taken):
         each.check_invariants()
-    assert (taken.by_key, kept.by_key) == ({(1, 7): (2, image(7, b"2"))}, {(2, 7): (3, image(7, b"3"))})
+    assert (taken.latest(), kept.latest()) == ([image(7, b"2")], [image(7, b"3")])
+
+
+def test_replaced_images_take_a_bounded_amount_of_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pending_images, "RECENT_BYTES", 3 * ARCHIVE_ROW_BYTES)
+    kept = PendingImages()
+    for op in range(100):
+        kept.put(op, [image(7)], 0)
+    assert (kept.count(), kept.size) == (4, 4 * ARCHIVE_ROW_BYTES)
 
 
 def test_dropping_archived_images_leaves_newer_ones() -> None:
@@ -42,7 +55,7 @@ def test_dropping_archived_images_leaves_newer_ones() -> None:
         kept.put(op, [image(op % 3)], 0)
     kept.drop_upto(3)
     kept.check_invariants()
-    assert kept.by_key == {(0, 1): (4, image(1)), (0, 2): (5, image(2))}
+    assert (kept.ops(), kept.latest()) == ([4, 5], [image(1), image(2)])
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.binary(max_size=4) | st.none())), st.data())
@@ -56,6 +69,8 @@ def test_merging_older_images_restores_the_buffer(
         (older if op < cut else newer).put(op, [image(oid, content)], op // 4)
     newer.merge_older(older)
     newer.check_invariants()
+    newer.compact()
+    all_at_once.compact()
     assert list(newer.by_key.items()) == list(all_at_once.by_key.items())
     assert newer.size == all_at_once.size
 
@@ -74,7 +89,7 @@ def test_merging_older_images_restores_the_buffer(
 )
 def test_images_that_postgresql_cannot_store_are_refused(bad: Image) -> None:
     with pytest.raises(ValueError):
-        check_image(bad)
+        checked_kinds([image(2), bad])
 
 
 def test_statements_are_limited_by_rows_and_bytes() -> None:
