@@ -48,6 +48,7 @@ __all__ = [
     "convert",
     "fallback",
     "field",
+    "pack_into",
     "pack_record",
     "plain_text",
     "record_reader",
@@ -70,7 +71,7 @@ def plain_text(value: object) -> str:
     raise TypeError(f"a {type(value).__name__} cannot be packed")
 
 
-_pack_into = Encoder(enc_hook=plain_text).encode_into
+pack_into = Encoder(enc_hook=plain_text).encode_into
 """Used instead of `Encoder.encode`, which crashes the process if its buffer cannot grow. This raises
 MemoryError, and leaves nothing behind for the next call.
 """
@@ -97,7 +98,7 @@ class Row(Record, array_like=True):
 def pack_record(record: Struct | tuple[Struct, ...] | dict[Any, Any] | int, before: bytes = b"") -> bytes:
     """Pack a record, a tuple of records or a plain value, prefixed with `before`."""
     buffer = bytearray(_INITIAL_BUFFER_BYTES)
-    _pack_into(record, buffer)
+    pack_into(record, buffer)
     return before + buffer
 
 

@@ -22,11 +22,12 @@ from connserver.cluster.messages import Image
 from connserver.limits import SNAPSHOT_BYTES, SNAPSHOT_ENTRY_BYTES
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.objects import Object
-from connserver.protocol.records import pack_record
+from connserver.protocol.records import pack_into
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.group.system_objects import StoredRecord, SystemObjects
 from partition.group.transient_pages import PagedSnapshot, PartKey, StoredPart, join_parts
+from partition.group.turn import IMAGE_BYTES
 from partition.objects.conversion import Conversion, TransientValues
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
 from partition.objects.store import describe_reset
@@ -35,8 +36,8 @@ MAX_UNPAGED_BYTES: Final = 4_096
 """A larger snapshot is split into parts. It becomes one object again at half of this size."""
 
 
-class StoredSnapshot(StoredRecord):
-    """All transient fields of the object `of`. `schema`: see `TransientValues`."""
+class StoredSnapshot(StoredRecord, gc=False):
+    """The transient fields of the object `of`; absent ones have their defaults. See `TransientValues`."""
 
     KIND: ClassVar[str] = TRANSIENT
 
@@ -167,28 +168,64 @@ class Transients:
         if self._too_large and not retry and (postponed := oids & self._too_large):
             self.unsaved[partition] = postponed
             oids -= postponed
-        for oid in oids:
-            state = self._store.transients_of(oid)
-            if state is not None:
-                self._save_object(oid, *state)
+        pending = self._save_paged(oids) if self._paged else oids
+        for oid, data in self._save_small(partition, pending):
+            self._save_large(oid, data)
         return len(oids)
 
-    def _save_object(self, oid: int, live: Object, values: dict[str, Any]) -> None:
-        paged = self._paged.get(oid)
-        if paged is not None:
-            self._save_parts(oid, paged, live, values)
+    def _save_paged(self, oids: set[int]) -> set[int]:
+        """Save the objects whose snapshots stay split into parts, and return the others."""
+        saved = set()
+        for oid in self._paged.keys() & oids:
+            paged = self._paged[oid]
+            if (state := self._store.transients_of(oid)) is None:
+                continue
+            self._save_parts(oid, paged, *state)
+            # Only half the limit, so that a snapshot near it does not change its form at every save.
             if paged.size >= MAX_UNPAGED_BYTES // 2 or oid in self._too_large:
-                # Only half the limit, so that a snapshot near it does not change its form at every save.
-                return
-            self._delete_parts(oid)
-        snapshot = self._unpaged.get(oid)
-        if snapshot is None and self._store.has_default_transients(oid):
-            self._too_large.discard(oid)
-            return
-        data = pack_record(StoredSnapshot(oid, values, self._store.schema_of(live)))
+                saved.add(oid)
+            else:
+                self._delete_parts(oid)
+        return oids - saved
+
+    def _save_small(self, partition: int, oids: set[int]) -> list[tuple[int, bytes]]:
+        """Save the snapshots that are within all limits as one batch, and return the others, packed.
+
+        Nearly every move in a busy world passes through this loop.
+        """
+        store, turn, ids = self._store, self._objects.turn, self._unpaged
+        stored, room = (
+            store.snapshots_in(partition),
+            SNAPSHOT_ENTRY_BYTES - turn.size - IMAGE_BYTES * len(oids),
+        )
+        images, size, large, buffer = {}, 0, [], bytearray()
+        for oid, values, schema in store.values_to_save(oids):
+            snapshot = ids.get(oid)
+            if snapshot is None and store.has_default_transients(oid):
+                self._too_large.discard(oid)
+                continue
+            pack_into(StoredSnapshot(oid, values, schema), buffer)
+            data = bytes(buffer)
+            if len(data) > MAX_UNPAGED_BYTES or size + len(data) > room:
+                large.append((oid, data))
+                continue
+            if snapshot is None:
+                snapshot = ids[oid] = self._objects.allocate(partition)
+                self._too_large.discard(oid)
+            elif data == stored.get(snapshot):
+                continue
+            images[snapshot] = Image(snapshot, TRANSIENT, 1, data)
+            size += len(data)
+        store.put_snapshots(images.values())
+        turn.images(images, size)
+        return large
+
+    def _save_large(self, oid: int, data: bytes) -> None:
+        snapshot, state = self._unpaged.get(oid), self._store.transients_of(oid)
+        assert state is not None
         if MAX_UNPAGED_BYTES < len(data) <= SNAPSHOT_BYTES and self._dispatcher.level >= FeatureLevel.INPUTS:
             self._delete_unpaged(oid)
-            self._save_parts(oid, self._start_paging(oid), live, values)
+            self._save_parts(oid, self._start_paging(oid), *state)
         elif data != self._stored_data(snapshot) and self._check_size(oid, len(data), len(data)):
             if snapshot is None:
                 snapshot = self._unpaged[oid] = self._objects.allocate(partition_of(oid))

@@ -139,6 +139,12 @@ class TurnBuilder(Struct):
         self.writes += 1
         self.size += IMAGE_BYTES + len(image.data or b"")
 
+    def images(self, images: dict[int, Image], data_bytes: int) -> None:
+        """Add the new states of several objects, whose data has this total size."""
+        self._images.update(images)
+        self.writes += len(images)
+        self.size += IMAGE_BYTES * len(images) + data_bytes
+
     def output(
         self,
         gateway: int,

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from heapq import nsmallest
 from itertools import chain, repeat
 
@@ -124,54 +124,45 @@ class ImageTables:
         table = self._table_of(oid)
         return 0 if table is None else len(table.rows[oid])
 
-    def put(self, image: Image) -> Image | None:
-        """Set an object's image, or delete the object if the image has no data. Return the former image."""
-        oid, data = image.oid, image.data
-        table = self._table_of(oid)
-        if table is None:
-            if data is not None:
-                self.add_new((image,))
-            return None
-        column = self._columns[table.kind][table.schema, oid >> 56]
-        if table.snapshots != self._snapshots:
-            table = self._unshare(column, oid >> 48)
-        former = table.rows[oid]
-        if data is not None and table.kind == image.kind and table.schema == image.schema:
-            table.rows[oid] = data
-            growth = len(data) - len(former)
-            column.size += growth
-            self.size += growth
-        else:
-            self._remove(column, table, oid)
-            if data is not None:
-                self.add_new((image,))
-        return Image(oid, table.kind, table.schema, former)
+    def put(self, images: Iterable[Image], replaced: list[Image] | None = None) -> None:
+        """Set the images of objects, and delete those without data. Former images are added to `replaced`.
 
-    def add_new(self, images: Iterable[Image]) -> list[Image]:
-        """Add the images of objects that do not exist yet. Return the other images, and the deletions."""
-        others = []
+        A run of images that replace rows of one table needs only one search for that table.
+        """
+        rows: dict[int, bytes] = {}
         for image in images:
             oid, kind, data = image.oid, image.kind, image.data
-            target = None
-            for table in self._blocks[oid >> 56].get(oid >> 48, ()):
-                if oid in table.rows:
-                    data = None
-                elif table.kind == kind and table.schema == image.schema:
-                    target = table
-            if data is None:
-                others.append(image)
+            if oid not in rows:
+                target = None
+                for table in self._blocks[oid >> 56].get(oid >> 48, ()):
+                    if oid in table.rows:
+                        break
+                    if table.kind == kind and table.schema == image.schema:
+                        target = table
+                else:
+                    if data is None:
+                        rows = {}
+                        continue
+                    table = target or self._new_table(image)
+                column = self._columns[table.kind][table.schema, oid >> 56]
+                if table.snapshots != self._snapshots:
+                    table = self._unshare(column, oid >> 48)
+                rows = table.rows
+            former = rows.get(oid)
+            if replaced is not None and former is not None:
+                replaced.append(Image(oid, table.kind, table.schema, former))
+            if data is None or table.kind != kind or table.schema != image.schema:
+                self._remove(column, table, oid)
+                if data is not None:
+                    self.put((image,))
                 continue
-            if target is None:
-                target = self._new_table(image)
-            column = self._columns[kind][image.schema, oid >> 56]
-            if target.snapshots != self._snapshots:
-                target = self._unshare(column, oid >> 48)
-            target.rows[oid] = data
-            column.count += 1
-            column.size += len(data)
-            self._count += 1
-            self.size += len(data)
-        return others
+            rows[oid] = data
+            if former is None:
+                column.count += 1
+                self._count += 1
+            if growth := len(data) - len(former or b""):
+                column.size += growth
+                self.size += growth
 
     def _new_table(self, image: Image) -> _Table:
         partition, block = image.oid >> 48, image.oid >> 56
@@ -297,6 +288,13 @@ class ImageTables:
                 rows, group = table.rows, groups.setdefault(table.kind, [])
             group.append(oid)
         return groups
+
+    def table(self, kind: str, schema: int, partition: int) -> Mapping[int, bytes]:
+        """Return the data of a table's objects by id, which is valid until the next change."""
+        for table in self._blocks[partition // BLOCK_PARTITIONS].get(partition, ()):
+            if table.kind == kind and table.schema == schema:
+                return table.rows
+        return {}
 
     def data_of(self, oids: list[int], kind: str, schema: int) -> list[bytes]:
         """Return the data of objects in one partition; KeyError unless all have this kind and schema."""

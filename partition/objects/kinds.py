@@ -25,6 +25,7 @@ from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
 from connserver.protocol.packing import reusable_packer
 from connserver.world import Entity
+from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from partition.objects.fields import Check, FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
@@ -124,6 +125,11 @@ class Kind(Struct, eq=False):
     transients: tuple[str, ...] = ()
     transient_scalars: Mapping[str, Check] = msgspec.field(default_factory=dict)
     """The type checks of the transient fields that cannot hold lists or maps."""
+    always_saved: tuple[str, ...] = ()
+    saved_if_set: tuple[str, ...] = ()
+    """Transient fields that a snapshot omits while they are zero or empty. Only the server's own fields
+    qualify, because a reload can change the default of any other.
+    """
     containers: tuple[str, ...] = ()
     """Stored fields that may hold lists or maps."""
     shared: tuple[Field, ...] = ()
@@ -154,6 +160,11 @@ class Kind(Struct, eq=False):
         self.transient_scalars = {
             field.name: field.type.check for field in fields if field.transient and not field.type.container
         }
+        own = SERVER_FIELDS if issubclass(self.cls, Entity) else ()
+        self.saved_if_set = tuple(
+            name for name in self.transients if name in own and self.fields[name].default in (0, "")
+        )
+        self.always_saved = tuple(name for name in self.transients if name not in self.saved_if_set)
         self.containers = tuple(
             field.name for field in fields if field.type.container and not field.transient
         )

@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
 from itertools import islice
 from typing import Any
@@ -38,7 +38,7 @@ from partition.objects.conversion import (
 )
 from partition.objects.image_tables import ImageSnapshot, ImageTables
 from partition.objects.indexes import KindIndex
-from partition.objects.kinds import MISFIT_ERRORS, SYSTEM, TIMER, USER, Kind, Kinds
+from partition.objects.kinds import MISFIT_ERRORS, SYSTEM, TIMER, TRANSIENT, USER, Kind, Kinds
 from partition.objects.shared_change import SharedChange
 from partition.objects.stored_form import DamagedObject, are_whole, is_whole, read_fields
 
@@ -48,6 +48,7 @@ Entries = dict[str, set[Any] | None]
 COUNTER = "cs.ids"
 """The kind of the object with local id 0 in each partition, which records the end of the reserved ids."""
 
+MIN_BATCH_OBJECTS = 4
 LOAD_BATCH_OBJECTS = 1_000
 LOAD_BATCH_BYTES = 1 << 20
 """Small images are checked and added in batches, because the work per object dominates a worker's start."""
@@ -130,7 +131,9 @@ class Store:
         live = self.live(oid)
         if live is not None and live.__dict__[name] != value:
             live.__dict__[name] = value
-            self.transients_changed(oid, {name: None})
+            self.unsaved_transients[oid >> 48].add(oid)
+            if oid in self.unsaved_entries:
+                self.unsaved_entries[oid][name] = None
 
     def transients_changed(self, oid: int, entries: Entries) -> None:
         """Record that a transaction has changed these transient fields, which include fast ones.
@@ -139,26 +142,16 @@ class Store:
         removed and added again is now at the end of its map.
         """
         self.unsaved_transients[oid >> 48].add(oid)
-        unsaved = self.unsaved_entries.get(oid)
-        if unsaved is not None:
-            for name, keys in entries.items():
-                if keys is None:
-                    unsaved[name] = None
-                elif (known := unsaved.setdefault(name, set())) is not None:
-                    known.update(keys)
+        if oid in self.unsaved_entries:
+            add_entries(self.unsaved_entries[oid], entries)
 
     # --- images ---
 
     def load(self, images: Iterable[Image]) -> None:
         """Add images from the archive or a snapshot, which has at most one for each object."""
-        is_plain = not self._indexes and self.previous_images is None
         remaining = iter(images)
         while batch := list(islice(remaining, LOAD_BATCH_OBJECTS)):
-            data = [image.data or b"" for image in batch]
-            if is_plain and sum(map(len, data)) <= LOAD_BATCH_BYTES and are_whole(data):
-                batch = self._images.add_new(batch)
-            for image in batch:
-                self.receive(image)
+            self.receive_all(batch)
 
     def image(self, oid: int) -> Image | None:
         """The image of an object or system object."""
@@ -232,6 +225,36 @@ class Store:
         if image.data is not None and not is_whole(image.data):
             self._suspect_images[image.oid] = None
 
+    def receive_all(self, images: list[Image]) -> None:
+        """Like `receive`, for the images of different objects."""
+        if len(images) < MIN_BATCH_OBJECTS or not _are_small_and_whole(images):
+            for image in images:
+                self.receive(image)
+        elif self._has_only_images():
+            self._images.put(images)
+        else:
+            self.put_snapshots([image for image in images if image.kind == TRANSIENT])
+            for image in images:
+                if image.kind != TRANSIENT:
+                    self.put(image)
+
+    def _has_only_images(self) -> bool:
+        """Whether nothing else must follow a change of an image, as in most backups."""
+        return self.previous_images is None and not (
+            self._indexes or self._live or self._unread_transients or self._id_ranges or self._suspect_images
+        )
+
+    def put_snapshots(self, images: Collection[Image]) -> None:
+        """Like `put`, for snapshots of transient fields, which are never live, indexed or in the history."""
+        if self._suspect_images:
+            for image in images:
+                self._suspect_images.pop(image.oid, None)
+        self._images.put(images)
+
+    def snapshots_in(self, partition: int) -> Mapping[int, bytes]:
+        """The data of a partition's snapshots of transient fields by id, until the next change."""
+        return self._images.table(TRANSIENT, 1, partition)
+
     def is_damaged(self, oid: int) -> bool:
         """Whether an object cannot be used because its image is damaged."""
         if oid not in self._suspect_images:
@@ -283,7 +306,9 @@ class Store:
         oid = image.oid
         if self._suspect_images:
             self._suspect_images.pop(oid, None)
-        former = self._images.put(image)
+        replaced: list[Image] | None = [] if self._indexes or self.previous_images is not None else None
+        self._images.put((image,), replaced)
+        former = replaced[0] if replaced else None
         if self.previous_images is not None and (image.kind == TIMER or not image.kind.startswith(SYSTEM)):
             self.previous_images.setdefault(oid, former)
         if image.data is None:
@@ -427,9 +452,25 @@ class Store:
         attributes = live.__dict__
         return live, {name: attributes[name] for name in kind.transients}
 
+    def values_to_save(self, oids: Iterable[int]) -> Iterator[tuple[int, dict[str, Any], int]]:
+        """Yield the id, the fields for a snapshot and the schema of each live object with such fields."""
+        lives, kinds = self._live, self._kinds.by_class
+        for oid in oids:
+            live = lives.get(oid)
+            if live is not None and (kind := kinds.get(type(live))) is not None and kind.transients:
+                attributes, values = live.__dict__, {}
+                for name in kind.always_saved:
+                    values[name] = attributes[name]
+                for name in kind.saved_if_set:
+                    if attributes[name]:
+                        values[name] = attributes[name]
+                yield oid, values, kind.schema
+
     def has_default_transients(self, oid: int) -> bool:
         """Whether all transient fields of a live object have their defaults, so that it needs no snapshot."""
         live = self._live[oid]
+        if isinstance(live, Entity) and live.route:
+            return False
         kind = self._kinds.by_class[type(live)]
         if live._invisible is not None and not live._invisible.fields.keys().isdisjoint(kind.transients):
             return False  # without a snapshot, the value from when the field was stored would return
@@ -684,6 +725,11 @@ def describe_reset(kind: str, field: str, reason: str) -> str:
         f"{kind}: the field {field!r} was reset to its default, because its values no longer match its type: "
         f"{reason}"
     )
+
+
+def _are_small_and_whole(images: list[Image]) -> bool:
+    data = [image.data for image in images if image.data is not None]
+    return sum(map(len, data)) <= LOAD_BATCH_BYTES and are_whole(data)
 
 
 def _unknown_kind(image: Image) -> Kind:

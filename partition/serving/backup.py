@@ -104,10 +104,8 @@ class Backup:
         self.retained.add(op, entry.outputs)
         if op <= self.applied:
             return
-        receive = self.store.receive
-        for image in entry.images:
-            receive(image)
         images = entry.images
+        self.store.receive_all(images)
         if entry.suspects:
             counted = suspects.count_crashes(self.store, self._first_partition, entry.suspects, op)
             images = [*images, *counted]

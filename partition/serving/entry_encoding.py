@@ -35,18 +35,16 @@ class EntryEncoder:
 
     def encode(self, entry: Entry) -> bytes:
         """The payload of the log's next entry."""
-        images, patches = [], []
+        written, patches = self._written, []
         for image in entry.images:
-            previous = self._written.pop(image.oid, None)
-            if image.data is not None and len(image.data) >= PATCHED_BYTES:
-                self._written[image.oid] = image
-            patch = None if previous is None else make_patch(previous, image)
-            if patch is None:
-                images.append(image)
-            else:
+            if written and image.oid in written and (patch := make_patch(written.pop(image.oid), image)):
                 patches.append(patch)
+            if len(image.data or b"") >= PATCHED_BYTES:
+                written[image.oid] = image
         if not patches:
             return encode(entry)
+        patched = {patch.oid for patch in patches}
+        images = [image for image in entry.images if image.oid not in patched]
         if isinstance(entry, RecordedEntry):
             return encode(replace(entry, images=images, patches=patches))
         return encode(PatchedEntry(images, patches, entry.outputs, entry.received, entry.suspects))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from connserver.protocol.records import Row, field
 
 
-class Image(Row):
+class Image(Row, gc=False):
     """The state of an object after a change. `data` is a msgpack map of its stored fields, or None if the
     object was deleted.
     """

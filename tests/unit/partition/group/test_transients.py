@@ -268,3 +268,14 @@ def test_a_damaged_snapshot_is_recovered_or_ignored(world: TestWorld, damage: An
     group.store.put(replace(image, data=damage(image.data)))
     group.transients.load()
     assert group.store.live(Ref(ann.oid).oid).x == x
+
+
+def test_small_snapshots_that_together_exceed_an_entry_are_reported(
+    world: TestWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ann = world.login("ann")
+    ann.call("boat.launch", count=20)
+    monkeypatch.setattr(transients, "SNAPSHOT_ENTRY_BYTES", 2_000)
+    ann.call("boat.drift", x=5)
+    world.advance(0.5)
+    assert 10 < snapshots(world) < 21 and "can save at once" in next(iter(world.incidents.values()))

@@ -18,7 +18,7 @@ from connserver.protocol.ids import object_id
 from partition.callbacks.assembly import assemble
 from partition.objects import indexes
 from partition.objects.indexes import LARGE_OBJECT_BYTES, MARKED_OBJECTS
-from partition.objects.kinds import Kinds
+from partition.objects.kinds import TRANSIENT, Kinds
 from partition.objects.store import IDLE_OBJECT_BYTES, Store
 
 plugin = Plugin("stage", version="1")
@@ -373,3 +373,31 @@ def test_a_kind_can_have_attributes_that_are_not_fields(store: Store) -> None:
     store.put(image(1))
     pet: Any = store.live(oid(1))
     assert set(PET.fields) == {"colour", "name", "mood"} and pet.legs == 4 and pet.calm
+
+
+@pytest.mark.parametrize("use", ["only images", "indexed", "live", "damaged"])
+def test_a_batch_of_images_has_the_same_effect_as_single_ones(use: str) -> None:
+    choose, batched, single = random.Random(1), Store(), Store()
+    if use == "indexed":
+        batched.bind(TABLE.kinds)
+        batched.index(PET).holders("colour", "red", 3)
+    contents = [None, *(msgpack.packb({"colour": colour}) for colour in ("red", "green"))]
+    for _ in range(60):
+        before, snapshot = list(batched), batched.snapshot()
+        images = [
+            Image(
+                oid(number, 3 + number // 8),
+                TRANSIENT if number % 8 < 4 else choose.choice(["pet", "toy"]),
+                1,
+                b"\x81" if use == "damaged" and choose.random() < 0.05 else choose.choice(contents),
+            )
+            for number in choose.sample(range(16), 10)
+        ]
+        batched.receive_all(images)
+        for one in images:
+            single.receive(one)
+        assert list(batched.images()) == list(single.images()) and list(snapshot) == before
+        assert set(batched.damaged()) == set(single.damaged())
+        batched.check_invariants()
+        if use == "live":
+            batched.live(images[0].oid)
