@@ -5,6 +5,7 @@ Fields and messages hold ids in this form, so a reference can be stored, sent an
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
 from connserver.protocol.ids import ObjectId, format_oid, parse_oid
@@ -13,6 +14,8 @@ if TYPE_CHECKING:
     from connserver.protocol.objects import Object
 
 K = TypeVar("K", covariant=True)
+
+_FORMATTED = re.compile("[0-9a-f]{16}")
 
 
 class Ref(str, Generic[K]):
@@ -43,12 +46,13 @@ class Ref(str, Generic[K]):
 
     def __new__(cls, target: int | str | Object, named: str = "") -> Self:
         if isinstance(target, str):
-            text = format_oid(parse_oid(target))
+            is_formatted = type(target) is str and _FORMATTED.fullmatch(target)
+            text = target if is_formatted else format_oid(parse_oid(target))
         elif isinstance(target, int):
             text = format_oid(target)
         else:
             text = format_oid(target.oid)
-        reference = super().__new__(cls, text)
+        reference = str.__new__(cls, text)
         reference.named = named
         return reference
 

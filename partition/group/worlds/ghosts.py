@@ -23,6 +23,9 @@ from partition.group.worlds.layout import Region, neighbors_of, zone_address
 from partition.group.worlds.zone import COLUMN, Zone
 from partition.group.worlds.zones import ZoneRegistry
 
+LEAD_TILES: Final = 2.5
+"""A neighbor gets an entity this far before any of its avatars could see it, to cover the transit time."""
+
 HEARTBEAT_S: Final = 1.0
 SILENCE_S: Final = 3.0
 REQUEST_INTERVAL_S: Final = 0.3
@@ -81,7 +84,7 @@ class Borders:
             each.name: Link(each, is_local(each.address)) for each in neighbors_of(world, zone.region)
         }
         self.seeing = LinksInReach(
-            self.links.values(), size, HANDOVER_MARGIN + VIEW_CELLS * size + zone.slack
+            self.links.values(), size, HANDOVER_MARGIN + VIEW_CELLS * size + LEAD_TILES
         )
         """The neighbors whose avatars can see into a cell."""
         self._woken = LinksInReach(self.links.values(), size, world.ghost_range + CELL_HYSTERESIS)
@@ -192,7 +195,7 @@ class GhostExchange:
         if not link.is_local:
             self._router.send_volatile(link.region.address, ghosts)
         elif (neighbor := self._receive(ghosts, now)) is not None:
-            neighbor.mirror(changed.values(), zone.name)
+            neighbor.mirror(changed.values(), zone)
             if is_whole:
                 _drop_ghosts(neighbor, zone.name, changed)
 
@@ -201,6 +204,7 @@ class GhostExchange:
         borders = self._borders(zone) if zone is not None else None
         link = borders.links.get(wanted.by) if borders is not None else None
         if zone is not None and borders is not None and link is not None:
+            zone.advance(self._turn.world_time)  # it may have been asleep until now
             borders.collect(zone.unshared)
             link.changed = {key: entry for key, entry in zone.entries.items() if link in entry.links}
             self._send(zone, borders, link, is_whole=True)

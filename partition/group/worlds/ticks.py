@@ -165,6 +165,7 @@ class WorldTicks:
         self._settle()
         if not self._due_thinks:
             self._thinks_since = self._turn.world_time
+        placed_at = self._turn.world_time
         for zone in zones:
             self._inputs.run_waiting_moves(zone)
             self._simulate(zone)
@@ -176,6 +177,7 @@ class WorldTicks:
             self._ghosts.send(zone)
             yield zone
         for zone in zones:
+            zone.placed_at = placed_at  # only now have its ghosts followed their originals
             Publication(zone, self._turn).send()
             yield zone
         if self._turn.now >= self._sweep_at:

@@ -18,7 +18,6 @@ from connserver.protocol.packing import reusable_item_packer, reusable_packer
 from connserver.protocol.routes import Route, read_route
 from connserver.world import Entity
 from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
-from connserver.world.entity import MAX_SPEED
 from connserver.world.places import Point
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.group.messaging.operations import Binding, GhostRow, ZoneEvent
@@ -32,6 +31,9 @@ if TYPE_CHECKING:
 
 COLUMN: Final = 1 << 16
 """A cell's number is `column * COLUMN + row`, so that the cells around it are at fixed offsets."""
+
+ROUNDING_TILES: Final = 0.1
+"""A new route continues the previous one if it starts this close to it. Otherwise it is a teleport."""
 
 _STEPS = range(-VIEW_CELLS, VIEW_CELLS + 1)
 AROUND: Final = tuple(dx * COLUMN + dy for dx in _STEPS for dy in _STEPS)
@@ -52,6 +54,8 @@ _BLOCKS: Final = {
     for last_x, last_y in product(_SPANS, _SPANS)
 }
 """The offsets of the cells in each rectangle that a query can cover, by the offset of its last cell."""
+
+_CELL_SLACK: Final = CELL_HYSTERESIS + ROUNDING_TILES
 
 Grid: TypeAlias = dict[int, dict[str, Entry]]
 
@@ -116,8 +120,10 @@ class Zone:
             region.right + margin,
             region.bottom + margin,
         )
-        self.slack = CELL_HYSTERESIS + min(MAX_SPEED / world.declared.hz, 2.0)
-        """How far outside its cell an entity can be between two ticks."""
+        self.placed_at = 0.0
+        """When the last tick began that has put all entries, including ghosts, into their cells."""
+        self._top_speed = 0.0
+        self._max_drift = max(self.cell_size, 2.0)
 
     def cell_at(self, x: float, y: float) -> int:
         """Return the cell that contains a point."""
@@ -166,11 +172,7 @@ class Zone:
             if not (left <= x < right and top <= y < bottom):
                 return None
             entry.x, entry.y = x, y
-            entry.check_at = route.exit_time(left, top, right, bottom, now)
-            if entry.check_at < inf:
-                self.moving[entry.id] = entry
-            else:
-                self.moving.pop(entry.id, None)
+            self._schedule_check(entry, route.exit_time(left, top, right, bottom, now), route.speed)
         self._pack_changes(entry, attributes, route, changed)
         return entry
 
@@ -199,9 +201,10 @@ class Zone:
             self.unpublished[entry.id] = entry
             self.place(entry, now)
 
-    def mirror(self, originals: Iterable[Entry], source: str) -> None:
+    def mirror(self, originals: Iterable[Entry], neighbor: Zone) -> None:
         """Like `update_ghost`, for a neighbor in this group, whose rows and cells the ghosts take over."""
-        entries, unpublished = self.entries, self.unpublished
+        entries, unpublished, source = self.entries, self.unpublished, neighbor.name
+        is_faster = neighbor._top_speed > self._top_speed
         for original in originals:
             key = original.id
             entry = entries.get(key) or self._add(key, original.kind, original.route)
@@ -214,6 +217,8 @@ class Zone:
                 entry.route, entry.previous, entry.values = original.route, original.previous, original.values
                 entry.row, entry.item, entry.copy = original.row, original.item, None
                 unpublished[key] = entry
+                if is_faster:
+                    self._top_speed = max(self._top_speed, original.route.speed)
             entry.x, entry.y = original.x, original.y
             if entry.cell != original.cell:
                 self._move(entry, original.cell)
@@ -309,8 +314,13 @@ class Zone:
                     min(bottom, max_y),
                 )
             entry.bounds = left, top, right, bottom
-        entry.check_at = route.exit_time(left, top, right, bottom, now)
-        if entry.check_at < inf:
+        self._schedule_check(entry, route.exit_time(left, top, right, bottom, now), route.speed)
+
+    def _schedule_check(self, entry: Entry, exit_time: float, speed: float) -> None:
+        if speed > self._top_speed:
+            self._top_speed = speed
+        entry.check_at = exit_time
+        if exit_time < inf:
             self.moving[entry.id] = entry
         else:
             self.moving.pop(entry.id, None)
@@ -377,16 +387,26 @@ class Zone:
     # --- queries ---
 
     def neighbors(
-        self, key: str, point: Point, cls: type[Entity], radius: float, limit: int | None, now: float
+        self,
+        key: str,
+        point: Point,
+        cls: type[Entity],
+        radius: float,
+        limit: int | None,
+        now: float,
+        present: float,
     ) -> list[Entity]:
         """Return up to `limit` entities of a class within `radius` of a point, nearest first, without the
-        entity `key`.
+        entity `key`. `now` is the time of the handler, which may be behind the `present`.
         """
         grid = self._grid_of_class.get(cls)
         if not grid:
             return []
         x, y = point
-        size, reach, found = self.cell_size, radius + self.slack, []
+        # Entities may have walked this far out of their cells, or, for a time in the past, into them.
+        drift = self._top_speed * (present - (now if now < self.placed_at else self.placed_at))
+        reach = radius + _CELL_SLACK + (drift if drift < self._max_drift else self._max_drift)
+        size, found = self.cell_size, []
         first = floor((x - reach) / size) * COLUMN + floor((y - reach) / size)
         for offset in _BLOCKS[floor((x + reach) / size) * COLUMN + floor((y + reach) / size) - first]:
             if first + offset in grid:

@@ -23,14 +23,11 @@ from partition.group.worlds.crossings import Crossing, find_crossings
 from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.layout import region_named, world_of
 from partition.group.worlds.records import StoredPlayer, locator_id, player_id
-from partition.group.worlds.zone import Zone
+from partition.group.worlds.zone import ROUNDING_TILES, Zone
 from partition.objects.stored_form import DamagedObject
 
 FIRST_THINK_S: Final = 1.0
 """The AI updates of a zone that is loaded are spread over this time."""
-
-ROUNDING_TILES: Final = 0.1
-"""A new route continues the previous one if it starts this close to it. Otherwise it is a teleport."""
 
 AWAKE_S: Final = 3.0
 """How long a zone keeps ticking after the last avatar has gone."""
@@ -229,9 +226,8 @@ class ZoneRegistry:
         zone = self.loaded.get(entity.zone)
         if zone is None or entity.place != zone.region.place:
             return []
-        return zone.neighbors(
-            entity.entity_id, read_route(entity.route).position(now), cls, radius, limit, now
-        )
+        point = read_route(entity.route).position(now)
+        return zone.neighbors(entity.entity_id, point, cls, radius, limit, now, self._turn.world_time)
 
     def find(self, entity: Entity, key: str, now: float) -> Entity | None:
         """Return a read-only copy of an entity that this one's zone knows."""
