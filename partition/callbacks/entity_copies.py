@@ -49,14 +49,13 @@ def read_only_class(kind: Kind) -> type[Entity]:
         _unpack(self, kind)
         return cls.__repr__(self)
 
-    fields = {
-        name: _PackedField(kind, name) if name in (*kind.public, "user") else hidden(name)
-        for name in kind.fields
-        if name not in ("entity_id", "place", "route")
-    }
     slots = {"_oid": Entity.oid, "_named": "", "_draft": None}
     special = {"__setattr__": refuse_change, "__repr__": describe, "__module__": cls.__module__}
-    return type(cls.__name__, (cls,), {**fields, **slots, **special})
+    read_only = type(cls.__name__, (cls,), {**slots, **special})
+    # Not in the class body, where `resolve_markers` would take the descriptors for defaults.
+    for name in kind.fields.keys() - {"entity_id", "place", "route"}:
+        setattr(read_only, name, _PackedField(kind, name) if name in (*kind.public, "user") else hidden(name))
+    return read_only
 
 
 class _PackedField:
