@@ -43,9 +43,9 @@ from gateway.link_effects import Connect, DeliverOutputs, Disconnect, LinkEffect
 UNAVAILABLE_S: Final = 10.0
 """How long requests wait for a group without a worker: several times the length of a failover."""
 
-OPENING_S: Final = Backoff(0.1, 1.0)
-"""How long a worker may take to open the streams before the link reconnects. The timeout is short at first,
-because the worker may not know its grant yet, and doubles each time, because it may be busy.
+OPENING_S: Final = 1.0
+"""How long a worker may take to open the streams before the link reconnects. A new primary answers only when
+it has loaded its group, and each abandoned attempt would delay the next and cost it a round of snapshots.
 """
 
 RETRY_S: Final = Backoff(0.01, 0.1)
@@ -236,7 +236,7 @@ class WorkerLink:
             return
         self.attempt += 1
         self.state = LinkState.OPENING
-        self._open_by = now + OPENING_S.delay(self._refused + 1)
+        self._open_by = now + OPENING_S
         opening = OpenStream(self._name, self.boot, self._grant, self._last_op, self._digest, self.attempt)
         self._out.append(Connect(self.group, self.attempt, self.route.endpoint, encode(opening)))
 

@@ -26,6 +26,9 @@ MAX_NAME_BYTES = 255
 BACKLOG = 1_024
 """Connections that may wait to be accepted: all workers of a node start together."""
 
+READ_AHEAD_BYTES = 65_536
+"""A paused connection reads this far, so that it has a message ready when its turn comes."""
+
 _LENGTH = Struct("<I")
 _LARGE_BYTES = 65_536
 """From this size on, copying a message costs more than a second buffer for it."""
@@ -43,7 +46,7 @@ class _Connection(asyncio.Protocol):
         self._on_message = on_message
         self._on_lost = on_lost
         self._unread = bytearray()
-        self._is_paused = False
+        self._is_paused = self._awaits_turn = False
         self._transport: Any = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -55,16 +58,16 @@ class _Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Pass on each complete message."""
-        if not (self._unread or self._is_paused):
+        if not (self._unread or self._awaits_turn):
             size = _LENGTH.size
             if len(data) >= size and _LENGTH.unpack_from(data)[0] == len(data) - size:
                 self._on_message(self, data[size:])  # one message, as in most reads
                 return
         self._unread += data
-        if self._is_paused:
-            self._transport.pause_reading()  # the connection was made during the pause
-        else:
+        if not self._awaits_turn:
             self._read()
+        elif len(self._unread) >= READ_AHEAD_BYTES:
+            self._transport.pause_reading()
 
     def _read(self) -> None:
         unread = self._unread
@@ -88,13 +91,16 @@ class _Connection(asyncio.Protocol):
         if self._is_paused is not reading:
             return
         self._is_paused = not reading
-        if self._transport is None or self._transport.is_closing():
-            return
+        self._awaits_turn = True
         if reading:
+            loop.call_soon(self._take_turn)
+
+    def _take_turn(self) -> None:
+        self._awaits_turn = self._is_paused  # a connection before this one may have caused another pause
+        self._read()
+        needs_data = not self._is_paused or len(self._unread) < READ_AHEAD_BYTES
+        if needs_data and self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
-            loop.call_soon(self._read)  # what was received before the pause
-        else:
-            self._transport.pause_reading()
 
     def send(self, payload: bytes, before: bytes = b"") -> SendResult:
         """Send `before` and `payload` as one message, without waiting."""
@@ -163,7 +169,7 @@ class PipeServer:
     def set_reading(self, reading: bool) -> None:
         """Pause or resume reading. While paused, messages queue in the sockets and then at their senders."""
         self._is_reading = reading
-        for connection in [*self._connections.values(), *self._unnamed]:
+        for connection in [*self._unnamed, *self._connections.values()]:
             connection.set_reading(reading, self._loop)
 
     def close(self) -> None:
@@ -180,6 +186,9 @@ class PipeServer:
     def _on_payload(self, connection: _Connection, payload: bytes) -> None:
         if connection.name:
             self._on_message(connection.name, payload)
+            if not self._is_reading and connection.name in self._connections:
+                # It goes last after the pause, or one busy peer would keep all others from being heard.
+                self._connections[connection.name] = self._connections.pop(connection.name)
         elif 0 < len(payload) <= MAX_NAME_BYTES:
             self._unnamed.discard(connection)
             connection.name = payload

@@ -80,9 +80,17 @@ class EventLog:
 
     def since(self, number: int) -> tuple[int, list[bytes]]:
         """Return the events after `number` as (count no longer available, the remaining events in order)."""
+        if self._unread and self._ends_by(number):
+            return 0, []  # every session asks after a failover, and hardly any has missed an event
         last = self.last
         events = last_within([body for n, body in self._events.items() if n > number], REPLAY_BYTES)
         return max(0, last - number - len(events)), events
+
+    def _ends_by(self, number: int) -> bool:
+        """Whether the place of the following event proves that there is none."""
+        oid = self.first + (number + 1) % self._size
+        fields = self._objects.read(oid, self.kind)
+        return number >= 0 and (fields[self._number] <= number if fields else oid not in self._objects)
 
     def delete(self) -> None:
         """Delete the stored events."""

@@ -101,6 +101,9 @@ class SystemObjects:
             self.turn.image(image)
         return object_id(partition, first)
 
+    def __contains__(self, oid: int) -> bool:
+        return oid in self._store
+
     def read(self, oid: int, kind: str) -> Fields | None:
         """The fields of an object; None if it does not exist, has another kind or is damaged."""
         image = self._store.image(oid)

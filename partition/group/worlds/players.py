@@ -40,6 +40,8 @@ from partition.objects.transaction import ObjectLent
 REPLACED = "replaced"
 """The `reason` in `room.left` when another session of the user has joined the world."""
 
+CONFIRMATIONS_PER_TICK = 16
+
 
 class Players:
     """Both sides of the link between a session and an avatar: at home, and in the avatar's zone."""
@@ -47,6 +49,7 @@ class Players:
     def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes) -> None:
         self.gateways: set[int] = set()
         """The gateways that have connected to this worker."""
+        self._unconfirmed: list[StoredPlayer] = []
         self._zones = zones
         self._homes = homes
         self._dispatcher = core.dispatcher
@@ -61,12 +64,27 @@ class Players:
         core.router.handle(SetController, self._on_set_controller)
 
     def load(self) -> None:
-        """Load the zones with avatars, and ask their homes whether the sessions are still the same."""
-        for _, player in list(self._objects.all(StoredPlayer)):
-            if (avatar := self._zones.read(player.body)) is not None:
-                self._store.changed_entities[player.body] = avatar
-                self._router.send(player.user, SyncAvatar(player.user, world_of(player.zone)))
+        """Load the zones with avatars."""
+        self._unconfirmed = [player for _, player in self._objects.all(StoredPlayer)]
+        for player in self._unconfirmed:
+            if self._zones.get(player.zone) is None and (avatar := self._zones.read(player.body)) is not None:
+                self._store.changed_entities[player.body] = avatar  # a reload has removed its zone
         self._homes.settle()
+
+    def lacks_gateways(self) -> bool:
+        """Whether the gateway of a loaded avatar's player has yet to connect."""
+        controllers = (player.controller for player in self._unconfirmed)
+        return any(each.binding[0] not in self.gateways for each in controllers if each is not None)
+
+    def confirm_controllers(self) -> None:
+        """Ask the homes of some of the loaded avatars whether their sessions are still the same.
+
+        They nearly always are, so this is spread over the ticks instead of lengthening a failover.
+        """
+        for _ in range(min(len(self._unconfirmed), CONFIRMATIONS_PER_TICK)):
+            player = self._unconfirmed.pop()
+            self._router.send(player.user, SyncAvatar(player.user, world_of(player.zone)))
+        self._router.deliver_local()
 
     # --- clients' requests ---
 

@@ -39,7 +39,7 @@ class WorldServices:
         self.time_floor = TimeFloor(core)
         messages = Messages(core, zones, ghosts)
         self.ticks = WorldTicks(
-            core, zones, homes, self._spawner, ghosts, messages, self.time_floor, self.inputs
+            core, zones, homes, self._spawner, ghosts, messages, self.time_floor, self.inputs, self.players
         )
 
     def load(self) -> None:

@@ -29,6 +29,7 @@ from partition.group.worlds.handlers import TickHandlers
 from partition.group.worlds.homes import Homes
 from partition.group.worlds.inputs import AvatarInputs
 from partition.group.worlds.messages import Messages
+from partition.group.worlds.players import Players
 from partition.group.worlds.population import Spawner
 from partition.group.worlds.time_floor import TimeFloor
 from partition.group.worlds.zone import Zone
@@ -39,6 +40,9 @@ SWEEP_INTERVAL_S: Final = 1.0
 
 UNLOAD_S: Final = 60.0
 """A zone that is asleep and unused for this long is dropped from memory."""
+
+CONNECT_S: Final = 0.02
+"""How long a new primary's first tick waits for gateways. It would send their players' snapshots in vain."""
 
 THINK_SHARE: Final = 0.2
 """The part of a tick for which frames wait for AI updates."""
@@ -72,7 +76,9 @@ class WorldTicks:
         messages: Messages,
         time_floor: TimeFloor,
         inputs: AvatarInputs,
+        players: Players,
     ) -> None:
+        self._players = players
         self._zones = zones
         self._homes = homes
         self._spawner = spawner
@@ -156,6 +162,10 @@ class WorldTicks:
         if self._has_clock_gone_back():
             self._due.clear()
             self._sweep_at = 0.0
+        worlds = self._dispatcher.plugins.worlds
+        if not self._due and self._players.lacks_gateways():
+            self._due = dict.fromkeys(worlds, self._turn.now + CONNECT_S)
+            self._began_at = self._dispatcher.clock() - SLOWEST_TICK_S  # so that inputs do not stretch it
         interval_s = self._period_s()
         if self._inputs.backlog.queues:
             interval_s = yield from self._run_deferred_inputs(interval_s)
@@ -170,7 +180,6 @@ class WorldTicks:
             self._inputs.run_waiting_moves(zone)
             self._simulate(zone)
             yield zone
-        worlds = self._dispatcher.plugins.worlds
         yield from self._run_thinks(self._turn.now + THINK_SHARE * interval_s)
         yield from self._deliver_messages()
         for zone in zones:
@@ -180,6 +189,7 @@ class WorldTicks:
             zone.placed_at = placed_at  # only now have its ghosts followed their originals
             Publication(zone, self._turn).send()
             yield zone
+        self._players.confirm_controllers()
         if self._turn.now >= self._sweep_at:
             self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
             yield from self._sweep()

@@ -107,21 +107,13 @@ def test_a_route_that_is_not_ready_is_waited_for() -> None:
     assert [type(effect) for effect in link.set_route(route(), 100.0)] == [Connect]
 
 
-def test_a_worker_that_does_not_respond_is_retried_with_growing_timeouts() -> None:
+def test_a_worker_gets_time_to_load_before_the_link_reconnects() -> None:
     link = fresh()
     link.set_route(route(), 0.0)
-    first, longest = OPENING_S
-    now = 0.0
-    waits: list[float] = []
-    while len(waits) < 6:
-        begun = now
-        while not (effects := link.tick(now)):
-            now += first / 10
-        disconnect, connect = effects
-        assert disconnect == Disconnect(3) and isinstance(connect, Connect)
-        waits.append(now - begun)
-    assert link.attempt == 7 and link.opening
-    assert waits == pytest.approx([first, 2 * first, 4 * first, 8 * first, longest, longest], abs=first / 5)
+    for attempt in (1, 2):
+        assert link.tick((attempt - 0.1) * OPENING_S) == []
+        assert [type(effect) for effect in link.tick(attempt * OPENING_S)] == [Disconnect, Connect]
+    assert link.attempt == 3 and link.opening
 
 
 def test_a_wrong_grant_is_retried_after_growing_pauses() -> None:
