@@ -20,8 +20,10 @@ BUSY_INPUTS_PER_S: Final = 200
 REVIEW_S: Final = 0.25
 """Interval at which the rate is measured and silent sockets are released, while there are inputs."""
 
-SILENCE_S: Final = 1.0
-"""A socket is polled for this long after its last input. Clients keep padding for twice as long."""
+SILENCE_S: Final = 0.25
+"""A socket is polled while its inputs are closer together than this. For rarer ones, such as clicks, the empty
+polls would cost more than waking up. Clients keep padding for two seconds.
+"""
 
 MARGIN_S: Final = 0.004
 """Time before a tick that is left for a late timer, the way to the worker, and its decoding."""

@@ -50,9 +50,9 @@ from gateway.connection.framer import Framer
 from gateway.connection.http_client import HttpClient
 from gateway.connection.input_frames import WAKE_BYTES
 from gateway.connection.states import ConnectionState
+from gateway.input_schedule import SILENCE_S, Cycle
 
 if TYPE_CHECKING:
-    from gateway.input_schedule import Cycle
     from gateway.server import Gateway
 
 CLOSE_TIMEOUT_S: Final = 5.0
@@ -222,14 +222,14 @@ class ClientProtocol(asyncio.Protocol):
             if self._deferred_close is not None and not self._reader.receive_acks(data, now):
                 self.close(self._deferred_close)
             return
-        self.received_at = now
+        is_streaming, self.received_at = now - self.received_at < SILENCE_S, now
         self._reader.receive(data, now)
         had_only_inputs = self._process(now)
         if machine.uses_padding:
             # After a long read, a TLS record may be incomplete without the framer knowing.
             if had_only_inputs and len(data) < WAKE_BYTES and self._framer.pending_since is None:
                 assert self.binding is not None
-                if self.binding.cycle is not self._cycle:
+                if self.binding.cycle is not self._cycle and (is_streaming or self._cycle is not None):
                     self._poll_with(self.binding.cycle)
             else:
                 self.stop_polling()
