@@ -21,7 +21,7 @@ REVIEW_S: Final = 0.25
 """Interval at which the rate is measured and silent sockets are released, while there are inputs."""
 
 SILENCE_S: Final = 0.25
-"""A socket is polled while its inputs are closer together than this. For rarer ones, such as clicks, the empty
+"""A socket is polled while its inputs are closer together than this. For rarer ones, such as clicks, empty
 polls would cost more than waking up. Clients keep padding for two seconds.
 """
 

@@ -171,6 +171,7 @@ class Cluster:
         group.set_time(self.now)
         group.load()
         group.room_services.downtime.gateway_connected(self._gateway)
+        group.worlds.gateway_connected(self._gateway)
         group.room_services.downtime.resume()
         return group
 

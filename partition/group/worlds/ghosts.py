@@ -141,11 +141,17 @@ class GhostExchange:
         for link in self._borders(zone).seeing[zone.cell_at(event.x, event.y)]:
             link.events.append(event)
 
-    def send(self, zone: Zone) -> None:
-        """Send an awake zone's changes to its neighbors, and expire the ghosts of silent ones."""
+    def send(self, zone: Zone) -> bool:
+        """Send an awake zone's changes to its neighbors, and expire the ghosts of silent ones.
+
+        Returns whether any entity has changed in sight of another group.
+        """
         borders, now = self._borders(zone), self._turn.world_time
         borders.collect(zone.unshared)
+        reaches_other_group = False
         for link in borders.links.values():
+            if link.changed and not link.is_local:
+                reaches_other_group = True
             has_avatar = link.avatars > 0
             has_news = (
                 link.changed or link.gone or link.handed_over or link.events or has_avatar > link.had_avatar
@@ -156,6 +162,16 @@ class GhostExchange:
             if now - link.heard_at > SILENCE_S:
                 link.heard_at, link.expected = inf, (0, 0)
                 _drop_ghosts(zone, link.region.name, set())
+        return reaches_other_group
+
+    def send_to_other_groups(self) -> None:
+        """Between ticks, send the changes of the zones with players to their neighbors in other groups."""
+        for zone in self._zones.awake.values():
+            if zone.players and (borders := zone.borders) is not None:
+                borders.collect(zone.unshared)
+                for link in borders.links.values():
+                    if link.changed and not link.is_local:
+                        self._send(zone, borders, link, is_whole=False)
 
     def connect(self, zone: Zone) -> None:
         """Ask for the ghosts of a zone that has just been loaded, without waiting for the neighbors'

@@ -49,7 +49,8 @@ class Players:
     def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes) -> None:
         self.gateways: set[int] = set()
         """The gateways that have connected to this worker."""
-        self._unconfirmed: list[StoredPlayer] = []
+        self.unconfirmed: list[StoredPlayer] = []
+        """The loaded avatars that `confirm_controllers` has yet to reach."""
         self._zones = zones
         self._homes = homes
         self._dispatcher = core.dispatcher
@@ -65,15 +66,16 @@ class Players:
 
     def load(self) -> None:
         """Load the zones with avatars."""
-        self._unconfirmed = [player for _, player in self._objects.all(StoredPlayer)]
-        for player in self._unconfirmed:
+        stored, worlds = self._objects.all(StoredPlayer), self._dispatcher.plugins.worlds
+        self.unconfirmed = [player for _, player in stored if world_of(player.zone) in worlds]
+        for player in self.unconfirmed:
             if self._zones.get(player.zone) is None and (avatar := self._zones.read(player.body)) is not None:
                 self._store.changed_entities[player.body] = avatar  # a reload has removed its zone
         self._homes.settle()
 
     def lacks_gateways(self) -> bool:
         """Whether the gateway of a loaded avatar's player has yet to connect."""
-        controllers = (player.controller for player in self._unconfirmed)
+        controllers = (player.controller for player in self.unconfirmed)
         return any(each.binding[0] not in self.gateways for each in controllers if each is not None)
 
     def confirm_controllers(self) -> None:
@@ -81,8 +83,8 @@ class Players:
 
         They nearly always are, so this is spread over the ticks instead of lengthening a failover.
         """
-        for _ in range(min(len(self._unconfirmed), CONFIRMATIONS_PER_TICK)):
-            player = self._unconfirmed.pop()
+        for _ in range(min(len(self.unconfirmed), CONFIRMATIONS_PER_TICK)):
+            player = self.unconfirmed.pop()
             self._router.send(player.user, SyncAvatar(player.user, world_of(player.zone)))
         self._router.deliver_local()
 

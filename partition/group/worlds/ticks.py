@@ -41,8 +41,16 @@ SWEEP_INTERVAL_S: Final = 1.0
 UNLOAD_S: Final = 60.0
 """A zone that is asleep and unused for this long is dropped from memory."""
 
-CONNECT_S: Final = 0.02
-"""How long a new primary's first tick waits for gateways. It would send their players' snapshots in vain."""
+CONNECT_SLICES: Final = 12
+CONNECT_S: Final = 0.1
+"""Gateways connect while a new primary loads, and its event loop needs some iterations to accept them. The
+first frames wait for that, because they would be lost, but for at most this many time slices or seconds.
+"""
+
+EARLY_GHOSTS: Final = 0.3
+"""Groups tick at the same time, so a tick's ghosts miss the frames of other groups. What inputs have changed
+is therefore also sent to those this part of a period ahead.
+"""
 
 THINK_SHARE: Final = 0.2
 """The part of a tick for which frames wait for AI updates."""
@@ -101,6 +109,8 @@ class WorldTicks:
         """The entities that wait to think, and when none did."""
         self._began_at = -inf
         """When the last tick began, on the dispatcher's clock."""
+        self._connect_slices, self._connect_by = 0, inf
+        self._early_ghosts_at = inf
         self._sweep_at = 0.0
 
     def clear(self) -> None:
@@ -118,11 +128,17 @@ class WorldTicks:
             return 0.0
         if not zones.awake:
             return 0.0 if self._messages.queue else self._sweep_at
-        return min(self._sweep_at, *(self._due.get(name, 0.0) for name in self._dispatcher.plugins.worlds))
+        return min(self._sweep_at, self._early_ghosts_at, self._next_tick())
+
+    def _next_tick(self) -> float:
+        return min((self._due.get(name, 0.0) for name in self._dispatcher.plugins.worlds), default=inf)
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Start or continue the work that is due."""
         if self.next_due() > self._turn.now and not self._has_clock_gone_back():
+            return
+        if not self._due and self._players.unconfirmed:
+            self._resume_frames()
             return
         self._handlers.guard, clock = guard, self._dispatcher.clock
         work = self._work = self._work or self._run_due()
@@ -136,6 +152,18 @@ class WorldTicks:
                 self._inputs.is_tick_late = began - self._began_at > self._period_s()
                 return
         self._work, self._inputs.is_tick_late = None, False
+
+    def _resume_frames(self) -> None:
+        """Send a new primary's snapshots in one slice, ahead of the work that the failover has piled up."""
+        self._connect_slices += 1
+        self._connect_by = min(self._connect_by, self._turn.now + CONNECT_S)
+        may_wait = self._connect_slices <= CONNECT_SLICES and self._turn.now < self._connect_by
+        if may_wait and self._players.lacks_gateways():
+            return
+        self._take_due_worlds()
+        for zone in self._zones.awake.values():
+            Publication(zone, self._turn).send()
+            self._turn.end_if_large()
 
     def _period_s(self) -> float:
         """The tick period of the fastest world."""
@@ -162,17 +190,16 @@ class WorldTicks:
         if self._has_clock_gone_back():
             self._due.clear()
             self._sweep_at = 0.0
-        worlds = self._dispatcher.plugins.worlds
-        if not self._due and self._players.lacks_gateways():
-            self._due = dict.fromkeys(worlds, self._turn.now + CONNECT_S)
-            self._began_at = self._dispatcher.clock() - SLOWEST_TICK_S  # so that inputs do not stretch it
         interval_s = self._period_s()
         if self._inputs.backlog.queues:
             interval_s = yield from self._run_deferred_inputs(interval_s)
-        if due_worlds := self._take_due_worlds():
-            self._began_at = self._dispatcher.clock()
+        due_worlds = self._take_due_worlds()
         zones = [zone for zone in self._zones.awake.values() if zone.world.name in due_worlds]
         self._settle()
+        if self._turn.now >= self._early_ghosts_at:
+            self._early_ghosts_at = inf
+            if not due_worlds:
+                self._ghosts.send_to_other_groups()
         if not self._due_thinks:
             self._thinks_since = self._turn.world_time
         placed_at = self._turn.world_time
@@ -183,7 +210,8 @@ class WorldTicks:
         yield from self._run_thinks(self._turn.now + THINK_SHARE * interval_s)
         yield from self._deliver_messages()
         for zone in zones:
-            self._ghosts.send(zone)
+            if self._ghosts.send(zone) and zone.players:
+                self._early_ghosts_at = self._next_tick() - EARLY_GHOSTS * self._period_s()
             yield zone
         for zone in zones:
             zone.placed_at = placed_at  # only now have its ghosts followed their originals
@@ -193,7 +221,7 @@ class WorldTicks:
         if self._turn.now >= self._sweep_at:
             self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
             yield from self._sweep()
-        yield from self._run_thinks(min((self._due[name] for name in worlds), default=0.0))
+        yield from self._run_thinks(min(self._early_ghosts_at, self._next_tick()))
 
     def _run_deferred_inputs(self, period_s: float) -> Generator[None, None, float]:
         """Run deferred inputs for their share of the time. Returns the tick interval that this leads to."""
@@ -210,6 +238,7 @@ class WorldTicks:
             if now >= due:
                 # At multiples of the period, when gateways forward the inputs and other groups tick too.
                 self._due[name] = (floor(now / period + 1e-3) + 1) * period - 1e-6
+                self._began_at = self._dispatcher.clock()
                 names.add(name)
                 if name not in active:
                     self._rates.pop(name, None)

@@ -256,3 +256,14 @@ def test_polling_works_under_tls(world: Harness, connect: Connect, tmp_path: Pat
     player.send(data[-10:])
     player.until(lambda: not player.unread)
     assert player.kinds() == [INPUT, CALL]
+
+
+def test_a_socket_with_rare_inputs_is_not_polled(world: Harness, connect: Connect) -> None:
+    world.keep_busy()
+    player = connect()
+    player.client.stop_polling()
+    player.client.received_at -= SILENCE_S
+    for is_polled in (False, True):
+        player.send(player.framed(world.input()))
+        player.until(lambda: not player.unread)
+        assert player.is_polled == is_polled

@@ -179,6 +179,28 @@ def test_a_server_that_pauses_reading_gets_everything_later(tmp_path: Path) -> N
     in_loop(story)
 
 
+def test_peers_take_turns_if_each_message_causes_a_pause(tmp_path: Path) -> None:
+    async def story(loop: asyncio.AbstractEventLoop) -> None:
+        server, heard = Server(loop, tmp_path / "p"), list[bytes]()
+
+        def pause(name: bytes, payload: bytes) -> None:
+            heard.append(name)
+            server.end.set_reading(False)
+            loop.call_soon(server.end.set_reading, True)
+
+        server.end._on_message = pause
+        busy, other = (Client(loop, tmp_path / "p", name) for name in (b"busy", b"other"))
+        await until(lambda: busy.connected == other.connected == 1)
+        for client in [busy] * 50 + [other] * 50:
+            client.end.send(b"work")
+        await until(lambda: len(heard) == 100)
+        assert 20 <= heard[:50].count(b"other") <= 30
+        for end in (busy.end, other.end, server.end):
+            end.close()
+
+    in_loop(story)
+
+
 @pytest.mark.parametrize(
     "junk",
     [
