@@ -136,6 +136,7 @@ class Scenarios:
             figures, reports = self._measure()
         bots.play_until(lambda: all(bot.zone for bot in guests) and all(c.reply for c in trades), WARM_UP_S)
         figures["Extra CPU time per action, ms"] = hunters.toil_s * 1000
+        figures["Cores needed per core obtained"] = factor / max(float(figures[PRIMARY_CORES]), 0.01)
         logins = [bot.joined_at - bot.created_at for bot in guests]
         figures |= quantiles_ms("Login until the first frame", logins, max=1) | _trade_figures(trades)
         hunters.heavy_zones = ()
