@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container
+from math import inf
 from pathlib import Path
 
 from realm.bots import INPUT_PERIOD_S, STEP_TILES, Bot, Bots, Frame, clock
@@ -53,7 +54,7 @@ class Hunters:
         """Teleport each bot that is outside the area to a random point in it."""
         points = {bot: position(bot.route, clock()) for bot in bots.all}
         outside = [bot for bot, point in points.items() if min(point) < self._low or max(point) > self._high]
-        _teleport(bots, {bot: self._choose_point(bots, points[bot], self._high) for bot in outside})
+        _teleport(bots, {bot: self._choose_point(bots, points[bot], inf) for bot in outside})
 
     def _choose_point(self, bots: Bots, around: tuple[float, float], reach: float) -> tuple[float, float]:
         low, high, uniform = self._low, self._high, bots.random.uniform

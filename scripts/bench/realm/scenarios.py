@@ -69,7 +69,9 @@ class Scenarios:
 
     def play(self) -> Figures:
         """Measure after a warm-up."""
-        self._bots.play(WARM_UP_S)
+        self._bots.play(INPUT_PERIOD_S)
+        self._ask_workers("realm.forget")
+        self._bots.play(WARM_UP_S - INPUT_PERIOD_S)
         figures, reports = self._measure()
         return figures | self._monsters(reports)
 
@@ -83,10 +85,10 @@ class Scenarios:
             own = {"bots": time.process_time(), "gold": bots.gold_gained}
             return Counter(servers.seconds() | primary.seconds() | own)
 
-        reports, before, recording = self._ask_workers(), totals(), bots.record()
+        reports, before, recording = self._ask_workers("realm.report"), totals(), bots.record()
         bots.play(self._seconds)
         used, until = totals() - before, bots.record().since
-        reports += self._ask_workers()
+        reports += self._ask_workers("realm.report")
         took, after = until - recording.since, self._status()
         near, nearest = self.in_background(lambda: move_latencies(bots.all, recording, until))
         frames = [recording.frames[bot] / took for bot in bots.all]
@@ -107,10 +109,10 @@ class Scenarios:
             "Alerts": "; ".join(f"`{alert.name}`: {alert.text}" for alert in after.alerts),
         }, reports
 
-    def _ask_workers(self) -> list[Call]:
+    def _ask_workers(self, method: str) -> list[Call]:
         by_zone = {bot.zone: bot for bot in self._bots.all if bot.zone and self._hunters}
         by_group = {self._group_of(zone): bot for zone, bot in by_zone.items()}
-        return [self._bots.call(bot, "realm.report") for bot in by_group.values()]
+        return [self._bots.call(bot, method) for bot in by_group.values()]
 
     def _monsters(self, reports: list[Call]) -> Figures:
         self._bots.finish(lambda: all(call.reply for call in reports), 1.0)

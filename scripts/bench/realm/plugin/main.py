@@ -14,7 +14,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.world import Avatar, Entity, TileMap, World, nearby, own
 
 PLAYED_TILES = 512
-"""Heroes start in a square of this size, however large the map is."""
+"""Heroes start in a square of this size in the middle of the map, which two groups share evenly."""
 REACH = 4
 THINK_S = 1.0
 HAS_TRANSACTIONS = hasattr(FeatureLevel, "CLUSTER_TIME")
@@ -55,14 +55,19 @@ class Hero(Avatar):
     def on_spawn(self, ctx: Context) -> None:
         """Start anywhere."""
         self.name = ctx.user_name
-        size = min(PLAYED_TILES, tiles.width)
-        self.teleport((ctx.random.uniform(0, size), ctx.random.uniform(0, size)))
+        low = max(tiles.width - PLAYED_TILES, 0) / 2
+        high = tiles.width - low
+        self.teleport((ctx.random.uniform(low, high), ctx.random.uniform(low, high)))
 
     @method("realm.visit")
     def visit(self, ctx: Context, x: float, y: float) -> None:
         """Teleport, to form a crowd or to populate a distant zone."""
         self.teleport((x, y))
-        due.clear()  # those left behind fall asleep
+
+    @method("realm.forget")
+    def forget(self, ctx: Context) -> None:
+        """Forget which monsters are due, because those that a teleport has left behind are asleep."""
+        due.clear()
 
     @method("realm.report")
     def report(self, ctx: Context) -> dict[str, Any]:
