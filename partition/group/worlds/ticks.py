@@ -6,7 +6,7 @@ under overload all zones slow down together. AI updates delay the frames by at m
 run after the frames, so that a burst of them slows the monsters before the players.
 
 Under overload, inputs are deferred and run between ticks. They can stretch the interval to SLOWEST_TICK_S,
-and beyond that get a fixed share of the time, as do the AI updates.
+and beyond that get a fixed share of the time. AI updates keep their part of each tick.
 
 Ticks are scheduled in Unix time, like all timed work. The times within zones are world time.
 """
@@ -14,7 +14,7 @@ Ticks are scheduled in Unix time, like all timed work. The times within zones ar
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Iterator
 from heapq import heappop
 from math import floor, inf
 from typing import Final
@@ -42,7 +42,7 @@ UNLOAD_S: Final = 60.0
 """A zone that is asleep and unused for this long is dropped from memory."""
 
 CONNECT_SLICES: Final = 12
-CONNECT_S: Final = 0.1
+CONNECT_S: Final = 0.3
 """Gateways connect while a new primary loads, and its event loop needs some iterations to accept them. The
 first frames wait for that, because they would be lost, but for at most this many time slices or seconds.
 """
@@ -159,7 +159,9 @@ class WorldTicks:
         self._connect_by = min(self._connect_by, self._turn.now + CONNECT_S)
         may_wait = self._connect_slices <= CONNECT_SLICES and self._turn.now < self._connect_by
         if may_wait and self._players.lacks_gateways():
+            self._inputs.is_tick_late = True
             return
+        self._inputs.is_tick_late = False
         self._take_due_worlds()
         for zone in self._zones.awake.values():
             Publication(zone, self._turn).send()
@@ -190,9 +192,8 @@ class WorldTicks:
         if self._has_clock_gone_back():
             self._due.clear()
             self._sweep_at = 0.0
-        interval_s = self._period_s()
         if self._inputs.backlog.queues:
-            interval_s = yield from self._run_deferred_inputs(interval_s)
+            yield from self._inputs.run_deferred(self._inputs_until())
         due_worlds = self._take_due_worlds()
         zones = [zone for zone in self._zones.awake.values() if zone.world.name in due_worlds]
         self._settle()
@@ -207,7 +208,7 @@ class WorldTicks:
             self._inputs.run_waiting_moves(zone)
             self._simulate(zone)
             yield zone
-        yield from self._run_thinks(self._turn.now + THINK_SHARE * interval_s)
+        yield from self._run_thinks(self._turn.now + THINK_SHARE * self._period_s())
         yield from self._deliver_messages()
         for zone in zones:
             if self._ghosts.send(zone) and zone.players:
@@ -223,12 +224,11 @@ class WorldTicks:
             yield from self._sweep()
         yield from self._run_thinks(min(self._early_ghosts_at, self._next_tick()))
 
-    def _run_deferred_inputs(self, period_s: float) -> Generator[None, None, float]:
-        """Run deferred inputs for their share of the time. Returns the tick interval that this leads to."""
-        clock, longest_s = self._dispatcher.clock, min(MAX_STRETCH * period_s, SLOWEST_TICK_S)
-        shortest_s = min(MIN_INPUT_SHARE * (clock() - self._began_at), SLOWEST_TICK_S)
-        yield from self._inputs.run_deferred(max(self._began_at + longest_s, clock() + shortest_s))
-        return max(period_s, min(clock() - self._began_at, longest_s))
+    def _inputs_until(self) -> float:
+        """Return until when deferred inputs can delay the next tick, on the dispatcher's clock."""
+        now, longest_s = self._dispatcher.clock(), min(MAX_STRETCH * self._period_s(), SLOWEST_TICK_S)
+        shortest_s = min(MIN_INPUT_SHARE * (now - self._began_at), SLOWEST_TICK_S)
+        return max(self._began_at + longest_s, now + shortest_s)
 
     def _take_due_worlds(self) -> set[str]:
         now, names = self._turn.now, set()

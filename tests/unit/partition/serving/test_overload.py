@@ -193,7 +193,7 @@ def test_a_world_slows_down_evenly_and_recovers(game, inputs, thinks, frames):
     game.join("realm")
     game.cores.update(inputs=inputs, thinks=thinks, frames=frames)
     assert_overloaded_evenly(game, "realm.act", "realm.tick")
-    assert game.fewest("thinks") >= 2
+    assert game.fewest("thinks") >= 1
     assert_recovers(game, "realm.act")
 
 
