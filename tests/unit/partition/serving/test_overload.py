@@ -187,7 +187,7 @@ def assert_recovers(game, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("inputs", "thinks", "frames"), [(0.9, 0.4, 0.7), (1.8, 0.1, 0.1), (0.4, 0.1, 1.5), (0.3, 1.5, 0.2)]
+    ("inputs", "thinks", "frames"), [(0.9, 0.4, 0.7), (1.8, 0.1, 0.1), (0.45, 0.1, 1.8), (0.3, 1.5, 0.2)]
 )
 def test_a_world_slows_down_evenly_and_recovers(game, inputs, thinks, frames):
     game.join("realm")
@@ -226,6 +226,15 @@ def test_a_flood_of_calls_leaves_time_for_frames(game):
     game.cores.update(calls=1.4, frames=0.7)
     game.play(4, calls=len(PLAYERS))
     assert min(game.frames[player] for player in PLAYERS) >= 3 * 4
+
+
+def test_a_call_is_not_blamed_for_a_crash_in_the_input_after_it(game):
+    game.join("realm")
+    blamed = []
+    game.group.inputs.receive = lambda *_: blamed.append(game.primary.note.source)
+    game.send([game.call(1, "game.trade"), game.input(2, "realm.act")])
+    game.play(0.1)
+    assert blamed == [(0, 0, 0)]
 
 
 @pytest.fixture
