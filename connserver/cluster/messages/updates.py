@@ -21,7 +21,7 @@ class StateUpdate(Row, gc=False):
 
     `plain`: the packed `room.shared` message. `compact`: the packed list `[time, set]` or `[time, set,
     gone]`, with numbers for names. `names`: the packed map from exactly those numbers to their names; a later
-    update may use a number for another name. Both are empty if no subscriber reads them.
+    update may use a number for another name. Both may be empty if no subscriber reads them.
     `acks`: the new acknowledgements. All gateways get the same bytes, and each picks its own.
     """
 

@@ -6,6 +6,7 @@ others, so a client never learns the key of an entry that is hidden from it.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any, Final
 
 from connserver.protocol.model import Message
@@ -23,6 +24,7 @@ _TIME_MASK: Final = (1 << 32) - 1
 
 _pack_float32 = reusable_packer(use_single_float=True)
 _pack_float64 = reusable_packer()
+_pack_time = lru_cache(1)(_pack_float64)  # rooms tick together
 
 
 class CompactForm:
@@ -93,6 +95,11 @@ class CompactForm:
         if number > self._limit:
             self.is_full = True
         return number
+
+
+def with_time(compact: bytes, time_ms: int) -> bytes:
+    """Replace the time in a change that was packed with the time 0."""
+    return compact.replace(b"\0", _pack_time(time_ms & _TIME_MASK), 1)
 
 
 def _collect_names(value: Any, names: set[str]) -> None:

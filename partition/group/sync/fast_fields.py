@@ -16,7 +16,9 @@ from connserver.protocol.objects import Object
 from connserver.protocol.records import pack_record
 from connserver.protocol.shared_changes import difference
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
+from partition.group.sync.compact_form import CompactForm
 from partition.group.sync.spatial_field import SpatialField
+from partition.group.sync.stencils import PackedUpdate, Stencils
 from partition.group.sync.visibility import Audience, Connections, Part
 from partition.objects.kinds import Kind
 from partition.objects.store import Entries
@@ -62,7 +64,10 @@ class FastFields:
     def __init__(self, kind: Kind, of: Object, values: Message, size: int) -> None:
         self.kind = kind
         self.of = of
-        self.values = values
+        self._values = values
+        self._packed = b""
+        """If not empty, the packed state that has replaced `_values`."""
+        self._stencils = Stencils()
         self.max_bytes = size
         self._audience = Audience(kind.fast)
         self._audiences: dict[tuple[str, ...], Audience] = {}
@@ -76,22 +81,57 @@ class FastFields:
             if each.shared is not None and each.shared.at is not None
         }
 
+    @property
+    def values(self) -> Message:
+        """The published state."""
+        if self._packed:
+            self._values, self._packed = _unpack(self._packed), b""
+        return self._values
+
+    def is_current(self, live: Object) -> bool:
+        """Whether there is nothing to publish, provided that no entry of the room's object has changed."""
+        return self.of is live and not (self._newcomers or self._spatial_fields)
+
+    def publish_floats(
+        self, live: Object, room: Room, time_ms: int, form: CompactForm
+    ) -> PackedUpdate | None:
+        """Adopt the object's state and return the update for all viewers, if a stencil fits it.
+
+        Otherwise `publish` must follow.
+        """
+        stencils = self._stencils
+        if not (self._is_open and stencils.is_ready()):
+            return None
+        if self._newcomers or (self._spatial_fields and (room.has_views or self._is_filtering())):
+            stencils.forget()
+            return None
+        attributes, values = live.__dict__, {}
+        for field in self.kind.fast:
+            values[field.name] = attributes[field.name]
+        packed = pack_record(values)
+        update = stencils.pack(packed, room.name, time_ms, form)
+        if update is not None:
+            self._packed = packed
+        return update
+
+    def _is_filtering(self) -> bool:
+        return any(field.used for field in self._spatial_fields.values())
+
     def publish(self, values: Message, entries: Entries, room: Room) -> Changes:
         """Adopt the current `values` of these `entries`, and return the deltas with their recipients."""
         if self._spatial_fields and room.has_views:
             self._start_filtering(room)
         former: Message = {}
+        state = self.values
         for name, keys in entries.items():
-            published: Any = self.values[name]
+            published: Any = state[name]
             if keys is None:
-                former[name], self.values[name] = published, values[name]
+                former[name], state[name] = published, values[name]
             else:
                 former[name] = {key: published.pop(key) for key in _existing(keys, published)}
                 published.update(values[name])
         change = difference(former, values, splice=False)
-        if self._is_open and not (
-            self._spatial_fields and any(field.used for field in self._spatial_fields.values())
-        ):
+        if self._is_open and not (self._spatial_fields and self._is_filtering()):
             changes: Changes = [(room.connections(), change)] if change else []
         else:
             changes = list(self._changes(room, change))

@@ -214,11 +214,14 @@ class RoomStates:
         if kind is not None and live is not None and kind.rewinds:
             room.past = recorded(room.past, updates.declared, live, entries, round(time, 3))
         changes: Changes = []
+        has_updates = self._dispatcher.level >= _INPUTS_LEVEL
         if kind is None or live is None or not (kind.fast and room.connections()):
             room.fast = None
-        else:
+        elif entries or room.fast is None or not room.fast.is_current(live):
+            if has_updates and updates.send_floats(room, live, time, self._turn):
+                return
             changes = self._fast_changes(room, kind, live, entries)
-        if self._dispatcher.level >= _INPUTS_LEVEL:
+        if has_updates:
             updates.send(room, time, changes, self._turn)
             return
         for connections, change in changes:

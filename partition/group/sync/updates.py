@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 from connserver.cluster.messages.updates import Acks, StateUpdate
 from connserver.protocol.model import Message
+from connserver.protocol.objects import Object
 from connserver.protocol.records import pack_record
 from partition.callbacks.plugin_table import RoomKind
 from partition.group.sync.compact_form import CompactForm
+from partition.group.sync.stencils import plain_update
 from partition.group.turn import TurnBuilder
 
 if TYPE_CHECKING:
@@ -109,33 +111,48 @@ class Updates:
 
     # --- outputs ---
 
+    def send_floats(self, room: Room, live: Object, time: float, turn: TurnBuilder) -> bool:
+        """Send the changes of the room's object if a stencil fits them, and return whether one did."""
+        update = room.fast and room.fast.publish_floats(live, room, round(time * 1000), self._form)
+        if update is None:
+            return False
+        turn.state_update(room.connections(), pack_record(StateUpdate(room.name, *update, _take_acks(room))))
+        return True
+
     def send(
         self, room: Room, time: float, changes: Sequence[tuple[Connections, Message]], turn: TurnBuilder
     ) -> None:
         """Send these changes, and each session its acknowledgement if that has changed."""
-        acks: Acks = {}
-        needs_compact = False
+        acks, needs_compact = _take_acks(room), False
         for viewer in room.by_binding.values():
             if viewer.reads_compact:
                 needs_compact = True
-            if viewer.acked != viewer.sent_ack:
-                viewer.sent_ack = viewer.acked
-                gateway, connection = viewer.binding
-                if gateway in acks:
-                    acks[gateway][connection] = viewer.acked
-                else:
-                    acks[gateway] = {connection: viewer.acked}
+                break
         is_for_all = len(changes) == 1 and changes[0][0] is room.connections()
         name, time_ms, compact, names = room.name, round(time * 1000), b"", b""
         for connections, change, own in [(*changes[0], acks)] if is_for_all else _with_acks(changes, acks):
             if not connections:
                 continue
-            plain = pack_record({"msg": "room.shared", "room": name, "t": time_ms / 1000, **change})
+            plain = plain_update(name, time_ms / 1000, change)
             if needs_compact:
                 compact, names = self._form.pack(time_ms, change)
             turn.state_update(connections, pack_record(StateUpdate(name, plain, compact, names, own)))
         if self._form.is_full and room.fast is not None:
             self._form.trim(room.fast.values)
+
+
+def _take_acks(room: Room) -> Acks:
+    """Return the acknowledgements that have changed, and count them as sent."""
+    acks: Acks = {}
+    for viewer in room.by_binding.values():
+        if viewer.acked != viewer.sent_ack:
+            viewer.sent_ack = viewer.acked
+            gateway, connection = viewer.binding
+            if gateway in acks:
+                acks[gateway][connection] = viewer.acked
+            else:
+                acks[gateway] = {connection: viewer.acked}
+    return acks
 
 
 def _with_acks(
