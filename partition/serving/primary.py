@@ -28,6 +28,8 @@ from connserver.cluster.messages import (
     OpenStream,
     OutboxBatch,
     Refused,
+    RequestKind,
+    Requests,
 )
 from connserver.errors import TRY_AGAIN, Retryable
 from connserver.limits import ENTRY_BYTES
@@ -72,7 +74,7 @@ PULSE_S = 0.25
 
 TICK_BATCH_S = 0.025
 """While more rooms are due, the outputs of ticks gather for at most this long, so that they share one commit
-and one wake-up of each gateway. A request that arrives meanwhile sends them at once, with its reply."""
+and one wake-up of each gateway. A call that arrives meanwhile sends them at once, with its reply."""
 
 ARCHIVED_REPORT_INTERVAL_S = 0.2
 """Minimum time between two messages that tell the log which entries it can drop."""
@@ -225,7 +227,16 @@ class Primary:
                 refusals, items = self._intake.refuse(stream.boot, items)
                 # refusals do not depend on executed entries, so they are sent at once
                 self._streams.outputs(refusals, self._view, self.queue.commit, now)
-            self._execute(self._intake.requests(stream.boot, items, self._end_turn))
+            runs, size = self.group.dispatcher.runs, self.group.turn.size
+            self._slices.execute(self._intake.requests(stream.boot, items, self._end_turn))
+            if not (self._busy_since < inf and self._were_only_queued(items, runs, size)):
+                self._flush.mark()
+
+    def _were_only_queued(self, items: Requests, runs: int, size: int) -> bool:
+        """Whether these were inputs that now wait for their ticks. They need not end a batch of ticks."""
+        group = self.group
+        has_results = group.dispatcher.runs != runs or group.turn.size != size or group.inputs.receipts
+        return not has_results and items.kinds.count(RequestKind.INPUT) == len(items.kinds)
 
     def _execute(self, run_slice: SlicedInput) -> None:
         self._slices.execute(run_slice)

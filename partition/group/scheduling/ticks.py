@@ -75,7 +75,7 @@ class Ticks:
 
     def next_due(self) -> float:
         """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
-        return min(map(call, self._due_times))
+        return 0.0 if self._is_unfinished else min(map(call, self._due_times))
 
     def next_after_request(self) -> float:
         """Like `next_due`, but skip the `slow` tasks, because this is called after nearly every request.

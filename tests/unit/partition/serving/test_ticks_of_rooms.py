@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from math import inf
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, every, method, shared
+from connserver.cluster.messages import RequestKind
 from partition.group.sync.updates import Updates
 from tests.support.primary import PrimaryHarness
 
@@ -142,3 +144,32 @@ def test_the_slices_of_one_round_of_ticks_are_sent_together(
     monkeypatch.setattr(race.group, "end_turn", lambda: (sent_after.append(len(slices)), end_turn())[1])
     race.loop.run(0.1)
     assert sent_after == [3]
+
+
+@pytest.mark.parametrize(
+    ("kind", "body", "is_urgent"),
+    [
+        (RequestKind.INPUT, ["race", 1, "race.steer", {"to": 1}], False),
+        (RequestKind.INPUT, ["race", 0, "race.steer", {"to": 1}], True),
+        (RequestKind.INPUT, ["race", 1, "race.steer", {}], True),
+        (RequestKind.CALL, {"msg": "ping"}, True),
+    ],
+    ids=["queued input", "converted call", "rejected input", "call"],
+)
+def test_only_what_has_an_answer_ends_a_batch_of_ticks(
+    race: PrimaryHarness, monkeypatch: pytest.MonkeyPatch, kind: RequestKind, body: Any, is_urgent: bool
+) -> None:
+    slices: list[None] = []
+    sent_after: list[int] = []
+    end_turn = race.group.end_turn
+
+    def tick(now: float) -> None:
+        slices.append(None)
+        if len(slices) == 1:
+            race.loop.call_soon(lambda: race.send(kind, body))
+
+    monkeypatch.setattr(race.group, "tick", tick)
+    monkeypatch.setattr(race.group.scheduler.ticks, "next_due", lambda: 0.0 if len(slices) < 4 else inf)
+    monkeypatch.setattr(race.group, "end_turn", lambda: (sent_after.append(len(slices)), end_turn())[1])
+    race.loop.run(0.1)
+    assert (sent_after[0] < 4) == is_urgent
