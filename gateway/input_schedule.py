@@ -43,8 +43,11 @@ class PolledSocket(Protocol):
 
     received_at: float
 
-    def poll(self, now: float) -> None:
-        """Read and process what has arrived."""
+    def poll(self) -> bytes | None:
+        """Read what has arrived, if anything."""
+
+    def polled(self, data: bytes, now: float) -> None:
+        """Process what `poll` has returned."""
 
     def stop_polling(self) -> None:
         """Let every byte wake the gateway again, and leave `Cycle.sockets`."""
@@ -131,8 +134,11 @@ class InputSchedule:
 
     def _poll(self, cycle: Cycle, sockets: list[PolledSocket], started_at: float) -> None:
         now = self._loop.time()
-        for socket in sockets[:SOCKETS_PER_TURN]:
-            socket.poll(now)
+        # Two passes are faster than one, because system calls evict the interpreter from the CPU's caches.
+        reads = [socket.poll() for socket in sockets[:SOCKETS_PER_TURN]]
+        for socket, data in zip(sockets, reads, strict=False):
+            if data is not None:
+                socket.polled(data, now)
         self._flush_groups(cycle)
         if len(sockets) > SOCKETS_PER_TURN:
             cycle.timer = self._loop.call_soon(self._poll, cycle, sockets[SOCKETS_PER_TURN:], started_at)

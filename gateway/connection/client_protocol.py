@@ -268,19 +268,22 @@ class ClientProtocol(asyncio.Protocol):
         if not self._transport.is_closing():
             set_receive_low_water(self._transport.get_extra_info("socket"), 1)
 
-    def poll(self, now: float) -> None:
-        """Read and process what has arrived."""
+    def poll(self) -> bytes | None:
+        """Read what has arrived, if anything."""
         # The connection may have been paused or closed since this round began, and a new connection may
         # already have reused its descriptor.
         if self._cycle is None or self._transport.is_closing():
-            return
+            return None
         try:
-            data = os.read(self._descriptor, WAKE_BYTES)
+            return os.read(self._descriptor, WAKE_BYTES)
         except BlockingIOError:
-            return
+            return None
         except OSError:
             self._transport.abort()
-            return
+            return None
+
+    def polled(self, data: bytes, now: float) -> None:
+        """Process what `poll` has returned."""
         try:
             machine, binding = self.machine, self.binding
             if not data or binding is None or machine.ignores_input:

@@ -128,7 +128,9 @@ class ClientWriter:
     def send(self, message: Message) -> None:
         """Queue a message for the end of the turn."""
         encoding = self._machine.encoding
-        if encoding is not None:
+        if self._shared_frames is not None:
+            self._write_soon(frame(self._shared_frames, encode(self._shared_frames, message)))
+        elif encoding is not None:
             shown = with_names(message) if self._machine.reads_names_only else message
             self.send_encoded(encode(encoding, shown))
 
@@ -274,7 +276,11 @@ class ClientWriter:
         if queue is None or self._transport.is_closing():
             return
         data = queue[0] if len(queue) == 1 else b"".join(queue)
-        self.write(data)
+        if self.is_direct and data:
+            self.sent_at = self._gateway.loop.time()
+            self._transport.write(data)
+        else:
+            self.write(data)
         if self.is_blocked and not self._machine.is_closed:
             if not was_blocked:
                 # a client that had caught up is not slow just because this turn has a burst for it

@@ -284,7 +284,7 @@ class WebSocket:
             return b""
         if self._stream is not None:
             end = self._stream.terminator
-            return b"".join([_frame(_BINARY, payload + end) for payload in payloads])
+            return b"".join([frame(_MSGPACK, payload + end) for payload in payloads])
         return b"".join([frame(encoding, payload) for payload in payloads])
 
     def ping(self) -> bytes:
@@ -387,11 +387,7 @@ _HEADER_64: Final = Struct(">BBQ").pack
 
 def frame(encoding: Encoding, payload: bytes) -> bytes:
     """The frame with an encoded message, for all clients that do not use a stream."""
-    return _frame(_BINARY if encoding is _MSGPACK else _TEXT, payload)
-
-
-def _frame(headers: tuple[bytes, ...], payload: bytes) -> bytes:
-    size = len(payload)
+    headers, size = _BINARY if encoding is _MSGPACK else _TEXT, len(payload)
     if size < 126:
         return headers[size] + payload
     first = headers[0][0]
