@@ -84,7 +84,8 @@ class ActivityWriter:
 
     def enter_callback(self, source: Source) -> None:
         """Record the start of a callback on behalf of this client."""
-        self._pack(self._memory, _CALLBACK_AT, next(self._serials), *source)
+        first, second, third = source  # faster than a call with `*`
+        self._pack(self._memory, _CALLBACK_AT, next(self._serials), first, second, third)
 
     def leave_callback(self) -> None:
         """Record the end of the callback."""

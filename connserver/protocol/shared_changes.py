@@ -37,8 +37,9 @@ def _changed(
 ) -> Message:
     """Return the new values of one map. Deletions are appended to `gone` and list edits to `splices`."""
     changed: Message = {}
-    if old.keys() != new.keys():
-        gone += _missing(old, new, path)
+    for name in old:
+        if name not in new:
+            gone.append([*path, name])
     for name, value in new.items():
         before = old.get(name, _MISSING)
         cls = type(value)
@@ -61,10 +62,6 @@ def _changed(
         elif splice := _splice(before, value):
             splices.append([[*path, name], *splice])
     return changed
-
-
-def _missing(old: Message, new: Message, path: tuple[str, ...]) -> list[Value]:
-    return [[*path, name] for name in old if name not in new]
 
 
 def _splice(old: list[Value], new: list[Value]) -> list[Value]:

@@ -52,7 +52,7 @@ class Histogram:
 
     def observe(self, seconds: float) -> None:
         """Count one duration."""
-        self._counts[bisect_left(self._bounds, seconds)] += 1
+        self._counts[bisect_left(self._bounds, seconds) if seconds > self._bounds[0] else 0] += 1
         self._sum += seconds
 
     def value(self) -> list[float]:

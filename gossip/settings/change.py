@@ -82,7 +82,9 @@ class SettingsChange:
     def store(self) -> list[NodeEffect]:
         """Return effects that store any changes. They must precede every message that reveals those
         changes."""
-        known = replace(self.tracker.known, led=tuple(sorted(self.rollout.led)))
+        known, led = self.tracker.known, tuple(sorted(self.rollout.led))
+        if known.led != led:
+            known = replace(known, led=led)
         if known == self._stored:
             return []
         effects: list[NodeEffect] = [StoreSettings(known)]

@@ -6,7 +6,7 @@ its caller. So the history, undo and the effects name the right user, as if each
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from msgspec import Struct
@@ -29,7 +29,7 @@ class Step(Struct, gc=False):
 
     method: Method
     caller: Caller
-    arguments: Sequence[Any]
+    arguments: tuple[Any, ...]
     keywords: Mapping[str, Any]
     render_time: float = 0.0
     dt: float = 0.0
@@ -78,7 +78,7 @@ class Batch(Struct, gc=False):
             context.transaction.has_stored_changes,
         )
         index, final, checked = self.first, self.end - 1, 0
-        step = steps[index]
+        step, head = steps[index], (room, context)
         self.raised = True
         while True:
             context.input_time = step.render_time
@@ -90,7 +90,7 @@ class Batch(Struct, gc=False):
             if step.keywords:
                 value = function(room, context, *step.arguments, **step.keywords)
             else:
-                value = function(room, context, *step.arguments)
+                value = function(*(head + step.arguments))
             if index == final or has_stored_changes():
                 # A transaction has one caller, so stored changes must not mix with those of the next sender.
                 break

@@ -22,15 +22,17 @@ def owns_field(attributes: Mapping[str, Any], before: Mapping[str, Any], name: s
     return attributes.get(name) is before[name] and _field_references(attributes, name) <= _OWN_FIELD
 
 
-def owns_contents(value: Any, levels: int) -> bool:
-    """Whether only this list or map refers to the lists and maps inside it, down to its type's `levels`.
+def owns_value(attributes: Mapping[str, Any], before: Mapping[str, Any], name: str, levels: int) -> bool:
+    """Like `owns_field`, and only the value refers to the lists and maps in it, down to its type's `levels`.
 
     This is faster than `owns_items` because it ignores types, so a shared number or string also gives False.
     """
-    inner = [value]
-    for _ in range(levels - 1):
-        inner = get_referents(*inner)
-        if inner and max(map(getrefcount, inner)) > _OWN_REFERENT:
+    if attributes[name] is not before[name] or _field_references(attributes, name) > _OWN_FIELD:
+        return False
+    inner = [before[name]]
+    while levels > 1:
+        inner, levels = get_referents(*inner), levels - 1
+        if sum(map(getrefcount, inner)) > _OWN_REFERENT * len(inner):  # no count can be lower
             return False
     return True
 

@@ -11,7 +11,7 @@ from partition.objects.exact_form import PACK_ERRORS, exact_or_none, pack_exact,
 from partition.objects.kinds import Field
 from partition.objects.large_lists import LargeList
 from partition.objects.large_maps import LargeMap
-from partition.objects.ownership import owns_contents, owns_field
+from partition.objects.ownership import owns_value
 from partition.objects.shared_change import SharedPart
 from partition.objects.watched_maps import WatchedMap, watched
 
@@ -65,9 +65,15 @@ class SmallValue:
         except PACK_ERRORS:
             exact = None
         if exact == self._exact and field.type.decode is not None:
-            if not (owns_field(attributes, before, name) and owns_contents(before[name], field.type.levels)):
+            if not owns_value(attributes, before, name, field.type.levels):
                 attributes[name] = unpack_exact(self._exact)
             return None
+        if field.transient and exact is not None and len(exact) < LARGE_MAP_BYTES:
+            # What ticks and inputs change needs no conversion, so the decode that checks it is all it takes.
+            copy = field.type.checked(attributes[name], exact)
+            if copy is not None:
+                attributes[name] = copy
+                return Update(exact)
         value, exact = checked_copy(field.type, attributes[name], exact, field.transient)
         attributes[name] = value
         if exact == self._exact:

@@ -6,6 +6,8 @@ from collections import Counter
 from math import ceil
 from typing import Final
 
+from msgspec import Struct, field
+
 from partition.callbacks.batches import Step
 from partition.group.messaging.operations import Binding
 
@@ -17,22 +19,19 @@ MAX_WINDOW_S: Final = 2.0
 """The range of `Room.input_window_s`. It can at most halve per tick, so one short stall drops nothing."""
 
 
-class InputQueue:
+class InputQueue(Struct, eq=False):
     """Inputs in the order of their arrival. `since`: when the first arrived, in Unix seconds.
 
     `departures`: `Room.departures` at that time. `acks`: the number of each connection's last input, even if
     that was dropped or rejected; it is acknowledged once the inputs before it have run.
     """
 
-    __slots__ = ("_counted", "_counts", "acks", "departures", "since", "steps")
-
-    def __init__(self, since: float, departures: int) -> None:
-        self.since = since
-        self.departures = departures
-        self.steps: list[Step] = []
-        self.acks: dict[Binding, int] = {}
-        self._counts: dict[int, int] = {}
-        self._counted = 0
+    since: float
+    departures: int
+    steps: list[Step] = field(default_factory=list)
+    acks: dict[Binding, int] = field(default_factory=dict)
+    _counts: dict[int, int] = field(default_factory=dict)
+    _counted: int = 0
 
     def count(self, user: int) -> int:
         """Return the number of a user's inputs. Counted lazily, because most queues are too short to need

@@ -132,7 +132,7 @@ class RoomRegistry:
     def of_object(self, oid: int) -> Room | None:
         """The room whose object has this id."""
         name = self._by_object.get(oid)
-        return None if name is None else self.get(name)
+        return None if name is None else self._rooms.get(name) or self.get(name)
 
     def occupied(self, kind: str) -> set[int]:
         """The objects of the rooms of this kind that have members."""
