@@ -113,10 +113,14 @@ class Updates:
 
     def send_floats(self, room: Room, live: Object, time: float, turn: TurnBuilder) -> bool:
         """Send the changes of the room's object if a stencil fits them, and return whether one did."""
-        update = room.fast and room.fast.publish_floats(live, room, round(time * 1000), self._form)
-        if update is None:
+        if room.fast is None:
             return False
-        turn.state_update(room.connections(), pack_record(StateUpdate(room.name, *update, _take_acks(room))))
+        packed = room.fast.publish_floats(live, room, round(time * 1000), self._form)
+        if packed is None:
+            return False
+        plain, compact, names = packed
+        update = StateUpdate(room.name, plain, compact, names, _take_acks(room))
+        turn.state_update(room.connections(), pack_record(update))
         return True
 
     def send(

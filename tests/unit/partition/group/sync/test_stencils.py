@@ -115,15 +115,15 @@ class Secret(Match):
 
 
 def play() -> list[Any]:
-    """Return what the members of a match see after each tick."""
+    """Return what the members of a match see before each tick."""
     world, seen = TestWorld([game]), []
     ann, bob, cy = map(world.login, ("ann", "bob", "cy"))
     members = [(ann, ann.join("match")), (ann, ann.join("secret"))]
 
     def watch() -> None:
         for _ in range(5):
-            world.advance(0.05)
             seen.append([deepcopy(client.shared(room)) for client, room in members])
+            world.advance(0.05)
 
     watch()
     members.append((bob, bob.join("match")))
