@@ -186,8 +186,10 @@ class ImageTables:
         if not table.rows:
             partition, block = oid >> 48, self._blocks[column.block]
             del column.tables[partition]
-            if others := tuple(other for other in block.pop(partition) if other is not table):
-                block[partition] = others
+            others = list(block.pop(partition))
+            others.remove(table)
+            if others:
+                block[partition] = tuple(others)
 
     def _subtract(self, column: _Column, count: int, size: int) -> None:
         """Count objects as removed from a column, and drop the column if they were its last."""

@@ -128,7 +128,9 @@ class Store:
 
     def set_transient(self, oid: int, name: str, value: object) -> None:
         """Set one of the server's transient fields between transactions, unless the object is gone."""
-        live = self.live(oid)
+        live = self._live.get(oid)
+        if live is None:
+            live = self.live(oid)
         if live is not None and live.__dict__[name] != value:
             live.__dict__[name] = value
             self.unsaved_transients[oid >> 48].add(oid)
@@ -543,7 +545,8 @@ class Store:
         """
         live = self._live.get(oid)
         if live is not None:
-            self._idle.discard(oid)
+            if self._idle:
+                self._idle.discard(oid)
             return live
         image = self._images.get(oid)
         if image is None or image.kind.startswith(SYSTEM):

@@ -184,16 +184,17 @@ class Homes:
         self.settle()
 
     def _at_home(self, handover: Handover) -> None:
-        entity, locator = handover.entity, locator_id(handover.entity)
+        entity = handover.entity
         body = body_id(entity, zone_address(handover.zone)) if handover.zone else entity
         controller = self.controller_of(handover.world, handover.user) if handover.user else None
         onward = replace(handover, body=body, epoch=handover.epoch + 1, controller=controller)
         if body != entity:
-            self._objects.put(locator, Locator(entity, onward.zone, body, onward.epoch, onward.spawn_point))
+            locator = Locator(entity, onward.zone, body, onward.epoch, onward.spawn_point)
+            self._objects.put(locator_id(entity), locator)
             self._router.send(body, onward)
             return
-        if locator in self._store:
-            self._objects.delete(locator, Locator.KIND)
+        if handover.epoch and locator_id(entity) in self._store:  # in epoch 0, it has never left home
+            self._objects.delete(locator_id(entity), Locator.KIND)
         if handover.data is not None:
             self._arrive(onward)
         elif handover.spawn_point:
