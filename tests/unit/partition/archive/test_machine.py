@@ -554,3 +554,11 @@ def test_an_idle_archiver_connects_when_it_is_promoted_again() -> None:
     assert story.decide() == Close()
     story.machine.demote()
     assert story.lead(view=4) == []
+
+
+def test_replaced_images_do_not_overflow_the_buffer() -> None:
+    story = Story(limit=1_000)
+    story.lead()
+    for op in range(1, 20):
+        assert story.add(op, image(7, bytes([op]))) == []
+    assert story.write().images == [image(7, bytes([19]))]

@@ -320,3 +320,10 @@ def test_discarded_values_do_not_return_after_a_crash(loss: str, storage: str, c
     world.advance(1)
     world.restart(1)
     assert state(world)["pucks"] == expected
+
+
+def test_a_new_primary_finishes_moving_a_field_within_one_schema() -> None:
+    world = match("fast")
+    world._cluster.plugins = assemble([rink("stored")])
+    world.restart(1)
+    assert state(world)["pucks"] == pucks(2)
