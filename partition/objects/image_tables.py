@@ -132,10 +132,12 @@ class ImageTables:
         rows: dict[int, bytes] = {}
         for image in images:
             oid, kind, data = image.oid, image.kind, image.data
-            if oid not in rows:
+            former = rows.get(oid)
+            if former is None:
                 target = None
                 for table in self._blocks[oid >> 56].get(oid >> 48, ()):
                     if oid in table.rows:
+                        former = table.rows[oid]
                         break
                     if table.kind == kind and table.schema == image.schema:
                         target = table
@@ -148,21 +150,23 @@ class ImageTables:
                 if table.snapshots != self._snapshots:
                     table = self._unshare(column, oid >> 48)
                 rows = table.rows
-            former = rows.get(oid)
-            if replaced is not None and former is not None:
-                replaced.append(Image(oid, table.kind, table.schema, former))
-            if data is None or table.kind != kind or table.schema != image.schema:
-                self._remove(column, table, oid)
-                if data is not None:
-                    self.put((image,))
-                continue
-            rows[oid] = data
             if former is None:
+                assert data is not None
+                growth = len(data)
                 column.count += 1
                 self._count += 1
-            if growth := len(data) - len(former or b""):
-                column.size += growth
-                self.size += growth
+            else:
+                if replaced is not None:
+                    replaced.append(Image(oid, table.kind, table.schema, former))
+                if data is None or table.kind != kind or table.schema != image.schema:
+                    self._remove(column, table, oid)
+                    if data is not None:
+                        self.put((image,))
+                    continue
+                growth = len(data) - len(former)
+            rows[oid] = data
+            column.size += growth
+            self.size += growth
 
     def _new_table(self, image: Image) -> _Table:
         partition, block = image.oid >> 48, image.oid >> 56
