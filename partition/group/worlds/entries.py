@@ -54,9 +54,8 @@ class Entry(Struct, eq=False, gc=False):
     epoch: int = 0
     body: int = 0
     """0 for a ghost."""
-    entity: Entity | None = None
-    """The live object from which an own entry was last updated."""
     ref: Ref[Entity] | None = None
+    """Its ID for copies. An own entry shares it with the live object from which it was last updated."""
     source: str = ""
     """The zone that owns a ghost."""
     expires: float = inf

@@ -6,7 +6,6 @@ beats a ghost, and one that leaves stays as a ghost.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Set
 from heapq import heappush
 from itertools import product
@@ -16,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from connserver.protocol.packing import reusable_item_packer, reusable_packer
 from connserver.protocol.routes import Route, read_route
-from connserver.world import Entity
+from connserver.world import Avatar, Entity
 from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
 from connserver.world.places import Point
 from partition.callbacks.world_table import EntityKind, WorldKind
@@ -37,14 +36,13 @@ ROUNDING_TILES: Final = 0.1
 
 _STEPS = range(-VIEW_CELLS, VIEW_CELLS + 1)
 AROUND: Final = tuple(dx * COLUMN + dy for dx in _STEPS for dy in _STEPS)
-IN_VIEW: Final = frozenset(AROUND)
 """The offsets of the cells that a player sees."""
 
 _NEAREST_FIRST: Final = tuple(
     dx * COLUMN + dy for dx, dy in sorted(product(_STEPS, _STEPS), key=lambda step: hypot(*step))
 )
 _BEHIND: Final = {
-    step: tuple(offset for offset in AROUND if offset - step not in IN_VIEW)
+    step: tuple(offset for offset in AROUND if offset - step not in AROUND)
     for step in {first + second for first in AROUND for second in AROUND}
 }
 
@@ -82,15 +80,12 @@ class Zone:
         """The fraction of one core that it has taken in the last second."""
 
         self.entries: dict[str, Entry] = {}
-        self._grid_of_class = _grids_by_class(world)
-        self._grids_of_kind = [
-            list({id(grid): grid for grid in map(self._grid_of_class.__getitem__, kind.cls.__mro__)}.values())
-            for kind in world.kinds
-        ]
-        self.cells = self._grid_of_class[Entity]
-        self._avatars = self._grid_of_class[world.avatar.cls]
-        self._sleeping_cells: set[int] = set()
-        """The cells that may have an entry that `is_asleep`."""
+        self._grid_of_class: dict[type[Entity], Grid] = {}
+        """Only the classes that queries have named have a grid, because each one slows down every move."""
+        self._grids_of_kind: list[list[Grid]] = [[] for _ in world.kinds]
+        self._avatars = self._grid_of_class[Avatar] = self._grid_of(world.avatar.cls)
+        self._asleep: Grid = {}
+        """The entries with `is_asleep`."""
         self.moving: dict[str, Entry] = {}
         """The entries that may leave their bounds."""
         self.crossing: dict[str, Entry] = {}
@@ -113,17 +108,12 @@ class Zone:
         self.published_at = now
         self.borders: Borders | None = None
         self.population: Population | None = None
-        margin = HANDOVER_MARGIN
-        self._limits = (
-            region.left - margin,
-            region.top - margin,
-            region.right + margin,
-            region.bottom + margin,
-        )
         self.placed_at = 0.0
         """When the last tick began that has put all entries, including ghosts, into their cells."""
         self._top_speed = 0.0
+        """The highest speed that an entry has had."""
         self._max_drift = max(self.cell_size, 2.0)
+        """Bounds the area of a query after a long pause between ticks."""
 
     def cell_at(self, x: float, y: float) -> int:
         """Return the cell that contains a point."""
@@ -136,10 +126,9 @@ class Zone:
         attributes = entity.__dict__
         key, route = attributes["entity_id"], read_route(attributes["route"])
         entry = self.entries.get(key) or self._add(str(key), kind, route)
-        is_new = not entry.body
-        if is_new:
+        if not entry.body:
             entry.body, entry.source, entry.epoch = entity._oid, "", entity.epoch
-            entry.user, entry.ref = str(attributes.get("user", "")), key
+            entry.user = str(attributes.get("user", ""))
             entry.bounds = NO_BOUNDS  # those of a ghost ignore the zone's borders
             self.expiring.pop(key, None)
             self.unpublished[entry.id] = self.unshared[entry.id] = entry
@@ -150,7 +139,7 @@ class Zone:
             if attributes["place"] == self.region.place:
                 # Every transaction reads these strings, which stay in the CPU's cache if they are shared.
                 attributes["zone"], attributes["place"] = self.name, self.region.place
-        entry.entity = entity
+        entry.ref = key
         self._pack_changes(entry, attributes, route, kind.kind.visible)
         self.place(entry, now)
         return entry
@@ -161,8 +150,14 @@ class Zone:
         `changed` has the visible fields that may have changed.
         """
         attributes = entity.__dict__
-        entry = self.entries.get(attributes["entity_id"])
-        if entry is None or entry.entity is not entity or attributes["place"] != self.region.place:
+        entry = self.entries.get(key := attributes["entity_id"])
+        # A live object that was loaded again has a new `Ref`, and any of its fields may differ.
+        if (
+            entry is None
+            or entry.ref is not key
+            or not entry.body
+            or attributes["place"] != self.region.place
+        ):
             return None
         route = entry.route
         if attributes["route"] != route.data or entry.check_at <= now:
@@ -255,7 +250,9 @@ class Zone:
 
     def _disown(self, entry: Entry) -> None:
         if entry.body:
-            entry.body, entry.entity, entry.think_at, entry.is_asleep = 0, None, inf, False
+            if entry.is_asleep:
+                self._end_sleep(entry)
+            entry.body, entry.think_at = 0, inf
             self.unshared[entry.id] = entry
             self.leaving.pop(entry.id, None)
             self.crossing.pop(entry.id, None)
@@ -283,6 +280,23 @@ class Zone:
 
     # --- the grid ---
 
+    @property
+    def cells(self) -> Grid:
+        """The grid of all entries."""
+        return self._grid_of(Entity)
+
+    def _grid_of(self, cls: type[Entity]) -> Grid:
+        if cls not in self._grid_of_class:
+            grid: Grid = {}
+            numbers = {kind.number for kind in self.world.kinds if cls in kind.cls.__mro__}
+            for key, entry in self.entries.items():
+                if entry.kind.number in numbers and entry.cell != NOWHERE:
+                    grid.setdefault(entry.cell, {})[key] = entry
+            for number in numbers:
+                self._grids_of_kind[number].append(grid)
+            self._grid_of_class[cls] = grid  # last, because the time limit may interrupt a query at any step
+        return self._grid_of_class[cls]
+
     def advance(self, now: float) -> None:
         """Move the walking entities to their cells, and drop the ghosts that no zone has claimed."""
         for entry in [entry for entry in self.moving.values() if entry.check_at <= now]:
@@ -303,16 +317,15 @@ class Zone:
             right, bottom = left + size + 2 * CELL_HYSTERESIS, top + size + 2 * CELL_HYSTERESIS
             if (cell := column * COLUMN + row) != entry.cell:
                 self._move(entry, cell)
-            min_x, min_y, max_x, max_y = self._limits
-            if entry.body and (left < min_x or top < min_y or right > max_x or bottom > max_y):
-                if not self.region.holds(x, y):
+            region, margin = self.region, HANDOVER_MARGIN
+            is_inner = (
+                region.left < left and region.top < top and right < region.right and bottom < region.bottom
+            )
+            if entry.body and not is_inner:
+                left, top = max(left, region.left - margin), max(top, region.top - margin)
+                right, bottom = min(right, region.right + margin), min(bottom, region.bottom + margin)
+                if not region.holds(x, y):
                     self.leaving[entry.id] = entry
-                left, top, right, bottom = (
-                    max(left, min_x),
-                    max(top, min_y),
-                    min(right, max_x),
-                    min(bottom, max_y),
-                )
             entry.bounds = left, top, right, bottom
         self._schedule_check(entry, route.exit_time(left, top, right, bottom, now), route.speed)
 
@@ -334,6 +347,8 @@ class Zone:
         return entries
 
     def _move(self, entry: Entry, cell: int) -> None:
+        if was_asleep := entry.is_asleep:
+            self._end_sleep(entry)
         key, before, entry.cell = entry.id, entry.cell, cell
         self.unpublished[key] = entry
         if entry.body:
@@ -348,12 +363,13 @@ class Zone:
                 grid[cell][key] = entry
             elif cell != NOWHERE:
                 grid[cell] = {key: entry}
-        if entry.is_asleep and not self.sleep_if_unseen(entry):
+        if was_asleep and not self.sleep_if_unseen(entry):
             self.schedule_think(entry, 0.0)
-        if self._sleeping_cells and entry.kind.is_avatar:
+        if self._asleep and entry.kind.is_avatar:
             for offset in out_of_view(cell, before):
-                if cell + offset in self._sleeping_cells:
-                    self._wake_cell(cell + offset)
+                if cell + offset in self._asleep:
+                    for sleeper in list(self._asleep[cell + offset].values()):
+                        self.schedule_think(sleeper, 0.0)
 
     # --- AI updates ---
 
@@ -370,18 +386,20 @@ class Zone:
         if self.is_watched(entry.cell):
             return False
         entry.think_at, entry.is_asleep = 0.0, True
-        self._sleeping_cells.add(entry.cell)
+        self._asleep.setdefault(entry.cell, {})[entry.id] = entry
         return True
 
-    def _wake_cell(self, cell: int) -> None:
-        self._sleeping_cells.remove(cell)
-        for entry in self.cells.get(cell, {}).values():
-            if entry.is_asleep:
-                self.schedule_think(entry, 0.0)
+    def _end_sleep(self, entry: Entry) -> None:
+        entry.is_asleep = False
+        del self._asleep[entry.cell][entry.id]
+        if not self._asleep[entry.cell]:
+            del self._asleep[entry.cell]
 
     def schedule_think(self, entry: Entry, due: float) -> None:
         """Let an entity think at the first tick from `due` on."""
-        entry.think_at, entry.is_asleep = due, False
+        if entry.is_asleep:
+            self._end_sleep(entry)
+        entry.think_at = due
         heappush(self.think_queue, (due, entry.id))
 
     # --- queries ---
@@ -399,7 +417,7 @@ class Zone:
         """Return up to `limit` entities of a class within `radius` of a point, nearest first, without the
         entity `key`. `now` is the time of the handler, which may be behind the `present`.
         """
-        grid = self._grid_of_class.get(cls)
+        grid = self._grid_of_class.get(cls) or self._grid_of(cls)
         if not grid:
             return []
         x, y = point
@@ -432,11 +450,12 @@ class Zone:
         return list({cell + offset for cell in self._avatars for offset in AROUND if cell + offset in cells})
 
     def check_invariants(self) -> None:
-        """Assert that the grids and the sleeping cells agree with the entries."""
+        """Assert that the grids agree with the entries."""
         placed = {key: entry.cell for key, entry in self.entries.items() if entry.cell != NOWHERE}
         assert placed == {key: cell for cell, entries in self.cells.items() for key in entries}
         assert all(key in placed for key, entry in self.entries.items() if entry.body)
-        assert all(entry.cell in self._sleeping_cells for entry in self.entries.values() if entry.is_asleep)
+        asleep = {key: entry.cell for key, entry in self.entries.items() if entry.is_asleep}
+        assert asleep == {key: cell for cell, entries in self._asleep.items() for key in entries}
         self.check_entries(())
 
     def check_entries(self, keys: Iterable[str]) -> None:
@@ -444,7 +463,7 @@ class Zone:
         for key in keys:
             entry = self.entries.get(key)
             assert entry is None or entry.cell == NOWHERE or key in self.cells.get(entry.cell, ()), key
-        assert not self.watched(self._sleeping_cells)
+        assert not self.watched(self._asleep)
         avatars = {key for entries in self._avatars.values() for key in entries if entries[key].body}
         assert avatars == self.players.keys()
         assert all(self.players.get(player.entry.id) is player for player in self.by_binding.values())
@@ -453,13 +472,3 @@ class Zone:
 def out_of_view(cell: int, other: int) -> tuple[int, ...]:
     """Return the offsets from `cell` of the cells that are seen from there, but not from `other`."""
     return () if cell == NOWHERE else _BEHIND.get(other - cell, AROUND)
-
-
-def _grids_by_class(world: WorldKind) -> dict[type, Grid]:
-    """Return a grid for each class that a query can name. Classes with the same kinds share one."""
-    kinds_of_class: defaultdict[type, list[int]] = defaultdict(list)
-    for kind in world.kinds:
-        for cls in kind.cls.__mro__:
-            kinds_of_class[cls].append(kind.number)
-    grids: dict[tuple[int, ...], Grid] = {}
-    return {cls: grids.setdefault(tuple(kinds), {}) for cls, kinds in kinds_of_class.items()}

@@ -210,7 +210,7 @@ class ZoneRegistry:
     # --- for callbacks ---
 
     def prepare(self, body: int) -> None:
-        """Bring the zone of a callback's target up to date. Queries only read, so they can be interrupted."""
+        """Bring the zone of a callback's target up to date. Queries, which can be interrupted, do not."""
         image = self._store.image(body)
         is_entity = image is not None and image.kind in self._entity_kinds
         entity = self.read(body) if is_entity else None

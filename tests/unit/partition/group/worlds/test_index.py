@@ -73,11 +73,11 @@ def test_a_query_finds_a_fast_entity_that_has_left_its_cell_since_the_last_tick(
 
 @pytest.mark.parametrize("groups", [1, 4])
 def test_an_avatar_at_the_end_of_the_margin_sees_all_of_its_cells(groups):
-    world, _, _ = start(groups, field(start=[(10, 10)], monster=[(18, 10)]))
-    ann = enter(world, "ann", (40, 10))
+    world, _, _ = start(groups, field(96, start=[(10, 10)], monster=[(80, 10)]))
+    ann = enter(world, "ann", (60, 10))
     zone = ann._state.zone
-    ann.walk_to(28.1, 10)
-    world.advance(3.5)
+    ann.input("realm.jump", x=67.9, y=10)
+    world.advance(0.5)
     assert ann._state.zone == zone and len(ann.entities("monster")) == 1
 
 
