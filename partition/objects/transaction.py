@@ -264,7 +264,7 @@ class Transaction(Struct, eq=False):
         kind = self._kinds.by_class.get(type(live))
         if kind is None or self._read_only_reason or [*attributes] != [*before]:
             return False
-        assigned: dict[str, None] = {}
+        assigned: dict[str, set[Any] | None] = {}
         try:
             for name in compress(before, map(is_not, attributes.values(), before.values())):
                 value, former = attributes[name], before[name]
