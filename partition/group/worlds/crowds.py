@@ -22,12 +22,12 @@ from typing import Final
 
 from connserver.world.places import Point
 from partition.group.worlds.entries import Player
-from partition.group.worlds.interest import VisibleEntities, VisibleEvents, items_in, slots_in
+from partition.group.worlds.interest import VisibleEntities, VisibleEvents, slots_in
 
 REACHES: Final = (1.25, 1.75, 2.25, 2.75, 3.5, 4.5, 6, 8, 11, 16)
 """How many tiles each square extends from the avatar."""
 
-NEIGHBORS: Final = 48
+NEIGHBORS: Final = 40
 """Changes are urgent in the smallest square with this many entities that players wait for. That covers the
 nearest 20, although it is no circle and they move during a tick.
 """
@@ -37,7 +37,7 @@ STEPS_PER_TILE: Final = 4
 
 EVENTS_PART: Final = 0.35
 URGENT_PART: Final = 0.8
-NEAREST_PART: Final = 0.4
+NEAREST_PART: Final = 0.2
 """The part of the remaining credit that each of the first three steps can take."""
 
 LARGE_ROW: Final = 4
@@ -138,15 +138,14 @@ class Crowd:
             emitted[event.entity] += len(event.data)
             self._excess_events |= (emitted[event.entity] > FAIR_EVENT_BYTES) << slot
 
-    def select(self, player: Player, events: int, credit: int) -> tuple[list[bytes], list[bytes]]:
+    def select(self, player: Player, events: int, credit: int) -> tuple[list[bytes], int]:
         """Return rows, which it takes out of the player's backlog, and some of a mask of events."""
         if credit <= 0:
-            return [], []
+            return [], 0
         x, y = player.entry.route.position(self._now)
-        heard: list[bytes] = []
         if events:
-            heard = self._select_events(x, y, events, int(credit * EVENTS_PART))
-            credit -= sum(map(len, heard))
+            events, size = self._select_events(x, y, events, int(credit * EVENTS_PART))
+            credit -= size
         for square in self._row_squares.around(x, y):
             if square.bit_count() >= NEIGHBORS:
                 break
@@ -160,10 +159,10 @@ class Crowd:
         limit = max(credit, selection.size + 1)  # even if the other steps have overdrawn it
         player.backlog, player.cursor = selection.take_in_turn(backlog | player.urgent, player.cursor, limit)
         player.urgent &= player.backlog
-        return selection.taken, heard
+        return selection.taken, events
 
-    def _select_events(self, x: float, y: float, events: int, credit: int) -> list[bytes]:
+    def _select_events(self, x: float, y: float, events: int, credit: int) -> tuple[int, int]:
         selection, excess = _Selection(self._events), events & self._excess_events
         dropped = selection.take_nearest(events ^ excess, self._event_squares.around(x, y), credit)
         dropped |= excess and selection.take_nearest(excess, self._event_squares.around(x, y), credit)
-        return items_in(events ^ dropped, self._events)  # in their original order
+        return events ^ dropped, selection.size

@@ -10,7 +10,8 @@ Invariant: a client gets no entity outside the cells around its avatar, and no p
 from __future__ import annotations
 
 from collections import defaultdict
-from functools import cached_property, reduce
+from collections.abc import Callable
+from functools import cache, cached_property, reduce
 from operator import or_
 from typing import Final
 
@@ -22,7 +23,7 @@ from partition.group.messaging.operations import Binding
 from partition.group.turn import TurnBuilder
 from partition.group.worlds.crowds import Crowd
 from partition.group.worlds.entries import Player
-from partition.group.worlds.interest import VisibleEntities, VisibleEvents, items_in
+from partition.group.worlds.interest import VisibleEntities, VisibleEvents
 from partition.group.worlds.zone import Zone
 
 BURST_S: Final = 1.0
@@ -74,13 +75,14 @@ class Publication:
             if zone.visible is None:
                 zone.visible = VisibleEntities()
                 zone.visible.update(zone.entries)
-            entities, events = zone.visible, VisibleEvents(zone)
+            entities = zone.visible
             changed = entities.update(zone.unpublished)
+            events = VisibleEvents(zone, entities)
             if oversized := self._add_frames(entities, changed, events):
                 waiting = reduce(or_, [frame.player.backlog for frame in oversized])
                 crowd = Crowd(entities, waiting, changed, events, self._now)
                 for frame in oversized:
-                    self._add_selection(frame, crowd)
+                    self._add_selection(frame, crowd, events)
             for gateway, frames in self._frames.items():
                 self._turn.world_frames(gateway, frames)
         zone.published_at = self._now
@@ -112,8 +114,7 @@ class Publication:
             if view != player.view:
                 kept = view & player.view
                 if kept != player.view:
-                    paths = items_in(player.view ^ kept, entities.paths)
-                    fields = (b"\xa4gone" + array_header(len(paths)) + b"".join(paths),)
+                    fields = (_join(_gone, player.view ^ kept, entities.paths),)
                 rows |= view ^ kept
                 player.view = view
             if rows >> player.slot & 1:
@@ -129,9 +130,9 @@ class Publication:
                 if not (rows or heard or fields or values):
                     continue
                 if (near := packed_rows.get(rows)) is None:
-                    near = packed_rows[rows] = _near_value(items_in(rows, entities.items))
+                    near = packed_rows[rows] = _join(_near, rows, entities.items)
                 if (happened := packed_events.get(heard)) is None:
-                    happened = packed_events[heard] = _events_field(items_in(heard, events.items))
+                    happened = packed_events[heard] = _join(_events, heard, events.items)
                 if len(near) + len(happened) < credit:
                     frame = self._pack_frame(fields, values, near, happened)
                     if len(frame) <= credit:
@@ -142,19 +143,20 @@ class Publication:
             oversized.append(_Oversized((gateway, connection), player, fields, values, heard))
         return oversized
 
-    def _add_selection(self, oversized: _Oversized, crowd: Crowd) -> None:
+    def _add_selection(self, oversized: _Oversized, crowd: Crowd, events: VisibleEvents) -> None:
         player, fields, values = oversized.player, oversized.fields, oversized.values
         overdraft = 0
         if player.needs_snapshot:
             max_debt = int(self._zone.world.declared.bytes_per_s * SNAPSHOT_OVERDRAFT_S)
             overdraft, player.needs_snapshot = max(max_debt - player.debt, 0), False
-        rows, events = crowd.select(player, oversized.events, player.credit + overdraft - len(self._head))
-        if not (rows or events or fields or values):
+        rows, heard = crowd.select(player, oversized.events, player.credit + overdraft - len(self._head))
+        if not (rows or heard or fields or values):
             return
         gateway, connection = oversized.binding
-        frame = self._pack_frame(fields, values, _near_value(rows), _events_field(events))
+        near = _near(len(rows)) + b"".join(rows)
+        frame = self._pack_frame(fields, values, near, _join(_events, heard, events.items))
         self._frames[gateway][connection] = frame
-        charge = max(len(frame) - sum(map(len, fields + values), overdraft), 0) if rows or events else 0
+        charge = max(len(frame) - sum(map(len, fields + values), overdraft), 0) if rows or heard else 0
         player.credit -= charge
         player.debt += len(frame) - charge
 
@@ -196,9 +198,21 @@ class Publication:
         return b"".join((header, self._head, _SET[in_set], near, events))
 
 
-def _near_value(rows: list[bytes]) -> bytes:
-    return b"\xa4near" + map_header(len(rows)) + b"".join(rows) if rows else b""
+def _join(opening: Callable[[int], bytes], mask: int, items: list[bytes]) -> bytes:
+    """Concatenate the items of a mask, from the highest slot down, after the opening for their number."""
+    parts = [opening(mask.bit_count())]
+    while mask:
+        slot = mask.bit_length() - 1
+        parts.append(items[slot])
+        mask ^= 1 << slot
+    return b"".join(parts)
 
 
-def _events_field(events: list[bytes]) -> bytes:
-    return b"\xa6events" + array_header(len(events)) + b"".join(events) if events else b""
+def _opening(name: str, header: Callable[[int], bytes]) -> Callable[[int], bytes]:
+    """Return a function that packs the start of a map's item, or nothing if its list or map is empty."""
+    return cache(lambda size: _pack(name) + header(size) if size else b"")
+
+
+_near = _opening("near", map_header)
+_gone = _opening("gone", array_header)
+_events = _opening("events", array_header)

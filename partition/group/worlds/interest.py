@@ -8,7 +8,6 @@ own.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from heapq import heappop, heappush
 from math import dist
@@ -21,19 +20,24 @@ from partition.group.worlds.zone import COLUMN, Zone
 
 _STEPS: Final = tuple(range(-VIEW_CELLS, VIEW_CELLS + 1))
 
+_MARGIN: Final = (VIEW_CELLS + 1) * (COLUMN + 1)
+"""Added to a cell, so that no column or row around it is negative, even if rounding has put it at -1."""
+
 
 class Visible:
     """Packed `items` by slot. A cell sees those that are in the masks of both its column and its row."""
 
-    def __init__(self) -> None:
+    def __init__(self, size: int) -> None:
         self.items: list[bytes] = []
-        self.from_column: defaultdict[int, int] = defaultdict(int)
-        self.from_row: defaultdict[int, int] = defaultdict(int)
+        self.from_column, self.from_row = [0] * size, [0] * size
 
     def _toggle(self, bit: int, cell: int) -> tuple[int, int]:
         """Add a slot to a cell or take it out again, and return the cell's column and row."""
-        column, row = coordinates = divmod(cell + 1, COLUMN)  # rounding can put a point into row -1
+        column, row = coordinates = divmod(cell + _MARGIN, COLUMN)
         from_column, from_row = self.from_column, self.from_row
+        while len(from_row) <= (column if column > row else row) + VIEW_CELLS:
+            from_column.append(0)
+            from_row.append(0)
         for step in _STEPS:
             from_column[column + step] ^= bit
             from_row[row + step] ^= bit
@@ -44,7 +48,7 @@ class VisibleEntities(Visible):
     """A zone's entities as of its last frames. The lists are indexed by slot."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__(0)
         self.slots: dict[str, int] = {}
         self.entries: list[Entry] = []
         self.coordinates: list[tuple[int, int]] = []
@@ -94,8 +98,8 @@ class VisibleEntities(Visible):
 class VisibleEvents(Visible):
     """The events of one tick by slot. The first has the highest, because masks are read from the top."""
 
-    def __init__(self, zone: Zone) -> None:
-        super().__init__()
+    def __init__(self, zone: Zone, entities: VisibleEntities) -> None:
+        super().__init__(len(entities.from_row))
         self.events = zone.events[::-1]
         self.with_radius = 0
         for slot, event in enumerate(self.events):
@@ -118,13 +122,3 @@ def slots_in(mask: int) -> Iterator[int]:
     while mask:
         yield (slot := mask.bit_length() - 1)
         mask ^= 1 << slot
-
-
-def items_in(mask: int, items: list[bytes]) -> list[bytes]:
-    """Return the items of `slots_in(mask)`, without the cost of a generator."""
-    selected = []
-    while mask:
-        slot = mask.bit_length() - 1
-        selected.append(items[slot])
-        mask ^= 1 << slot
-    return selected
