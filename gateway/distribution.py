@@ -25,7 +25,7 @@ from gateway.connection import replies
 from gateway.connection.before_login import GatewayContext
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.connection.client_writer import ClientWriter
-from gateway.connection.delivery import Broadcast
+from gateway.connection.delivery import Broadcast, PlainUpdate
 from gateway.connection.effects import AssignGroup, CloseConnection, Forward
 from gateway.connection.states import ConnectionState
 from gateway.input_router import InputRouter
@@ -84,6 +84,7 @@ class Distribution:
     def outputs(self, link: WorkerLink, outputs: Outputs) -> None:
         """Deliver the outputs of a worker to clients of this gateway."""
         self._now = self._loop.time()
+        plain_forms: dict[bytes, PlainUpdate] = {}
         items = zip(outputs.kinds, outputs.targets, outputs.answers, outputs.bodies, strict=False)
         for kind, targets, answer, body in items:
             try:
@@ -92,7 +93,10 @@ class Distribution:
                 elif kind == _STATE:
                     self._state(link.boot, targets, body)
                 elif kind == _FRAME:
-                    self._world_frame(targets, body)
+                    for number in targets:
+                        if (writer := self._writers.get(number)) is not None:
+                            writer.send_world_frame(body, plain_forms)
+                    self._counts.payloads += len(targets)
                 elif kind == _EVENT:
                     self._event(link, targets, body)
                 elif kind == _VOLATILE:
@@ -251,14 +255,6 @@ class Distribution:
             writer = self._writers.get(number)
             if writer is not None:
                 plain = writer.send_update(update, acks.get(number, 0), plain)
-        self._counts.payloads += len(targets)
-
-    def _world_frame(self, targets: list[int], body: bytes) -> None:
-        plain = None
-        for number in targets:
-            writer = self._writers.get(number)
-            if writer is not None:
-                plain = writer.send_world_frame(body, plain)
         self._counts.payloads += len(targets)
 
     def _volatile(self, targets: list[int], body: bytes) -> None:

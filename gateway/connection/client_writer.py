@@ -175,28 +175,27 @@ class ClientWriter:
             self.send_broadcast(plain)
         return plain
 
-    def send_world_frame(self, body: bytes, plain: PlainUpdate | None) -> PlainUpdate | None:
+    def send_world_frame(self, body: bytes, plain_forms: dict[bytes, PlainUpdate]) -> None:
         """Send a world's frame, or merge it with earlier ones if the client is blocked.
 
-        For `plain`, see `send_update`.
+        `plain_forms` is a cache by body, because players who stand together often get equal frames.
         """
         encoding = self._shared_frames
         if self.compact is not None and not self.is_blocked:
             if encoding is not None:
                 self._write_now(frame(_MSGPACK, body))
-                return plain
+                return
             if self._may_send_packed(body):
                 self.send_encoded(body)
-                return plain
-        if plain is None:
-            plain = PlainUpdate(body)
+                return
+        if (plain := plain_forms.get(body)) is None:
+            plain = plain_forms[body] = PlainUpdate(body)
         if self.is_blocked:
             self.keep_volatile(plain)
         elif encoding is not None:
             self._write_now(plain.shared_frame(encoding))
         else:
             self.send_broadcast(plain)
-        return plain
 
     def _may_send_packed(self, body: bytes) -> bool:
         """Whether a client with frames of its own can get a world's frame as MessagePack."""
