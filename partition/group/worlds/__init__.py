@@ -17,5 +17,6 @@ bodies.
 * `crossings`, `time_floor`: where routes enter areas, and the world time that a group has reached.
 * `ghosts`, `messages`, `inputs`: the volatile paths.
 * `ticks`, `handlers`: when timed work runs, and the handlers that it calls.
-* `population`, `frames`: spawn points, and the updates for clients.
+* `population`: spawn points.
+* `interest`, `frames`, `crowds`: what players see, their updates, and the selection under the byte budget.
 """

@@ -15,6 +15,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from functools import reduce
 from itertools import accumulate
 from operator import and_, or_
 from statistics import median_low
@@ -28,8 +29,8 @@ REACHES: Final = (1.25, 1.75, 2.25, 2.75, 3.5, 4.5, 6, 8, 11, 16)
 """How many tiles each square extends from the avatar."""
 
 NEIGHBORS: Final = 40
-"""Changes are urgent in the smallest square with this many entities that players wait for. That covers the
-nearest 20, although it is no circle and they move during a tick.
+"""Changes are urgent in the smallest square with this many entities, not counting idle ones such as scenery.
+That covers the nearest 20, although it is no circle and they move during a tick.
 """
 
 STEPS_PER_TILE: Final = 4
@@ -120,14 +121,15 @@ class _Selection:
 
 
 class Crowd:
-    """The selections of one tick of one zone. `waiting` is the union of its players' backlogs."""
+    """The selections of one tick of one zone."""
 
     def __init__(
-        self, entities: VisibleEntities, waiting: int, changed: int, events: VisibleEvents, now: float
+        self, players: list[Player], entities: VisibleEntities, events: VisibleEvents, now: float
     ) -> None:
         self._now, self._rows, self._events = now, entities.items, events.items
-        self._changed = changed
-        sizes = {slot: len(self._rows[slot]) for slot in slots_in(waiting)}
+        self._changed, recent = entities.changes[-1], reduce(or_, entities.changes)
+        active = reduce(or_, [player.backlog | player.view & recent for player in players])
+        sizes = {slot: len(self._rows[slot]) for slot in slots_in(active)}
         large = LARGE_ROW * median_low(sizes.values() or [0])
         self._row_squares = _Squares(
             (slot, entities.entries[slot].route.position(now)) for slot in sizes if sizes[slot] <= large

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
-from functools import cache, cached_property, reduce
-from operator import or_
+from functools import cache, cached_property
 from typing import Final
 
 from msgspec import Struct
@@ -72,15 +71,11 @@ class Publication:
         """Send the frames, and start collecting the changes for the next ones."""
         zone = self._zone
         if zone.by_binding:
-            if zone.visible is None:
-                zone.visible = VisibleEntities()
-                zone.visible.update(zone.entries)
-            entities = zone.visible
-            changed = entities.update(zone.unpublished)
+            entities = zone.visible = zone.visible or VisibleEntities()
+            entities.update(zone.unpublished if entities.changes else zone.entries)
             events = VisibleEvents(zone, entities)
-            if oversized := self._add_frames(entities, changed, events):
-                waiting = reduce(or_, [frame.player.backlog for frame in oversized])
-                crowd = Crowd(entities, waiting, changed, events, self._now)
+            if oversized := self._add_frames(entities, events):
+                crowd = Crowd([frame.player for frame in oversized], entities, events, self._now)
                 for frame in oversized:
                     self._add_selection(frame, crowd, events)
             for gateway, frames in self._frames.items():
@@ -88,12 +83,15 @@ class Publication:
         zone.published_at = self._now
         zone.end_publication()
 
-    def _add_frames(self, entities: VisibleEntities, changed: int, events: VisibleEvents) -> list[_Oversized]:
-        """Add the frames that fit their players' credit, and return the others."""
+    def _add_frames(self, entities: VisibleEntities, events: VisibleEvents) -> list[_Oversized]:
+        """Add the frames that fit their players' credit, and return the others.
+
+        This is the hottest loop of a world, so it makes few calls for a player without news of its own.
+        """
         zone, budget = self._zone, self._zone.world.declared.bytes_per_s
         allowance, max_credit = int(budget * max(self._now - zone.published_at, 0.0)), int(budget * BURST_S)
         packed_rows, packed_events = {0: b""}, {0: b""}  # by mask, since neighbors get the same
-        oversized = []
+        changed, oversized = entities.changes[-1], []
         for (gateway, connection), player in zone.by_binding.items():
             credit = player.credit + allowance
             if player.debt:
@@ -103,11 +101,9 @@ class Publication:
 
             if player.needs_snapshot:
                 player.slot, player.view, player.backlog = entities.slots[player.entry.id], 0, 0
-            column, row = entities.coordinates[player.slot]
+            column, row = entities.columns[player.slot], entities.rows[player.slot]
             view = entities.from_column[column] & entities.from_row[row]
             rows, heard = view & changed, events.from_column[column] & events.from_row[row]
-            if heard & events.with_radius:
-                heard = events.reaching(player.entry.route.position(self._now), heard)
 
             fields: tuple[bytes, ...] = ()
             values: tuple[bytes, ...] = ()
@@ -134,6 +130,10 @@ class Publication:
                 if (happened := packed_events.get(heard)) is None:
                     happened = packed_events[heard] = _join(_events, heard, events.items)
                 if len(near) + len(happened) < credit:
+                    if heard & events.with_radius:
+                        happened = _join(_events, events.reaching(player, heard, self._now), events.items)
+                        if not (rows or happened or fields or values):
+                            continue
                     frame = self._pack_frame(fields, values, near, happened)
                     if len(frame) <= credit:
                         self._frames[gateway][connection] = frame
@@ -150,12 +150,15 @@ class Publication:
             max_debt = int(self._zone.world.declared.bytes_per_s * SNAPSHOT_OVERDRAFT_S)
             overdraft, player.needs_snapshot = max(max_debt - player.debt, 0), False
         rows, heard = crowd.select(player, oversized.events, player.credit + overdraft - len(self._head))
+        if heard & events.with_radius:
+            heard = events.reaching(player, heard, self._now)
         if not (rows or heard or fields or values):
             return
         gateway, connection = oversized.binding
         near = _near(len(rows)) + b"".join(rows)
         frame = self._pack_frame(fields, values, near, _join(_events, heard, events.items))
         self._frames[gateway][connection] = frame
+        # Only the selection is charged at once, or large private fields would hold up the rows.
         charge = max(len(frame) - sum(map(len, fields + values), overdraft), 0) if rows or heard else 0
         player.credit -= charge
         player.debt += len(frame) - charge
@@ -171,8 +174,8 @@ class Publication:
         return fields
 
     def _snapshot_fields(self, player: Player) -> tuple[bytes, ...]:
-        fields = {"all": True, "epoch": player.entry.epoch, "avatar": player.entry.id}
-        return *(_pack(name) + _pack(value) for name, value in fields.items()), self._world_field
+        epoch, avatar = _pack(player.entry.epoch), player.entry.packed_id
+        return b"\xa3all\xc3", b"\xa5epoch" + epoch, b"\xa6avatar" + avatar, self._world_field
 
     @cached_property
     def _world_field(self) -> bytes:

@@ -8,15 +8,17 @@ own.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Mapping
 from heapq import heappop, heappush
 from math import dist
 from typing import Final
 
 from connserver.world.declarations import VIEW_CELLS
-from connserver.world.places import Point
-from partition.group.worlds.entries import NOWHERE, Entry
+from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.zone import COLUMN, Zone
+
+RECENT_TICKS: Final = 20
 
 _STEPS: Final = tuple(range(-VIEW_CELLS, VIEW_CELLS + 1))
 
@@ -51,15 +53,18 @@ class VisibleEntities(Visible):
         super().__init__(0)
         self.slots: dict[str, int] = {}
         self.entries: list[Entry] = []
-        self.coordinates: list[tuple[int, int]] = []
+        self.columns: list[int] = []
+        self.rows: list[int] = []
         self.paths: list[bytes] = []
         """The packed items for a frame's `gone`."""
+        self.changes: deque[int] = deque(maxlen=RECENT_TICKS)
+        """For each recent tick, the mask of the items that have changed."""
         self._cells: list[int] = []
         self._free: list[int] = []
         """A heap, because low slots keep the masks short."""
 
-    def update(self, entries: Mapping[str, Entry]) -> int:
-        """Take the entries that have changed, moved or been removed. Returns the mask of the new items."""
+    def update(self, entries: Mapping[str, Entry]) -> None:
+        """Take the entries that have changed, moved or been removed."""
         slots, items, cells = self.slots, self.items, self._cells
         changed, freed = 0, []
         for key, entry in entries.items():
@@ -73,16 +78,16 @@ class VisibleEntities(Visible):
                 if cells[slot] != NOWHERE:
                     self._toggle(1 << slot, cells[slot])
                 if cell != NOWHERE:
-                    self.coordinates[slot] = self._toggle(1 << slot, cell)
+                    self.columns[slot], self.rows[slot] = self._toggle(1 << slot, cell)
                 cells[slot] = cell
             if cell == NOWHERE:
                 freed.append(slots.pop(key))
         for slot in freed:  # not earlier, because this tick's frames must report their entities as gone
             heappush(self._free, slot)
-        return changed
+        self.changes.append(changed)
 
     def _add(self, entry: Entry) -> int:
-        path = b"\x92\xa4near\xb0" + entry.id.encode()
+        path = b"\x92\xa4near" + entry.packed_id
         if self._free:
             slot = heappop(self._free)
             self.entries[slot], self.paths[slot] = entry, path
@@ -90,7 +95,8 @@ class VisibleEntities(Visible):
         self.entries.append(entry)
         self.paths.append(path)
         self.items.append(b"")
-        self.coordinates.append((0, 0))
+        self.columns.append(0)
+        self.rows.append(0)
         self._cells.append(NOWHERE)
         return len(self.entries) - 1
 
@@ -108,8 +114,9 @@ class VisibleEvents(Visible):
             if event.radius:
                 self.with_radius |= 1 << slot
 
-    def reaching(self, position: Point, mask: int) -> int:
-        """Return a mask without the events whose radius ends before a position."""
+    def reaching(self, player: Player, mask: int, now: float) -> int:
+        """Return a mask without the events whose radius ends before a player's avatar."""
+        position = player.entry.route.position(now)
         for slot in slots_in(mask & self.with_radius):
             event = self.events[slot]
             if dist(position, (event.x, event.y)) > event.radius:

@@ -1,10 +1,14 @@
 """What players are sent: the cells around them, within the byte budget."""
 
 import random
+from math import dist
 
+import msgpack
 import pytest
 
 from connserver.protocol.model import pack
+from partition.group.worlds.frames import Publication
+from partition.group.worlds.zone import AROUND
 from partition.testing import TestWorld
 from tests.support.realm import SIGHT, Options, enter, field, realm
 
@@ -45,6 +49,74 @@ def test_after_any_walk_a_player_sees_exactly_its_surroundings(bytes_per_s):
         world.advance(10)
         for view in views:
             assert_sees_its_surroundings(world, view)
+    world.check()
+
+
+class Model:
+    """What each avatar's client must know after a tick, from a scan of its whole zone."""
+
+    def __init__(self, monkeypatch):
+        self.rows, self.events, send = {}, {}, Publication.send
+        monkeypatch.setattr(Publication, "send", lambda each: (self.scan(each._zone, each._now), send(each)))
+
+    def scan(self, zone, now):
+        for me in [player.entry for player in zone.by_binding.values()]:
+            cells = {me.cell + offset for offset in AROUND}
+            self.rows[me.id] = {
+                e.id: msgpack.unpackb(e.row) for e in zone.entries.values() if e.cell in cells
+            }
+            self.events.setdefault(me.id, []).extend(
+                msgpack.unpackb(event.data)[-1]
+                for event in zone.events
+                if zone.cell_at(event.x, event.y) in cells
+                and not 0 < event.radius < dist(me.route.position(now), (event.x, event.y))
+            )
+
+    def check(self, view, *, is_complete):
+        me = view.me["id"]
+        rows = {key: entity._row for key, entity in view._state.entities.items()}
+        events, expected = [event.fields for event in view.events()], self.events.pop(me, [])
+        assert rows.keys() <= self.rows[me].keys() and rows[me] == self.rows[me][me]
+        assert events == [event for event in expected if is_complete or event in events]
+        assert rows == self.rows[me] or not is_complete
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "bytes_per_s"), [(1, 2_000), (2, 4_000), (3, 100_000), (4, 100_000)])
+def test_after_every_tick_clients_agree_with_a_model(seed, bytes_per_s, monkeypatch):
+    rng, model = random.Random(seed), Model(monkeypatch)
+    world = TestWorld([realm(bytes_per_s=bytes_per_s).plugin], 2)
+    views = [enter(world, f"hero{number}") for number in range(6)]
+
+    def anywhere():
+        return rng.uniform(0, 42), rng.uniform(0, 24)
+
+    def reconnect(view):
+        world.drop(view._client)
+        world.resume(view._client)
+
+    def kill(view):
+        for monster in view.entities("monster")[:1]:
+            view.input("realm.hit", target=monster["id"])
+
+    actions = {
+        reconnect: 0.2,
+        kill: 3,
+        lambda view: world.place(view, anywhere()): 1,
+        lambda view: view.walk_to(*anywhere()): 3,
+        lambda view: view.input("realm.say", text=str(rng.random()), radius=rng.choice([None, 3, 8])): 5,
+        lambda view: world.spawn("monster", at=anywhere()): 4,
+    }
+    for _ in range(2):
+        for _ in range(50):
+            for action in rng.choices(list(actions), list(actions.values()), k=6):
+                action(rng.choice(views))
+            world.advance(0.1)
+            for view in views:
+                model.check(view, is_complete=bytes_per_s == 100_000)
+        world.advance(15)
+        for view in views:
+            model.check(view, is_complete=True)
     world.check()
 
 
@@ -117,3 +189,39 @@ def test_a_crowd_stays_within_the_budget_and_the_nearest_are_updated_most():
     updates = [key for frame in frames for key in frame["set"]["near"]]
     counts = [updates.count(monster["id"]) for monster in ann.entities()]
     assert len(counts) > 150 and sum(counts[:10]) > 2.5 * sum(counts[-10:])
+
+
+@pytest.mark.slow
+def test_in_a_crowd_each_player_gets_its_nearest_at_once_and_all_others_in_turn():
+    rng, hp, tick = random.Random(1), {}, 0
+    game = realm(field(monster=[(x, y) for x in range(22) for y in range(22)]), sight=16, zone_size=64)
+
+    def think(self, ctx):
+        self.hp = hp[self.ref] = tick
+        return rng.uniform(0.3, 0.9)
+
+    game.Monster.think = think
+    world = TestWorld([game.plugin], 1)
+    views = [enter(world, f"hero{x}", (x, x)) for x in (0, 4, 8)]  # in one cell
+    world.advance(5)
+    recordings = [record_frames(view) for view in views]
+    nearest = [[each["id"] for each in view.entities("monster")[:20]] for view in views]
+    assert len(hp) == 22 * 22
+    for tick in range(1, 61):
+        world.advance(0.1)
+        for view, keys in zip(views, nearest, strict=True):
+            seen = view._state.entities
+            assert all(seen[key]["hp"] == hp[key] for key in keys)
+            assert all(seen[key]["hp"] > tick - 45 for key in hp)
+    for frames in recordings:
+        assert 15_000 < sum(len(pack(frame)) for frame in frames[-40:]) / 4 < 16_050
+
+
+def test_private_fields_above_the_budget_do_not_freeze_the_view():
+    world = TestWorld([realm(bytes_per_s=2_000).plugin])
+    ann, bob = enter(world, "ann"), enter(world, "bob")
+    for hp in range(10):
+        world.put(ann, visits=[str(hp) * 900])
+        world.put(bob, hp=hp)
+        world.advance(0.1)
+        assert ann.entities()[0]["hp"] == hp and ann.me["visits"] == [str(hp) * 900]
