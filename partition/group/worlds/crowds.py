@@ -28,9 +28,9 @@ from partition.group.worlds.interest import VisibleEntities, VisibleEvents, slot
 REACHES: Final = (1.25, 1.75, 2.25, 2.75, 3.5, 4.5, 6, 8, 11, 16)
 """How many tiles each square extends from the avatar."""
 
-NEIGHBORS: Final = 40
-"""Changes are urgent in the smallest square with this many entities, not counting idle ones such as scenery.
-That covers the nearest 20, although it is no circle and they move during a tick.
+NEIGHBORS: Final = 34
+"""A square with this many entities covers the nearest 20, and its changes go first. Idle entities, such as
+scenery, do not count. Changes are urgent among twice as many, because neighbors move apart during a tick.
 """
 
 STEPS_PER_TILE: Final = 4
@@ -148,20 +148,23 @@ class Crowd:
         if events:
             events, size = self._select_events(x, y, events, int(credit * EVENTS_PART))
             credit -= size
-        for square in self._row_squares.around(x, y):
-            if square.bit_count() >= NEIGHBORS:
-                break
-        selection, backlog = _Selection(self._rows), player.backlog
-        urgent = (player.urgent | self._changed & square) & backlog
-        player.urgent, player.urgent_cursor = selection.take_in_turn(
-            urgent, player.urgent_cursor, int(credit * URGENT_PART)
-        )
+        return self._select_rows(player, list(self._row_squares.around(x, y)), credit), events
+
+    def _select_rows(self, player: Player, squares: list[int], credit: int) -> list[bytes]:
+        inner = bisect_left(squares, NEIGHBORS, 0, len(REACHES), key=int.bit_count)
+        outer = bisect_left(squares, 2 * NEIGHBORS, inner, len(REACHES), key=int.bit_count)
+        urgent = (player.urgent | self._changed & squares[outer]) & player.backlog
+        selection, limit, closest = _Selection(self._rows), int(credit * URGENT_PART), urgent & squares[inner]
+        rest, player.urgent_cursor = selection.take_in_turn(closest, player.urgent_cursor, limit)
+        rest |= selection.take_nearest(urgent ^ closest, squares[inner + 1 :], limit)
+
         limit = selection.size + int((credit - selection.size) * NEAREST_PART)
-        backlog = selection.take_nearest(backlog ^ urgent, self._row_squares.around(x, y), limit)
-        limit = max(credit, selection.size + 1)  # even if the other steps have overdrawn it
-        player.backlog, player.cursor = selection.take_in_turn(backlog | player.urgent, player.cursor, limit)
-        player.urgent &= player.backlog
-        return selection.taken, events
+        rest |= selection.take_nearest(player.backlog ^ urgent, squares, limit)
+
+        limit = max(credit, selection.size + 1)  # one row, even if the other steps have used up the credit
+        player.backlog, player.cursor = selection.take_in_turn(rest, player.cursor, limit)
+        player.urgent = urgent & player.backlog
+        return selection.taken
 
     def _select_events(self, x: float, y: float, events: int, credit: int) -> tuple[int, int]:
         selection, excess = _Selection(self._events), events & self._excess_events

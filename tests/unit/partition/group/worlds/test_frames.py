@@ -198,7 +198,7 @@ def test_in_a_crowd_each_player_gets_its_nearest_at_once_and_all_others_in_turn(
 
     def think(self, ctx):
         self.hp = hp[self.ref] = tick
-        return rng.uniform(0.3, 0.9)
+        return rng.uniform(0.2, 0.5)
 
     game.Monster.think = think
     world = TestWorld([game.plugin], 1)
@@ -207,12 +207,12 @@ def test_in_a_crowd_each_player_gets_its_nearest_at_once_and_all_others_in_turn(
     recordings = [record_frames(view) for view in views]
     nearest = [[each["id"] for each in view.entities("monster")[:20]] for view in views]
     assert len(hp) == 22 * 22
-    for tick in range(1, 61):
+    for tick in range(1, 81):
         world.advance(0.1)
         for view, keys in zip(views, nearest, strict=True):
             seen = view._state.entities
             assert all(seen[key]["hp"] == hp[key] for key in keys)
-            assert all(seen[key]["hp"] > tick - 45 for key in hp)
+            assert all(seen[key]["hp"] > tick - 70 for key in hp)
     for frames in recordings:
         assert 15_000 < sum(len(pack(frame)) for frame in frames[-40:]) / 4 < 16_050
 
