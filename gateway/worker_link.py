@@ -43,7 +43,7 @@ from gateway.link_effects import Connect, DeliverOutputs, Disconnect, LinkEffect
 UNAVAILABLE_S: Final = 10.0
 """How long requests wait for a group without a worker: several times the length of a failover."""
 
-OPENING_S: Final = 1.0
+OPENING_S: Final = 2.0
 """How long a worker may take to open the streams before the link reconnects. A new primary answers only when
 it has loaded its group, and each abandoned attempt would delay the next and cost it a round of snapshots.
 """

@@ -116,17 +116,15 @@ class SystemObjects:
 
     def read_block(self, first: int, count: int, kind: str) -> Iterator[Fields]:
         """The objects of a kind among `count` consecutive ids."""
-        for oid in range(first, first + count):
+        for oid in self._store.ids_among(kind, range(first, first + count)):
             fields = self.read(oid, kind)
             if fields is not None:
                 yield fields
 
     def delete_block(self, first: int, count: int, kind: str) -> None:
         """Delete the objects of a kind among `count` consecutive ids."""
-        for oid in range(first, first + count):
-            image = self._store.image(oid)
-            if image is not None and image.kind == kind:
-                self.delete(oid, kind)
+        for oid in self._store.ids_among(kind, range(first, first + count)):
+            self.delete(oid, kind)
 
     def of_kind(self, kind: str, partition: int | None = None) -> Iterator[tuple[int, Fields]]:
         """The undamaged objects of a kind as (id, fields), in id order: all, or those of one partition."""

@@ -576,6 +576,11 @@ class Store:
         """The ids of a partition's objects that are stored as this kind, in order."""
         return sorted(self._images.ids_in([kind], partition))
 
+    def ids_among(self, kind: str, ids: range) -> list[int]:
+        """Those of some ids in one partition whose objects are stored as this kind, in order."""
+        stored = self._images.ids_in([kind], partition_of(ids.start))
+        return list(filter(stored.__contains__, ids)) if stored else []
+
     def partitions(self, kind: str) -> list[int]:
         """The partitions that have objects of a kind, in order."""
         return self._images.partitions([kind])

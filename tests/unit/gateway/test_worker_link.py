@@ -95,9 +95,9 @@ def test_the_answer_to_an_earlier_attempt_opens_nothing() -> None:
     """A worker that has waited for its grant sends it on the newest connection, and then opens that anew."""
     link = fresh()
     link.set_route(route(5), 0.0)
-    link.tick(1.0)
-    assert link.receive(StreamOpened(5, attempt=1), 1.0) == [] and link.opening
-    assert link.receive(StreamOpened(5, attempt=2), 1.0) == [LinkOpened(3)]
+    link.tick(OPENING_S)
+    assert link.receive(StreamOpened(5, attempt=1), OPENING_S) == [] and link.opening
+    assert link.receive(StreamOpened(5, attempt=2), OPENING_S) == [LinkOpened(3)]
 
 
 def test_a_route_that_is_not_ready_is_waited_for() -> None:
