@@ -66,9 +66,6 @@ class Entry(Struct, eq=False, gc=False):
     """The rectangle in which it stays in its cell and zone."""
     check_at: float = 0.0
     """The earliest time at which it can leave `bounds`."""
-    x: float = 0.0
-    y: float = 0.0
-    """Its position when it was last placed in the grid."""
 
     links: tuple[Link, ...] = ()
     """The neighboring zones that have it as a ghost."""

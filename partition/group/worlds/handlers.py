@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from math import inf, isfinite
+from math import inf
 from typing import Final
 
 from connserver.protocol.model import Message
@@ -129,18 +129,18 @@ class TickHandlers:
         outcome = self._run_hook(zone, entry, method, SYSTEM_CALLER)
         if not entry.body or entry.think_at != inf:
             return  # it has left, or has woken itself
-        if outcome is not None and outcome.waits_for:
-            zone.schedule_think(entry, self._turn.world_time)
-            self._retry(outcome.waits_for, "think", zone, entry, partial(self.think, zone, entry))
-        elif outcome is None or outcome.error is not None:
-            zone.schedule_think(entry, self._turn.world_time + FAILED_THINK_S)
-        elif isinstance(outcome.result, dict):
-            delay = outcome.result.get("result")
-            if isinstance(delay, (int, float)) and isfinite(delay):
+        if outcome is not None and outcome.error is None:
+            delay = outcome.result.get("result") if isinstance(outcome.result, dict) else None
+            if isinstance(delay, (int, float)):
                 # Half a tick early, so that a delay of n ticks does not take n + 1.
                 zone.schedule_think(entry, self._turn.world_time + delay - 0.5 / zone.world.declared.hz)
-            else:
+            elif outcome.result is not None:
                 self._dispatcher.report(f"{method.name} must return a number of seconds or None")
+        elif outcome is not None and outcome.waits_for:
+            zone.schedule_think(entry, self._turn.world_time)
+            self._retry(outcome.waits_for, "think", zone, entry, partial(self.think, zone, entry))
+        else:
+            zone.schedule_think(entry, self._turn.world_time + FAILED_THINK_S)
 
     def _retry(self, lent: int, name: str, zone: Zone, entry: Entry, work: Callable[[], None]) -> None:
         """Repeat work on an entity as soon as a loan ends. By the next tick, another may have begun."""

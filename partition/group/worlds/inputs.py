@@ -83,7 +83,7 @@ class AvatarInputs:
             player = zone.by_binding.get(sender)  # a portal may have taken it away
         if zone is None or player is None or player.caller is None or frame.number <= player.ack:
             return False
-        expected = max(player.ack, player.waiting_move[0].number if player.waiting_move else 0) + 1
+        expected = (max(player.ack, player.waiting_move[0].number) if player.waiting_move else player.ack) + 1
         if frame.method in MOVES:
             player.waiting_move = player.lost = None
         elif frame.number > expected:
@@ -93,6 +93,7 @@ class AvatarInputs:
 
     def run_waiting_moves(self, zone: Zone) -> None:
         """Try again to run the moves that wait in a zone."""
+        zone.has_waiting_moves = False
         for player in [player for player in zone.players.values() if player.waiting_move]:
             move, player.waiting_move = player.waiting_move, None
             if move is not None and player.entry.crossings:
@@ -122,7 +123,7 @@ class AvatarInputs:
             if frame.method not in MOVES or error.error not in NOT_NOW:
                 raise
         if frame.method in MOVES:
-            player.waiting_move = frame, is_json
+            player.waiting_move, zone.has_waiting_moves = (frame, is_json), True
             self._zones.acknowledge(player, max(ack, frame.number - 1))
         else:
             self._runs.dropped += 1
@@ -153,9 +154,8 @@ class AvatarInputs:
         outcome = dispatcher.on_entity(method, body, caller, now, positional, keywords, frame.render_time)
         if outcome.waits_for:
             fields = method.signature.unbind(*arguments.decode(frame.arguments, is_json))
-            self._outcomes.save_transients(
-                body
-            )  # its acknowledgement, or it would run twice after a failover
+            # Without its acknowledgement, it would run twice after a failover.
+            self._outcomes.save_transients(body)
             return self._outcomes.loans.defer(body, method, fields, caller)
         self._outcomes.apply(outcome, caller)
         if player.entry.crossings:  # a backdated step has already reached some

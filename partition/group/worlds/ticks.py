@@ -205,7 +205,8 @@ class WorldTicks:
             self._thinks_since = self._turn.world_time
         placed_at = self._turn.world_time
         for zone in zones:
-            self._inputs.run_waiting_moves(zone)
+            if zone.has_waiting_moves:
+                self._inputs.run_waiting_moves(zone)
             self._simulate(zone)
             yield zone
         yield from self._run_thinks(self._turn.now + THINK_SHARE * self._period_s())

@@ -98,6 +98,7 @@ class Zone:
 
         self.players: dict[str, Player] = {}
         self.by_binding: dict[Binding, Player] = {}
+        self.has_waiting_moves = False
         self.visible: VisibleEntities | None = None
         """What the players can see. It is kept only while some are connected."""
         self.unpublished: dict[str, Entry] = {}
@@ -166,7 +167,6 @@ class Zone:
             left, top, right, bottom = entry.bounds
             if not (left <= x < right and top <= y < bottom):
                 return None
-            entry.x, entry.y = x, y
             self._schedule_check(entry, route.exit_time(left, top, right, bottom, now), route.speed)
         self._pack_changes(entry, attributes, route, changed)
         return entry
@@ -214,7 +214,6 @@ class Zone:
                 unpublished[key] = entry
                 if is_faster:
                     self._top_speed = max(self._top_speed, original.route.speed)
-            entry.x, entry.y = original.x, original.y
             if entry.cell != original.cell:
                 self._move(entry, original.cell)
 
@@ -308,7 +307,7 @@ class Zone:
     def place(self, entry: Entry, now: float) -> None:
         """Put an entry into the cell of its position, and schedule the next check."""
         route = entry.route
-        x, y = entry.x, entry.y = route.position(now)
+        x, y = route.position(now)
         left, top, right, bottom = entry.bounds
         if not (left <= x < right and top <= y < bottom):
             size = self.cell_size
@@ -432,11 +431,11 @@ class Zone:
                     route = entry.route if now >= entry.route.start else entry.route_at(now)
                     if (distance := dist(route.position(now), point)) <= radius and entry.id != key:
                         found.append((distance, entry))
-        if len(found) > 1:
-            found.sort(key=_first)
         copies = []
-        for _, entry in found[:limit]:
-            copies.append(entry.read_only_copy(self.region.place, now))
+        if found:
+            found.sort(key=_first)
+            for _, entry in found[:limit]:
+                copies.append(entry.read_only_copy(self.region.place, now))
         return copies
 
     def avatar_positions(self, now: float) -> list[tuple[float, float]]:
