@@ -236,10 +236,18 @@ class Group:
         self.sessions.skip_pause(now - since)
         self.scheduler.periodic_tasks.skip_pause(now - since)
 
-    def end_turn(self) -> Turn:
-        """End the turn, and return what must be committed and sent."""
+    def is_turn_awaited(self) -> bool:
+        """Whether anything waits for this turn to commit."""
+        self._release_outputs()
+        return self.turn.is_awaited
+
+    def _release_outputs(self) -> None:
         self.inputs.send_receipts()
         self.sync.tick_updates.release()
+
+    def end_turn(self) -> Turn:
+        """End the turn, and return what must be committed and sent."""
+        self._release_outputs()
         if self.turn.has_changes:
             self.room_services.downtime.record_time()
         self.router.new_turn()

@@ -93,6 +93,7 @@ class TurnBuilder(Struct):
     * `end_if_large`: ends the turn if it is large. Long loops call it wherever they can safely commit.
     * `causes`: why objects have changed, or None if no history is recorded.
     * `writes`: the total number of images added, across all turns.
+    * `is_due`: the turn has writes that must not be delayed any further.
     * `replies`: replies to admin requests.
     """
 
@@ -103,6 +104,7 @@ class TurnBuilder(Struct):
     absent_gateways: set[int] = field(default_factory=set)
     causes: Causes | None = None
     writes: int = 0
+    is_due: bool = False
     replies: list[AdminReply] = field(default_factory=list)
     _images: dict[int, Image] = field(default_factory=dict)
     _outputs: dict[int, OutputBatch] = field(default_factory=dict)
@@ -116,6 +118,14 @@ class TurnBuilder(Struct):
     def has_changes(self) -> bool:
         """Whether something has to be committed."""
         return bool(self._images)
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether something is sent or started when the turn has committed, or it `is_due`."""
+        sends = (
+            self._outputs or self._postponed or self._outbox_messages or self._confirmations or self.replies
+        )
+        return bool(sends or self._after_commit or self.is_due)
 
     def postpone(self, send: Callable[[], None], size: int) -> None:
         """Call `send` just before the next output, or at the end of the turn.
@@ -243,5 +253,5 @@ class TurnBuilder(Struct):
         if self._after_commit:
             turn.after_commit, self._after_commit = self._after_commit, []
         self._images, self._outputs, self._outbox_messages, self._confirmations = {}, {}, [], {}
-        self._reads, self.size = False, 0
+        self._reads, self.is_due, self.size = False, False, 0
         return turn

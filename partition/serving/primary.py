@@ -76,6 +76,10 @@ TICK_BATCH_S = 0.025
 """While more rooms are due, the outputs of ticks gather for at most this long, so that they share one commit
 and one wake-up of each gateway. A call that arrives meanwhile sends them at once, with its reply."""
 
+UNAWAITED_S = 0.11
+"""While a world ticks, changes that nobody awaits gather for at most this long. Players see them only in the
+next frames, whose commit they share."""
+
 ARCHIVED_REPORT_INTERVAL_S = 0.2
 """Minimum time between two messages that tell the log which entries it can drop."""
 
@@ -184,7 +188,7 @@ class Primary:
         )
         self._idle = False
         self._busy_since = inf
-        self._ticked_at = self._tick_at = loop.time()
+        self._ticked_at = self._tick_at = self._turn_began_at = loop.time()
         self._tick_checked_at = 0.0
         """The group's time at the last check for whether an earlier tick is needed."""
         self._tick_checks: deque[float] = deque([-inf] * MAX_TICK_CHECKS, MAX_TICK_CHECKS)
@@ -384,7 +388,7 @@ class Primary:
     # --- committing and sending ---
 
     def _finish_turn(self) -> Turn:
-        turn = self.group.end_turn()
+        turn, self._turn_began_at = self.group.end_turn(), self._loop.time()
         if turn.entry is not None or not self.draining:
             turn.entry = self._gateways.add_receipts(turn.entry, self._loop.time())
         return turn
@@ -409,14 +413,11 @@ class Primary:
         self.queue.submit(turn, payload)
 
     def _end_loop_turn(self) -> None:
-        """Submit what has changed to the log, request a barrier if needed, and send what can be sent.
-
-        While an entry is being committed, further changes gather for the next one.
-        """
+        """Submit what has changed to the log, request a barrier if needed, and send what can be sent."""
         if self._stopped:
             return
         now = self._loop.time()
-        if self.draining or not (self.queue.is_committing and self.group.turn.has_changes):
+        if self.draining or not (self.group.turn.has_changes and self._gathers_changes(now)):
             self._end_turn()
         while (batch := self.queue.next_payloads(now)) is not None:
             self._log.submit(*batch)
@@ -441,6 +442,16 @@ class Primary:
         if self.draining and self.queue.all_committed and not self._drained:
             self._drained = True
             self._on_drained()
+
+    def _gathers_changes(self, now: float) -> bool:
+        """Whether the turn stays open, until an earlier entry has committed or until the next tick."""
+        if self.queue.is_committing:
+            return True
+        if not self.group.worlds.zones.awake or self._pending_split is not None:
+            return False
+        return (
+            max(now, self._tick_at) < self._turn_began_at + UNAWAITED_S and not self.group.is_turn_awaited()
+        )
 
     def committed(self, op: int) -> None:
         """All entries up to `op` have committed: archive their images and send their outputs."""

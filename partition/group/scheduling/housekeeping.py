@@ -89,7 +89,7 @@ class DelayedWrites:
             self._partitions.extend(self._transients.unsaved)
         if self._has_views_left:
             self._has_views_left = not self._rooms.write_views(self._sessions.write_views(OBJECTS_PER_TICK))
-        saved = 0
+        saved, turn.is_due = 0, True
         while self._partitions and turn.size < TURN_BYTES and (saved < OBJECTS_PER_TICK or has_time_left()):
             saved += self._transients.save(self._partitions.popleft(), retry=True)
         self._is_writing = self._has_views_left or bool(self._partitions)
