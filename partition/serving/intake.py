@@ -69,7 +69,7 @@ class Intake:
         self._checked_runs = 0
         """`Dispatcher.runs` when descriptors were last checked."""
         self._budgets = group.input_runs.budgets = InputBudgets()
-        group.dispatcher.schedule.aligns_ticks = True
+        group.dispatcher.schedule.aligns_ticks = group.worlds.ticks.awaits_gateways = True
         group.scheduler.ticks.crash_guard = quarantine
         group.scheduler.ticks.clock = group.sync.publishing.clock = stopwatch
 

@@ -86,6 +86,8 @@ class WorldTicks:
         inputs: AvatarInputs,
         players: Players,
     ) -> None:
+        self.awaits_gateways = False
+        """Set by a worker, whose first frames after a failover wait for its gateways to connect."""
         self._players = players
         self._zones = zones
         self._homes = homes
@@ -137,9 +139,10 @@ class WorldTicks:
         """Start or continue the work that is due."""
         if self.next_due() > self._turn.now and not self._has_clock_gone_back():
             return
-        if not self._due and self._players.unconfirmed:
+        if self.awaits_gateways and self._players.unconfirmed:
             self._resume_frames()
             return
+        self.awaits_gateways = False
         self._handlers.guard, clock = guard, self._dispatcher.clock
         work = self._work = self._work or self._run_due()
         began = clock()
@@ -161,7 +164,7 @@ class WorldTicks:
         if may_wait and self._players.lacks_gateways():
             self._inputs.is_tick_late = True
             return
-        self._inputs.is_tick_late = False
+        self._inputs.is_tick_late = self.awaits_gateways = False
         self._take_due_worlds()
         for zone in self._zones.awake.values():
             Publication(zone, self._turn).send()

@@ -46,6 +46,12 @@ class Game:
 
         @world.avatar("hero")
         class Hero(Avatar):
+            gold: int = 0
+
+            @method("realm.dig", fast=True)
+            def dig(self, ctx: Context, number: int) -> None:
+                self.gold += 1
+
             def on_spawn(self, ctx: Context) -> None:
                 self.teleport(CORNERS[int(ctx.user_name) - 1])
 
@@ -235,6 +241,19 @@ def test_a_call_is_not_blamed_for_a_crash_in_the_input_after_it(game):
     game.send([game.call(1, "game.trade"), game.input(2, "realm.act")])
     game.play(0.1)
     assert blamed == [(0, 0, 0)]
+
+
+def test_changes_that_nobody_awaits_share_the_commit_of_the_next_frames(game):
+    game.join("realm")
+    queue, head = game.primary.worker.queue, game.primary.worker.queue.head
+    for step in range(40):
+        game.send([game.input(1, "realm.dig")], step / 100)
+    game.play(0.5, calls=0)
+    assert 4 <= queue.head - head <= 8 and game.acks[1] == 40
+    for step in range(10):
+        game.send([game.input(1, "realm.dig"), game.call(2, "game.trade")], step / 100)
+    game.play(0.2, calls=0)
+    assert len(game.waits) == 10 and max(game.waits) < 0.01
 
 
 @pytest.fixture

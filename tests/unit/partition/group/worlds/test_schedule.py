@@ -26,6 +26,7 @@ def test_the_first_frames_wait_briefly_for_the_gateways(slices):
     world = TestWorld([realm().plugin], 1)
     enter(world, "ann")
     group = promote(world)
+    group.worlds.ticks.awaits_gateways = True
     gateway = group.worlds.players.gateways.pop()
     assert not any(sends_frames(group) for _ in range(slices))
     if slices < CONNECT_SLICES:
