@@ -112,7 +112,7 @@ class Game:
         """Let each player send 20 inputs a second, with calls behind them. Counting starts over."""
         for counts in (self.ran, self.frames, self.waits):
             counts.clear()
-        for batch in range(round(seconds / BATCH_S)):
+        for batch in range(round(seconds / BATCH_S) if name or calls else 0):
             inputs = [self.input(player, name) for player in PLAYERS if name]
             self.send(inputs + [self.call(1, "game.trade")] * calls, batch * BATCH_S)
         until = self.loop.now + seconds
