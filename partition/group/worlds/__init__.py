@@ -15,7 +15,7 @@ bodies.
 * `homes`, `entity_calls`, `players`: exactly-once handovers, calls, and the sessions that control avatars.
 * `zone`, `zones`: the interest grid of one zone, and the zones of a group.
 * `crossings`, `time_floor`: where routes enter areas, and the world time that a group has reached.
-* `ghosts`, `messages`, `inputs`: the volatile paths.
+* `ghosts`, `messages`, `inputs`, `input_backlog`: the volatile paths.
 * `ticks`, `handlers`: when timed work runs, and the handlers that it calls.
 * `population`: spawn points.
 * `interest`, `frames`, `crowds`: what players see, their updates, and the selection under the byte budget.

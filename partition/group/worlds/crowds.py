@@ -30,19 +30,22 @@ REACHES: Final = (1.25, 1.75, 2.25, 2.75, 3.5, 4.5, 6, 8, 11, 16)
 
 NEIGHBORS: Final = 34
 """A square with this many entities covers the nearest 20, and its changes go first. Idle entities, such as
-scenery, do not count. Changes are urgent among twice as many, because neighbors move apart during a tick.
+scenery, do not count. Changes are urgent among twice as many, because neighbors move apart during a tick,
+unless the entity has also changed in the last RESTLESS_TICKS: those would leave little for the rest.
 """
+RESTLESS_TICKS: Final = 4
 
 STEPS_PER_TILE: Final = 4
 """The precision of the squares."""
 
-EVENTS_PART: Final = 0.35
-URGENT_PART: Final = 0.8
+URGENT_PART: Final = 0.7
 NEAREST_PART: Final = 0.2
-"""The part of the remaining credit that each of the first three steps can take."""
+"""The part of the remaining credit that the second and the third step can take."""
 
-LARGE_ROW: Final = 4
-"""A row of more than this many times the median size is in no square, where it would delay many others."""
+LARGE_ROW: Final = 2
+"""A row of n times this multiple of the median size is in the squares only at every n-th tick, or it would
+delay many others.
+"""
 
 FAIR_EVENT_BYTES: Final = 256
 """What an entity emits beyond this in one tick comes last, so that it cannot drown out the others."""
@@ -128,32 +131,33 @@ class Crowd:
     ) -> None:
         self._now, self._rows, self._events = now, entities.items, events.items
         self._changed, recent = entities.changes[-1], reduce(or_, entities.changes)
+        self._restless = reduce(or_, [*entities.changes][-1 - RESTLESS_TICKS : -1], 0)
         active = reduce(or_, [player.backlog | player.view & recent for player in players])
         sizes = {slot: len(self._rows[slot]) for slot in slots_in(active)}
         large = LARGE_ROW * median_low(sizes.values() or [0])
-        self._row_squares = _Squares(
-            (slot, entities.entries[slot].route.position(now)) for slot in sizes if sizes[slot] <= large
-        )
+        positions = []
+        for slot, size in sizes.items():
+            if size >= 2 * large:
+                if (entities.ticks + slot) % (size // large):
+                    continue
+                self._changed |= 1 << slot  # it may have changed between its turns
+            positions.append((slot, entities.entries[slot].route.position(now)))
+        self._row_squares = _Squares(positions)
         self._event_squares = _Squares(enumerate((event.x, event.y) for event in events.events))
         self._excess_events, emitted = 0, Counter[str]()
         for slot, event in reversed(list(enumerate(events.events))):
             emitted[event.entity] += len(event.data)
             self._excess_events |= (emitted[event.entity] > FAIR_EVENT_BYTES) << slot
 
-    def select(self, player: Player, events: int, credit: int) -> tuple[list[bytes], int]:
-        """Return rows, which it takes out of the player's backlog, and some of a mask of events."""
+    def select_rows(self, player: Player, credit: int) -> list[bytes]:
+        """Take rows out of a player's backlog."""
         if credit <= 0:
-            return [], 0
-        x, y = player.entry.route.position(self._now)
-        if events:
-            events, size = self._select_events(x, y, events, int(credit * EVENTS_PART))
-            credit -= size
-        return self._select_rows(player, list(self._row_squares.around(x, y)), credit), events
-
-    def _select_rows(self, player: Player, squares: list[int], credit: int) -> list[bytes]:
+            return []
+        squares = list(self._row_squares.around(*player.entry.route.position(self._now)))
         inner = bisect_left(squares, NEIGHBORS, 0, len(REACHES), key=int.bit_count)
         outer = bisect_left(squares, 2 * NEIGHBORS, inner, len(REACHES), key=int.bit_count)
-        urgent = (player.urgent | self._changed & squares[outer]) & player.backlog
+        near = squares[inner] | squares[outer] & ~self._restless
+        urgent = (player.urgent | self._changed & near) & player.backlog
         selection, limit, closest = _Selection(self._rows), int(credit * URGENT_PART), urgent & squares[inner]
         rest, player.urgent_cursor = selection.take_in_turn(closest, player.urgent_cursor, limit)
         rest |= selection.take_nearest(urgent ^ closest, squares[inner + 1 :], limit)
@@ -166,7 +170,9 @@ class Crowd:
         player.urgent = urgent & player.backlog
         return selection.taken
 
-    def _select_events(self, x: float, y: float, events: int, credit: int) -> tuple[int, int]:
+    def select_events(self, player: Player, events: int, credit: int) -> tuple[int, int]:
+        """Return some of a mask of events, and their size."""
+        x, y = player.entry.route.position(self._now)
         selection, excess = _Selection(self._events), events & self._excess_events
         dropped = selection.take_nearest(events ^ excess, self._event_squares.around(x, y), credit)
         dropped |= excess and selection.take_nearest(excess, self._event_squares.around(x, y), credit)

@@ -31,6 +31,10 @@ BURST_S: Final = 1.0
 REPAYMENT_PART: Final = 0.25
 """The part of the budget that repays debt while rows wait."""
 
+EVENTS_PART: Final = 0.15
+EVENTS_OVERDRAFT_S: Final = 0.2
+"""The part of the credit for events in a crowd, and how much debt they can cause, since they cannot wait."""
+
 SNAPSHOT_OVERDRAFT_S: Final = 3.0
 """How much debt a full snapshot can cause. What it omits disappears from the screen until it is sent."""
 
@@ -145,11 +149,16 @@ class Publication:
 
     def _add_selection(self, oversized: _Oversized, crowd: Crowd, events: VisibleEvents) -> None:
         player, fields, values = oversized.player, oversized.fields, oversized.values
-        overdraft = 0
+        budget, credit = self._zone.world.declared.bytes_per_s, player.credit - len(self._head)
+        heard, size, overdraft = oversized.events, 0, 0
+        if heard:
+            share = max(int(credit * EVENTS_PART), 0)
+            limit = share + max(int(budget * EVENTS_OVERDRAFT_S) - player.debt, 0)
+            heard, size = crowd.select_events(player, heard, limit)
+            overdraft = max(min(size, limit) - share, 0)
         if player.needs_snapshot:
-            max_debt = int(self._zone.world.declared.bytes_per_s * SNAPSHOT_OVERDRAFT_S)
-            overdraft, player.needs_snapshot = max(max_debt - player.debt, 0), False
-        rows, heard = crowd.select(player, oversized.events, player.credit + overdraft - len(self._head))
+            overdraft, player.needs_snapshot = max(int(budget * SNAPSHOT_OVERDRAFT_S) - player.debt, 0), False
+        rows = crowd.select_rows(player, credit + overdraft - size)
         if heard & events.with_radius:
             heard = events.reaching(player, heard, self._now)
         if not (rows or heard or fields or values):

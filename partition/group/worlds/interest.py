@@ -59,6 +59,7 @@ class VisibleEntities(Visible):
         """The packed items for a frame's `gone`."""
         self.changes: deque[int] = deque(maxlen=RECENT_TICKS)
         """For each recent tick, the mask of the items that have changed."""
+        self.ticks = 0
         self._cells: list[int] = []
         self._free: list[int] = []
         """A heap, because low slots keep the masks short."""
@@ -85,6 +86,7 @@ class VisibleEntities(Visible):
         for slot in freed:  # not earlier, because this tick's frames must report their entities as gone
             heappush(self._free, slot)
         self.changes.append(changed)
+        self.ticks += 1
 
     def _add(self, entry: Entry) -> int:
         path = b"\x92\xa4near" + entry.packed_id

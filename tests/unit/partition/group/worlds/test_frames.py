@@ -217,6 +217,21 @@ def test_in_a_crowd_each_player_gets_its_nearest_at_once_and_all_others_in_turn(
         assert 15_000 < sum(len(pack(frame)) for frame in frames[-40:]) / 4 < 16_050
 
 
+@pytest.mark.slow
+def test_in_a_crowd_a_large_neighbor_and_a_burst_of_events_get_through():
+    game = realm(field(monster=[(x, y) for x in range(20) for y in range(20)]), sight=16, zone_size=64)
+    game.Monster.think = lambda self, ctx: setattr(self, "hp", self.hp + 1) or 0.3
+    world = TestWorld([game.plugin], 1)
+    ann, boss = enter(world, "ann", (9, 9)), enter(world, "boss", (9.5, 9))
+    world.advance(4)
+    for digit in "01234":
+        world.put(boss, name=digit * 400)
+        for _ in range(8):
+            ann.input("realm.say", text="x" * 200)
+        world.advance(1)
+        assert ann.entities("hero")[0]["name"] == digit * 400 and len(ann.events()) == 8
+
+
 def test_private_fields_above_the_budget_do_not_freeze_the_view():
     world = TestWorld([realm(bytes_per_s=2_000).plugin])
     ann, bob = enter(world, "ann"), enter(world, "bob")
