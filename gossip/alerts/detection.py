@@ -244,7 +244,8 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
         text = (
             f"The worker of group {row.group} needs more than one CPU core. It cannot keep up with {names}. "
             "Do less work per tick and input, lower the tick rate, or split the group with "
-            f"`cs-cluster group split {row.group}`."
+            f"`cs-cluster group split {row.group}`. A single zone or room cannot be split; "
+            "`cs-cluster zones` and `cs-cluster profile` show where the time goes."
         )
         yield Alert("ticks-late", f"group:{row.group}", text)
     if row.parked_calls:

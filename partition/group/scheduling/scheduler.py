@@ -9,6 +9,7 @@ from partition.group.messaging.jobs import Jobs
 from partition.group.rooms.services import RoomServices
 from partition.group.scheduling.housekeeping import DelayedWrites, Expiry
 from partition.group.scheduling.periodic_tasks import PeriodicTasks
+from partition.group.scheduling.saturation import Saturation
 from partition.group.scheduling.sweeps import Sweeps
 from partition.group.scheduling.ticks import Ticks
 from partition.group.scheduling.timers import TimerRuns
@@ -66,7 +67,9 @@ class Scheduler:
             slow=(rooms.downtime, waiting_logins, expiry, http_answers),
         )
         self._may_be_slow = self.periodic_tasks, inputs.deferred, worlds.ticks
+        self._saturation = Saturation(core.dispatcher)
 
     def slow(self) -> list[dict[str, str]]:
-        """The handlers that overload keeps from running as often as they should."""
-        return [row for part in self._may_be_slow for row in part.slow()]
+        """The handlers that overload keeps from running as often as they should, or else its main cause."""
+        late = [row for part in self._may_be_slow for row in part.slow()]
+        return late or self._saturation.slow()

@@ -243,6 +243,16 @@ def test_a_call_is_not_blamed_for_a_crash_in_the_input_after_it(game):
     assert blamed == [(0, 0, 0)]
 
 
+def test_overload_by_calls_is_reported_although_ticks_are_on_time(game):
+    game.join("board:{}")
+    game.cores.update(calls=1.1 * len(PLAYERS))
+    game.play(4)
+    assert game.slow() == ["game.trade"]
+    game.cores.clear()
+    game.play(3.1)
+    assert game.slow() == []
+
+
 def test_changes_that_nobody_awaits_share_the_commit_of_the_next_frames(game):
     game.join("realm")
     queue, head = game.primary.worker.queue, game.primary.worker.queue.head
