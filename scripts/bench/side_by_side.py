@@ -83,8 +83,8 @@ def status(file: Path) -> Any:
 @contextlib.contextmanager
 def cluster(file: Path) -> Iterator[ServerProcesses]:
     """Run the cluster of this file."""
-    cs_cluster(file, "up", "--detach")
     try:
+        cs_cluster(file, "up", "--detach")
         yield of_cluster(msgspec.convert(status(file)["processes"], list[ProcessSummary]))
     finally:
-        cs_cluster(file, "down")
+        cs_cluster(file, "down", check=False)
