@@ -226,7 +226,10 @@ class WorldTicks:
         if self._turn.now >= self._sweep_at:
             self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
             yield from self._sweep()
-        yield from self._run_thinks(min(self._early_ghosts_at, self._next_tick()))
+        for zone in self._run_thinks(min(self._early_ghosts_at, self._next_tick())):
+            yield zone
+            if self._inputs.backlog.queues:
+                break  # this is spare time, which players need now
 
     def _inputs_until(self) -> float:
         """Return until when deferred inputs can delay the next tick, on the dispatcher's clock."""

@@ -274,6 +274,20 @@ def deferring(game):
     return game
 
 
+def test_late_monsters_leave_the_time_between_ticks_to_deferred_inputs(deferring):
+    game = deferring
+    game.cores.update(thinks=0.3)
+    for zone in game.group.worlds.zones.awake.values():
+        for entry in zone.entries.values():
+            if entry.body and not entry.user:
+                zone.schedule_think(entry, 0.0)
+    while not game.frames or not game.group.worlds.ticks._due_thinks:
+        game.play(0.002, calls=0)
+    game.send([game.input(1, "realm.act")])
+    game.play(0.03, calls=0)
+    assert game.ran["inputs", 1] == [1]
+
+
 def test_a_full_queue_keeps_the_last_move(deferring):
     game = deferring
     game.send([game.input(1, name) for name in ["avatar.walk"] * 2 + ["realm.act"] * 100])
