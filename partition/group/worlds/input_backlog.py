@@ -60,7 +60,7 @@ class InputBacklog:
             self._runs.dropped += 1
 
     def take_turn(self) -> Iterator[tuple[Binding, InputFrame, bool]]:
-        """Yield the inputs of the next player. Those that are added meanwhile wait for its next turn."""
+        """Yield the inputs of the next player. Inputs that arrive during its turn wait for the next one."""
         player, (controller, inputs) = next(iter(self.queues.items()))
         self.queues[player] = controller, []  # it stays listed, so that a new input cannot overtake these
         newest = {each.kind: each for each in inputs}
