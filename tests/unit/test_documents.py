@@ -52,11 +52,12 @@ def test_the_readme_quotes_the_present_figures() -> None:
     readme = " ".join((ROOT / "README.md").read_text().split())
     for quoted in (
         f"use {cores} cores, {times_colyseus} times as much as on Colyseus",
-        f"carries 800 players on {cells['800'][0]} cores",
+        f"carries 1,000 players on {cells['1,000'][0]} cores",
         f"acknowledged in {write_ms} ms (median)",
         f"killed worker is replaced in {pause_ms('worker')} ms",
         f"killed node in {pause_ms('node')} ms (median)",
-        "world resumes after " + re.findall(r"Failover\W+takes (.+? s),", page)[0],
+        "1,000 players resumes after " + " and ".join(cells["1,000"][-2:]),
+        "2,000 after " + " and ".join(cells["2,000 (overloaded)"][-2:]),
         f"costs {min(ratios)} to {max(ratios)} times the CPU time",
     ):
         assert quoted in readme
