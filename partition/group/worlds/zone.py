@@ -106,6 +106,8 @@ class Zone:
         self.unshared: dict[str, Entry] = {}
         """The own entries that have changed since the neighbors were last told."""
         self.events: list[ZoneEvent] = []
+        self.state = b""
+        """The packed map of the world's state, or empty if it has none."""
         self.published_at = now
         self.borders: Borders | None = None
         self.population: Population | None = None
