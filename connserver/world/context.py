@@ -14,6 +14,7 @@ from connserver.plugin.context import Callback, Target
 
 if TYPE_CHECKING:
     from connserver.world.entity import Entity
+    from connserver.world.maps import TileMap
 
 E = TypeVar("E", bound="Entity")
 
@@ -72,6 +73,9 @@ class RunningHandler(Protocol):
     @property
     def entities(self) -> EntityActions:
         """The queries and effects of entities."""
+
+    def terrain(self, world: str, place: str) -> TileMap:
+        """Return the map of a place in an editable world."""
 
 
 running: ContextVar[RunningHandler] = ContextVar("running")

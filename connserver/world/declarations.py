@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from connserver.plugin.fixed_options import ChangeableOption
 from connserver.plugin.source_lines import SourceLine
+from connserver.world.context import running
 from connserver.world.maps import TileMap
 
 HANDOVER_MARGIN: Final = 4.0
@@ -39,6 +40,13 @@ class WorldDeclaration:
     bytes_per_s: int
     instance_kept_s: Mapping[str, float]
     source: SourceLine
+    editable: bool = False
+
+    def tiles(self, place: str) -> TileMap:
+        """Return the map of a place for the running handler."""
+        if self.editable:
+            return running.get().terrain(self.name, place)
+        return self.maps[place.partition("/")[0]]
 
     @property
     def cell_size(self) -> float:

@@ -162,9 +162,11 @@ class Entity(Object):
 
     @property
     def tiles(self) -> TileMap:
-        """The entity's map."""
-        maps = self.DECLARATION.world.maps
-        return maps.get(self.place) or maps[self.map]
+        """The entity's map, with the changed tiles of its instance."""
+        world = self.DECLARATION.world
+        if world.editable:
+            return running.get().terrain(world.name, self.place)
+        return world.maps.get(self.place) or world.maps[self.map]
 
     def distance_to(self, other: Position) -> float:
         """Return the straight distance to an entity or to a point `(x, y)`."""
@@ -294,7 +296,7 @@ class Entity(Object):
         """
         world = self.DECLARATION.world
         place = checked_place(world, map or self.map, instance) if map or instance else self.place
-        tiles = world.maps[split_place(place)[0]]
+        tiles = world.tiles(place)
         x, y = landing_point(tiles, to if to is None or isinstance(to, str) else _point_of(to))
         handler = running.get()
         self._exit_areas(cast(Context, handler), ())
@@ -380,7 +382,7 @@ def create_entity(
     if reserved := SERVER_FIELDS.intersection(fields):
         raise TypeError(f"spawn: the server sets the field {min(reserved)!r}; omit it")
     handler = running.get()
-    tiles = kind.DECLARATION.world.maps[split_place(place)[0]]
+    tiles = kind.DECLARATION.world.tiles(place)
     x, y = landing_point(tiles, at)
     route = pack_route(handler.world_time, 0, (x, y))
     located = {"place": place, "route": route, "spawn_x": x, "spawn_y": y, "area_ids": area_ids(tiles, x, y)}

@@ -63,7 +63,10 @@ def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
         if to is not None and not objects:
             raise ValueError(f"the map has no object with the name {to!r:.80}")
         x, y = running.get().random.choice(objects).center if objects else (tiles.width / 2, tiles.height / 2)
-    point = (x, y) if tiles.is_free(x, y) else tiles.nearest_free(x, y, LANDING_RANGE)
+    # If an unknown tile turns out to be solid, the entity is moved like any other that stands in a wall.
+    point = (
+        (x, y) if not tiles.is_known(x, y) or tiles.is_free(x, y) else tiles.nearest_free(x, y, LANDING_RANGE)
+    )
     if point is None:
         raise ValueError(f"the map has no free tile within {LANDING_RANGE} tiles of ({x:g}, {y:g})")
     return float(point[0]), float(point[1])

@@ -28,6 +28,7 @@ from connserver.world.declarations import (
 from connserver.world.entity import Entity, create_entity
 from connserver.world.maps import CHUNK_TILES, TileMap
 from connserver.world.places import Point, checked_place
+from connserver.world.stored_chunk import StoredChunk, chunk_kind
 
 P = ParamSpec("P")
 E = TypeVar("E", bound=Entity)
@@ -51,6 +52,7 @@ class World:
       cannot change once entities exist.
     * `instance_kept_s`: how long an instance keeps its entities without a player, for all maps or by map.
       With `math.inf` they are kept forever.
+    * `editable`: whether handlers can [change tiles](../building.md). A generated map implies it.
 
     Example:
 
@@ -78,6 +80,7 @@ class World:
         bytes_per_s: int = 16_000,
         zone_size: int = 128,
         instance_kept_s: float | Mapping[str, float] = DEFAULT_KEPT_S,
+        editable: bool = False,
     ) -> None:
         self.name = name
         self.maps: Mapping[str, TileMap] = dict(maps) if isinstance(maps, Mapping) else {"main": maps}
@@ -96,8 +99,12 @@ class World:
             bytes_per_s=bytes_per_s,
             instance_kept_s=kept_s,
             source=caller(),
+            editable=editable
+            or any(isinstance(each, TileMap) and each.contents.generate for each in self.maps.values()),
         )
         _check_options(self._declared)
+        if self._declared.editable:
+            plugin.kind(chunk_kind(name), fixed=self._zone_grids())(type("Chunk", (StoredChunk,), {}))
 
     def entity(
         self,
@@ -172,8 +179,12 @@ class World:
         place = checked_place(self._declared, map or next(iter(self.maps)), instance)
         return create_entity(cast("type[E]", kind), place, at, fields)
 
+    def tiles(self, map: str = "", instance: str = "") -> TileMap:
+        """Return a map with its changed tiles, like `Entity.tiles`, in any handler. By default the first."""
+        return self._declared.tiles(checked_place(self._declared, map or next(iter(self.maps)), instance))
+
     def clear_instance(self, map: str, instance: str) -> None:
-        """Delete the entities of an instance, so that it is as new. Players who are in it stay."""
+        """Delete the entities and changed tiles of an instance. Players who are in it stay."""
         if not instance:
             raise ValueError("clear_instance needs the name of an instance; the shared map cannot be cleared")
         running.get().entities.clear_instance(self.name, checked_place(self._declared, map, instance))
@@ -187,8 +198,11 @@ class World:
         fixed: dict[str, object] = {"world": FixedWorld(self.name)}
         if issubclass(cls, Avatar):
             fixed[AVATAR_OF] = self.name
-        fixed |= {f"{self.name}:{name}": FixedZoneGrid(self._declared, name) for name in self.maps}
+        fixed |= self._zone_grids()
         self._plugin.kind(declared.name, schema=schema, undo="protect", fixed=fixed)(cls)
+
+    def _zone_grids(self) -> dict[str, object]:
+        return {f"{self.name}:{name}": FixedZoneGrid(self._declared, name) for name in self.maps}
 
     def _add_handlers(self, avatar: type[Avatar]) -> None:
         """Declare the method with which clients load the maps, and the handlers for users' data."""

@@ -34,6 +34,7 @@ from connserver.protocol.names import is_displayable
 from connserver.protocol.objects import Object, Sensitive, copied
 from connserver.protocol.references import Ref
 from connserver.world import Avatar, Entity
+from connserver.world.maps import TileMap
 from partition.callbacks.arguments import JOB_ID, NAME_ARGUMENT, outgoing_argument
 from partition.callbacks.borrowing import cannot_borrow
 from partition.callbacks.context_entities import RunEntities
@@ -68,6 +69,7 @@ from partition.callbacks.environment import CallbackEnvironment, OnLog, People
 from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
+from partition.callbacks.tile_access import TileUse
 from partition.objects.references import oid_of
 from partition.objects.transaction import Transaction
 
@@ -86,6 +88,7 @@ class RunContext(Context):
         "_environment",
         "_replies",
         "caller",
+        "can_restart",
         "closed",
         "dt",
         "effects",
@@ -96,6 +99,7 @@ class RunContext(Context):
         "present",
         "runs_again",
         "started",
+        "tiles",
         "transaction",
         "world_time",
     )
@@ -110,6 +114,7 @@ class RunContext(Context):
         now: float,
         dt: float,
         runs_again: bool = False,
+        can_restart: bool = False,
     ) -> None:
         self._environment = environment
         self.method = method
@@ -127,6 +132,9 @@ class RunContext(Context):
         """The room's time that the sender of an input claims to have seen: any float, or 0 if unknown."""
         self.runs_again = runs_again
         """Whether the request that caused the callback is retried if the worker crashes before replying."""
+        self.can_restart = can_restart
+        """Whether the callback can run again as a transaction, which changing tiles needs."""
+        self.tiles: TileUse | None = None
 
     # --- what the callback reads ---
 
@@ -199,6 +207,12 @@ class RunContext(Context):
         zones = self._environment.zones
         assert zones is not None, "only a group runs worlds"
         return RunEntities(self, zones, self._environment.plugins.entities)
+
+    def terrain(self, world: str, place: str) -> TileMap:
+        """Return the map of a place in an editable world."""
+        zones = self._environment.zones
+        assert zones is not None, "only a group runs worlds"
+        return zones.terrains.open(self, world, place)
 
     def stored_id(self, target: Target) -> int:
         """Return the ID under which a target is stored. For an entity away from home, that is not its own."""

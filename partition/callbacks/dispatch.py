@@ -13,6 +13,7 @@ from __future__ import annotations
 import time
 import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import asdict
 from functools import partial
 from random import Random
 from typing import Any
@@ -65,6 +66,7 @@ from partition.callbacks.rate_limits import MethodRates
 from partition.callbacks.return_values import read_return_value, reply_fields_of
 from partition.callbacks.targets import id_taken, open_target
 from partition.callbacks.task_schedule import TaskSchedule
+from partition.callbacks.tile_access import ChunksNeeded, Rerun
 from partition.callbacks.world_table import WorldKind
 from partition.objects.kinds import USER
 from partition.objects.memory import MemoryLimit, MemoryLimitReached
@@ -188,13 +190,46 @@ class Dispatcher:
             return Outcome(error=error)
         if callback.signature.borrows:
             return self._as_call(callback, me, fields)
-        return self._run(callback, partition_of(me), me, caller, now, positional, keywords, runs_again=True)
+        outcome = self._run(
+            callback,
+            partition_of(me),
+            me,
+            caller,
+            now,
+            positional,
+            keywords,
+            runs_again=True,
+            can_restart=True,
+        )
+        return outcome if outcome.error is None else self.rerun(outcome, callback, me, fields)
 
-    def _as_call(self, method: Method, me: int, arguments: Message) -> Outcome:
+    def rerun(
+        self,
+        outcome: Outcome,
+        method: Method,
+        me: int,
+        arguments: Message,
+        result: Result | None = None,
+        *,
+        may_fail: bool = True,
+    ) -> Outcome:
+        """If a callback has failed for lack of chunks, return the outcome that repeats it with them."""
+        if not (isinstance(outcome.error, ChunksNeeded) and outcome.error.chunks):
+            return outcome
+        return self._as_call(
+            method,
+            me,
+            arguments,
+            Rerun(outcome.error.chunks, may_fail, None if result is None else asdict(result)),
+        )
+
+    def _as_call(self, method: Method, me: int, arguments: Message, rerun: Rerun | None = None) -> Outcome:
         """Return the outcome that runs a borrowing method as a call, which can fetch its objects."""
         entity = self._zones.read(me) if self._zones is not None and self.plugins.worlds else None
         target, name = me if entity is None else entity.oid, self.plugins.call_name(method)
-        call = Call(target=target, origin=me, method=name, arguments=arguments, then="", deferred=True)
+        call = Call(
+            target=target, origin=me, method=name, arguments=arguments, then="", deferred=True, rerun=rerun
+        )
         return Outcome(deferred=True, effects=[call], partition=partition_of(me))
 
     def refusal(self, method: Method, caller: Caller, now: float) -> ClientError | None:
@@ -248,7 +283,7 @@ class Dispatcher:
             return self._as_call(method, me, arguments)
         if member is not None:
             positional.insert(0, member)
-        return self._run(
+        outcome = self._run(
             method,
             partition_of(me),
             me,
@@ -259,7 +294,9 @@ class Dispatcher:
             named=create,
             values=values,
             stale_reads=method.fast,
+            can_restart=method.room in self.plugins.worlds,
         )
+        return outcome if outcome.error is None else self.rerun(outcome, method, me, arguments)
 
     def run_batch(self, batch: Batch, me: int, now: float) -> Outcome:
         """Execute steps of a room in one transaction. The outcome is that of step `batch.last`."""
@@ -279,7 +316,8 @@ class Dispatcher:
     ) -> Outcome:
         """Execute an input, message or hook of an entity, with arguments that are already converted.
 
-        Its zone must be up to date. For `begun`, see `Transaction.finish`.
+        Its zone must be up to date. For `begun`, see `Transaction.finish`. If the outcome `needs_chunks`,
+        pass it to `rerun`.
         """
         return self._run(
             method,
@@ -339,11 +377,12 @@ class Dispatcher:
         now: float,
         result: Result | None = None,
         runs_again: bool = False,
+        can_restart: bool = True,
         borrowed: Borrowed | None = None,
     ) -> Outcome:
         """Execute a stored call: for `ctx.call`, a `then` (with its `result`) or a timer.
 
-        `runs_again`: see RunContext.
+        `runs_again`, `can_restart`: see RunContext.
         """
         callback = self.plugins.called(method)
         if callback is None:
@@ -373,8 +412,11 @@ class Dispatcher:
             named=str(named or ""),
             begun=not is_clients,
             runs_again=runs_again,
+            can_restart=can_restart,
             borrowed=borrowed,
         )
+        if outcome.error is not None and borrowed is None:
+            outcome = self.rerun(outcome, callback, me, arguments, result, may_fail=is_clients)
         return _with_stored_cause(outcome)
 
     def _bind_clients(
@@ -581,6 +623,7 @@ class Dispatcher:
         values: Message | None = None,
         begun: bool = False,
         runs_again: bool = False,
+        can_restart: bool = False,
         batch: Batch | None = None,
         stale_reads: bool = False,
         borrowed: Borrowed | None = None,
@@ -588,7 +631,7 @@ class Dispatcher:
         """Run a callback, or a `batch` of them, in one transaction.
 
         If `me` does not exist and is `named`, it is created with `values`. For `begun`, see
-        `Transaction.finish`; for `runs_again`, see `RunContext`.
+        `Transaction.finish`; for `runs_again` and `can_restart`, see `RunContext`.
         """
         assert self._context is None, "callbacks run one at a time"
         lent = self.store.lent
@@ -602,7 +645,9 @@ class Dispatcher:
         if method.payment:
             caller = replace(caller, action=new_payment(now, self.random))
         transaction = Transaction(self.store, self.plugins.kinds, partition)
-        context = RunContext(self._environment, transaction, method, caller, me, now, dt, runs_again)
+        context = RunContext(
+            self._environment, transaction, method, caller, me, now, dt, runs_again, on_entity or can_restart
+        )
         if self.plugins.worlds:
             running.set(context)
             context.world_time = context.present = now + self.world_offset
@@ -638,6 +683,8 @@ class Dispatcher:
             self._context = None
             if avatar is not None and avatar.speed != speed:
                 avatar._slow_down(speed)
+            if context.tiles is not None:
+                context.tiles.write()
             if (
                 lent
                 and (not stale_reads or any_durable(context.effects))
@@ -660,6 +707,8 @@ class Dispatcher:
             return self._failure(context, error, caller, batch)
         finally:
             context.closed = True
+            if context.tiles is not None:
+                context.tiles.close()
             if has_client:
                 self.hang_guard.leave_callback()
             elapsed_s = self.clock() - context.started
@@ -699,6 +748,8 @@ class Dispatcher:
         self, context: RunContext, error: BaseException, caller: Caller, batch: Batch | None
     ) -> Outcome:
         """Return the outcome of a callback that has raised `error` and has been rolled back."""
+        if context.tiles is not None and context.tiles.needed is not None:
+            return Outcome(error=ChunksNeeded(context.tiles.needed.chunks))
         if batch is not None:
             batch.fail(error)
             if not batch.is_reported:

@@ -14,6 +14,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from connserver.protocol.model import Message, Value, pack
 from connserver.protocol.records import Record, replace
+from partition.callbacks.tile_access import ChunksNeeded, Rerun
 from partition.objects.edits import Edit
 from partition.objects.transaction import ObjectLent
 
@@ -138,7 +139,7 @@ class Call(Struct, frozen=True, kw_only=True):
     `then`: the internal method to run with the result on `origin`, the calling object; "" for none. It gets
     the `arguments` too. `deferred`: the callback returned the Reply, so the client's reply is what `then`
     returns. `sensitive`: the names of arguments that must not be stored with the continuation. `named`: the
-    target's name, if known, for the error if the target does not exist.
+    target's name, if known, for the error if the target does not exist. `rerun`: see `Rerun`.
     """
 
     target: int
@@ -149,6 +150,7 @@ class Call(Struct, frozen=True, kw_only=True):
     deferred: bool
     sensitive: frozenset[str] = frozenset()
     named: str = ""
+    rerun: Rerun | None = None
 
 
 class EachObject(Struct, frozen=True, kw_only=True):
@@ -381,6 +383,11 @@ class Outcome(Struct):
     def waits_for(self) -> int:
         """The lent object that has kept the callback from running, or 0."""
         return self.error.oid if type(self.error) is ObjectLent else 0
+
+    @property
+    def needs_chunks(self) -> bool:
+        """Whether the callback must run again, because it has used tiles that are elsewhere."""
+        return type(self.error) is ChunksNeeded
 
     @property
     def is_durable(self) -> bool:

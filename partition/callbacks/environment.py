@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from msgspec import Struct
 
 from connserver.plugin.rooms import Member
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object, copied
-from connserver.world import Entity
+from connserver.world import Entity, TileMap
 from partition.callbacks.context_views import (
     Smoothing,
 )
@@ -19,6 +19,9 @@ from partition.callbacks.effects import (
     Caller,
 )
 from partition.callbacks.plugin_table import PluginTable
+
+if TYPE_CHECKING:
+    from partition.callbacks.context import RunContext
 
 OnLog = Callable[[str, str, str, dict[str, Any]], None]
 """Called with the level, plugin, message and fields of a plugin's log entry."""
@@ -55,8 +58,19 @@ class People(Protocol):
         """Copies of the entries of a room's fast field, as its clients drew them at a time."""
 
 
+class Terrains(Protocol):
+    """The maps of a group's editable worlds."""
+
+    def open(self, context: RunContext, world: str, place: str) -> TileMap:
+        """Return the map of a place for a callback."""
+
+
 class Zones(Protocol):
     """The zones of the dispatcher's group, as callbacks see them."""
+
+    @property
+    def terrains(self) -> Terrains:
+        """The maps of editable worlds."""
 
     def read(self, body: int) -> Entity | None:
         """Return the entity that is stored under an ID, if any."""

@@ -70,6 +70,11 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
     row_format: int
 
     @property
+    def new_features(self) -> list[str]:
+        """What it uses that release 537f38ed lacks."""
+        return ["editable or generated maps"] if self.declared.editable else []
+
+    @property
     def name(self) -> str:
         """The name by which clients join it."""
         return self.declared.name

@@ -114,13 +114,13 @@ class Group:
         self.router, self.outcomes, self.calls = core.router, core.outcomes, core.calls
         self.reply_sender, self.loans = core.reply_sender, core.loans
         self.recall = Recall(core)
-        self._borrowers = Borrowers(core, self.recall)
 
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
         self.jobs = Jobs(core, background)
         self.held = HeldCalls(core.turn, self.request)
         self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
         self.worlds = WorldServices(core, self.input_runs, limits)
+        self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas)
         self.inputs = InputRequests(
             core.rooms, self.input_runs, self.held, dispatcher, core.turn, limits, self.worlds.inputs.run
         )

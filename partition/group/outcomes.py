@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from connserver.cluster.messages import Image
 from connserver.protocol.ids import partition_of
 from connserver.protocol.model import Value
 from connserver.protocol.records import replace
@@ -41,6 +42,8 @@ class Outcomes:
         self.dispatcher = dispatcher
         self.replies = replies
         self.loans = loans
+        self.image_listeners: dict[str, Callable[[Image], None]] = {}
+        """By kind, what to call with each changed or deleted object."""
         self._router = router
         self._transients = transients
         self._turn = turn
@@ -139,12 +142,15 @@ class Outcomes:
         """
         for image in outcome.images:
             self._turn.image(image)
+            if image.kind in self.image_listeners:
+                self.image_listeners[image.kind](image)
             if image.data is None:
                 self._transients.forget(image.oid)
                 for deleted in self._deleted:
                     deleted(image.oid)
         if outcome.images:
-            partition = partition_of(outcome.images[0].oid)  # an operator's change has no `partition`
+            # An operator's change has no `partition`.
+            partition = outcome.partition if outcome.partition >= 0 else partition_of(outcome.images[0].oid)
             if partition in self._transients.unsaved:
                 self._transients.save(partition)
         elif outcome.has_stored_cause or (outcome.effects and outcome.is_durable):

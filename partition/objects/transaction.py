@@ -90,6 +90,14 @@ class Transaction(Struct, eq=False):
         self.borrowed[draft.live.oid] = draft
         return draft.live
 
+    def include(self, oid: int, kind: Kind, values: Mapping[str, Any]) -> Object:
+        """Return an object that is borrowed or anywhere in this group, creating it if it does not exist."""
+        if (draft := self.borrowed.get(oid) or self._touched.get(oid)) is not None:
+            return draft.live
+        if oid in self._store:
+            return self.borrow(oid)
+        return self._created.setdefault(oid, (kind, kind.make(oid, "", values)))[1]
+
     def get_borrowed(self, oid: int) -> Object | None:
         """Return one of the `borrowed` objects, or None if it has been deleted."""
         draft = self.borrowed[oid]

@@ -122,8 +122,11 @@ def _run_internal(
     fields = request.fields | ({NAME_ARGUMENT: request.name} if request.name else {})
     caller, me = operator(request.operator), parse_oid(request.oid)
     outcome = group.dispatcher.internal(request.method, fields, me=me, caller=caller, now=now)
-    awaited = [each.method for each in outcome.effects if isinstance(each, Call) and each.deferred]
-    if any(method and method.signature.borrows for method in map(group.plugins.called, awaited)):
+    awaited = [each for each in outcome.effects if isinstance(each, Call) and each.deferred]
+    if any(
+        each.rerun or ((method := group.plugins.called(each.method)) and method.signature.borrows)
+        for each in awaited
+    ):
         raise StartsTransaction(me, caller, outcome, partial(_encode_returned, request))
     return outcome
 

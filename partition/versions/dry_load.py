@@ -52,15 +52,15 @@ class DryRunResult(Struct, frozen=True):
     """What the plugins would do to the group's data.
 
     `invisible` lists the stored fields that they do not declare, and `resets` the fields that would lose
-    their values. `kept_s` says how long they keep the empty rooms of each kind. `borrowers` names a
-    borrowing handler of each plugin that has one.
+    their values. `kept_s` says how long they keep the empty rooms of each kind. `new_features` says, by
+    plugin, what it does that the previous release cannot.
     """
 
     invisible: tuple[InvisibleField, ...]
     kept_s: dict[str, float]
     resets: tuple[ResetField, ...]
     warnings: tuple[str, ...] = ()
-    borrowers: dict[str, str] = {}
+    new_features: dict[str, str] = {}
 
 
 class MemoryBudget(Struct, frozen=True):
@@ -128,7 +128,7 @@ def dry_load(
         result.get("kept_s", {}),
         tuple(ResetField(**row) for row in result.get("resets", [])),
         tuple(with_source_paths(text, copies) for text in result.get("warnings", [])),
-        result.get("borrowers", {}),
+        result.get("new_features", {}),
     )
 
 
@@ -198,9 +198,15 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
         return {"error": str(error)}
     kept_s = {name: kind.declared.kept_s for name, kind in table.rooms.items()}
     handlers = *table.declared_internals, *table.client_methods()
+    new_features = {
+        each.plugin: f"{each.name} borrows objects" for each in handlers if each.signature.borrows
+    }
+    for world in table.worlds.values():
+        if world.new_features:
+            new_features[world.avatar.kind.plugin] = f"world {world.name} uses {world.new_features[0]}"
     return {
         "error": "",
-        "borrowers": {method.plugin: method.name for method in handlers if method.signature.borrows},
+        "new_features": new_features,
         "invisible": [field.row() for field in invisible],
         "kept_s": kept_s,
         "resets": resets,

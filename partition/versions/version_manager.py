@@ -352,9 +352,9 @@ class VersionManager:
         dry_run = dry_load(
             copies, stored, needs_login=self._loader.needs_login, running=running, budget=budget
         )
-        if plan.name in dry_run.borrowers and level() < FeatureLevel.CLUSTER_TIME:
+        if plan.name in dry_run.new_features and level() < FeatureLevel.CLUSTER_TIME:
             raise PluginLoadError(
-                f"{dry_run.borrowers[plan.name]} borrows objects, which the previous release cannot do; "
+                f"{dry_run.new_features[plan.name]}, which the previous release cannot do; "
                 "run `cs-cluster upgrade --finish` first"
             )
         kept_s = {kind: room.declared.kept_s for kind, room in self.current.table.rooms.items()}

@@ -4,8 +4,8 @@ Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points 
 imported without the `world` extra. Only `pathfinding`, `layers` and `tiled` import its libraries, and
 `TileMap` imports those modules when a map is created.
 
-Invariant: a map is immutable and its queries keep no state, so every worker computes the same routes. A route
-never enters a solid tile.
+Invariant: these maps are immutable, and a route never enters a solid tile. Workers lay the changes of
+editable worlds over them.
 """
 
 from connserver.world.maps.contents import (

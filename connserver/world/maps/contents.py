@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, TypedDict
 
+from connserver.world.maps.chunks import (
+    CHUNK_AREA,
+    OPAQUE,
+    SOLID,
+    ChunkKey,
+    ChunkTiles,
+    Ground,
+    TileFlags,
+    compact,
+)
+from connserver.world.maps.chunks import CHUNK_TILES as CHUNK_TILES
 from connserver.world.maps.objects import MapObject, Properties
 
 if TYPE_CHECKING:
@@ -14,8 +25,6 @@ if TYPE_CHECKING:
 MAX_MAP_TILES: Final = 4096
 """The largest width and height of a map."""
 MAX_OBJECTS: Final = 100_000
-CHUNK_TILES: Final = 32
-"""The width and height of the squares in which clients get a map."""
 
 
 class MapError(ValueError):
@@ -70,6 +79,21 @@ class Contents:
     tilesets: Sequence[TilesetDescription] = ()
     properties: Properties = field(default_factory=dict)
     origin: tuple[int, int] = (0, 0)
+    tile_flags: TileFlags = lambda layer, tile: 0
+    """The rule for the tiles that handlers set or `generate` makes."""
+    generate: Callable[[str, ChunkKey], Ground] | None = None
+    """Makes a chunk of an instance, if the map is generated."""
+
+    def cut(self, key: ChunkKey) -> ChunkTiles:
+        """Return a chunk of a map that is not generated."""
+        left, top, width = key[0] * CHUNK_TILES, key[1] * CHUNK_TILES, self.width
+        columns, flags = min(CHUNK_TILES, width - left), 0
+        starts = range(top * width + left, (top + CHUNK_TILES) * width, width)
+        for cells, flag in ((self.solid, SOLID), (self.opaque, OPAQUE)):
+            rows = [cells[start : start + columns].ljust(CHUNK_TILES, b"\1") for start in starts]
+            flags |= int.from_bytes(b"".join(rows)) * flag
+        layers = tuple(compact(layer.square(left, top).tolist()) for layer in self.layers)
+        return ChunkTiles(layers, flags.to_bytes(CHUNK_AREA))
 
 
 def check_size(width: int, height: int) -> None:

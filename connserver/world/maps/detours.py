@@ -6,6 +6,7 @@ The obstacle is assumed to be a rectangle. Every leg is checked, so a wrong gues
 from __future__ import annotations
 
 from math import dist
+from mmap import mmap
 from typing import Final
 
 from connserver.world.maps.grid import WALL_DISTANCE, Grid, Tile
@@ -73,7 +74,7 @@ def _shorter_side(grid: Grid, start: Point, goal: Point, obstacle: Tile) -> tupl
     return (by_row, row_first) if by_row < by_column else (by_column, column_first)
 
 
-def _extent(cells: bytes | bytearray, index: int, stride: int) -> int:
+def _extent(cells: bytes | bytearray | mmap, index: int, stride: int) -> int:
     """Return the number of steps from a blocked tile to the next free one. It ignores the ends of rows."""
     steps, index = 1, index + stride
     while 0 <= index < len(cells) and cells[index] and steps < MAX_EXTENT_TILES:

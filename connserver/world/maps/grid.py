@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import ceil, floor, hypot
+from mmap import mmap
 from typing import Final
 
 TOUCH: Final = 1e-9
@@ -24,7 +25,7 @@ class Grid:
 
     __slots__ = ("cells", "height", "width")
 
-    def __init__(self, width: int, height: int, cells: bytes | bytearray) -> None:
+    def __init__(self, width: int, height: int, cells: bytes | bytearray | mmap) -> None:
         self.width = width
         self.height = height
         self.cells = cells
@@ -55,7 +56,7 @@ class Grid:
         top, bottom = floor(y0), floor(y1)
         start, last_start = top * width + first, bottom * width + first
         if top == bottom:
-            index = cells.find(1, start, start + count)
+            index = cells.find(b"\1", start, start + count)
             return None if index < 0 else (index % width, top)
         slope = (x1 - x0) / (y1 - y0)
         reach = abs(slope) * (0.5 + margin) + margin
@@ -88,8 +89,8 @@ class Grid:
             free_y, start = _clamp_into(y, row), row * width
             if free_y - y >= shortest:
                 break
-            to_the_left = cells.rfind(0, start + left, start + column + 1)
-            for index in (to_the_left, cells.find(0, start + column, start + right)):
+            to_the_left = cells.rfind(b"\0", start + left, start + column + 1)
+            for index in (to_the_left, cells.find(b"\0", start + column, start + right)):
                 if index >= 0:
                     free_x = _clamp_into(x, index - start)
                     if (distance := hypot(free_x - x, free_y - y)) < shortest:

@@ -19,13 +19,17 @@ class Layer:
         self.name = name
         self.ids = ids.astype(np.min_scalar_type(int(ids.max())).newbyteorder("<"))
 
-    def runs(self, left: int, top: int) -> list[int]:
-        """Return a chunk's IDs as [id, count, id, count, ...]. Outside the map, the ID is 0."""
+    def square(self, left: int, top: int) -> NDArray[np.uint32]:
+        """Return a chunk's IDs, row by row. Outside the map, the ID is 0."""
         square = np.zeros((CHUNK_TILES, CHUNK_TILES), np.uint32)
         if left >= 0 and top >= 0:
             part = self.ids[top : top + CHUNK_TILES, left : left + CHUNK_TILES]
             square[: part.shape[0], : part.shape[1]] = part
-        ids = square.ravel()
+        return square.ravel()
+
+    def runs(self, left: int, top: int) -> list[int]:
+        """Return a chunk's IDs as [id, count, id, count, ...]."""
+        ids = self.square(left, top)
         ends = np.append(np.flatnonzero(ids[1:] != ids[:-1]) + 1, ids.size)
         runs: list[int] = np.column_stack((ids[ends - 1], np.diff(ends, prepend=0))).ravel().tolist()
         return runs

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from math import ceil, floor, hypot, inf
 from typing import Final
 
@@ -45,9 +46,10 @@ _reusable = _Reusable()
 
 
 class Pathfinder:
-    """Searches one grid. Results depend only on the arguments."""
+    """Searches one grid. `load` is called with the bounds of each window before it is searched."""
 
-    def __init__(self, grid: Grid) -> None:
+    def __init__(self, grid: Grid, load: Callable[[int, int, int, int], object] | None = None) -> None:
+        self._load = load
         self._grid = grid
         self._blocked = np.frombuffer(grid.cells, np.bool_).reshape(grid.height, grid.width)
 
@@ -89,6 +91,8 @@ class Pathfinder:
     def _search(self, start: Tile, goal: Tile, window: tuple[int, int, int, int]) -> list[Point]:
         """Return the centers of the tiles from start to goal, or nothing if the window has no path."""
         left, top, right, bottom = max(0, window[0]), max(0, window[1]), window[2], window[3]
+        if self._load is not None:
+            self._load(*window)
         blocked = self._blocked[top : bottom + 1, left : right + 1]
         height, width = blocked.shape
         search = _reusable.search if max(height, width) <= REUSED_TILES else _Search(height, width)

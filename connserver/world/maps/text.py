@@ -8,6 +8,7 @@ from types import MappingProxyType
 
 import numpy as np
 
+from connserver.world.maps.chunks import OPAQUE, SOLID
 from connserver.world.maps.contents import MAX_OBJECTS, Contents, MapError, check_size
 from connserver.world.maps.layers import Layer
 from connserver.world.maps.objects import MapObject
@@ -41,6 +42,7 @@ def read_text(text: str, solid: str, transparent: str, types: Mapping[str, str])
         y, x = divmod(index, width)
         kind = types[rows[y][x]]
         objects.append(MapObject(number, "", kind, "objects", float(x), float(y), 1.0, 1.0, no_properties))
+    flags = dict.fromkeys(map(ord, solid), SOLID | OPAQUE) | dict.fromkeys(map(ord, transparent), SOLID)
     return Contents(
         width,
         height,
@@ -50,4 +52,5 @@ def read_text(text: str, solid: str, transparent: str, types: Mapping[str, str])
         ).tobytes(),
         layers=[Layer("ground", ids.reshape(height, width))],
         objects=objects,
+        tile_flags=lambda layer, tile: flags.get(tile, 0),
     )

@@ -24,12 +24,13 @@ WAY_OUT_TILES: Final = 32
 
 
 class TileMap:
-    """An immutable map of up to 4096 × 4096 tiles. Create it with `load`, `from_text` or `empty`.
+    """A map of up to 4096 × 4096 tiles. Create it with `load`, `from_text` or `empty`.
 
     Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points down. A route is a flat
     list of points, `[x0, y0, x1, y1, ...]`. `tile_size` is in pixels, and `origin` is the position that
     tile (0, 0) has in Tiled, which is negative if an infinite map extends up or to the left. `objects` lists
-    its `MapObject`s, and `properties` are the map's custom properties. See [Maps](../maps.md).
+    its `MapObject`s, and `properties` are the map's custom properties. `layers` has the names of its tile
+    layers. See [Maps](../maps.md).
 
     Example:
 
@@ -46,6 +47,8 @@ class TileMap:
         from connserver.world.maps.layers import encode_chunk
         from connserver.world.maps.pathfinding import Pathfinder
 
+        self.contents: Final = contents
+        self.layers: Final = tuple(layer.name for layer in contents.layers)
         self.width: Final = contents.width
         self.height: Final = contents.height
         self.tile_size: Final = contents.tile_size
@@ -102,6 +105,35 @@ class TileMap:
 
     def __repr__(self) -> str:
         return f"<TileMap of {self.width} × {self.height} tiles>"
+
+    def tile(self, layer: str | int, x: float, y: float) -> int:
+        """Return the ID of the tile at a point, or 0 if there is none. `layer` is a name or an index."""
+        ids = self.contents.layers[self._layer_index(layer)].ids
+        return int(ids[int(y), int(x)]) if self._contains(x, y) else 0
+
+    def set_tile(self, layer: str | int, x: float, y: float, tile: int) -> None:
+        """Change the tile at a point, as part of the handler's transaction; see [Building](../building.md).
+
+        The map's rules say whether the new ID is solid or opaque. The handler's later queries see the change.
+        """
+        raise TypeError(
+            "this map cannot change: pass editable=True to World, and use self.tiles or world.tiles()"
+        )
+
+    def is_known(self, x: float, y: float) -> bool:
+        """Whether the tile at a point is in memory. A handler that reads another one has to wait for it."""
+        return True
+
+    def _contains(self, x: float, y: float) -> bool:
+        return 0 <= x < self.width and 0 <= y < self.height
+
+    def _layer_index(self, layer: str | int) -> int:
+        if layer in self.layers:
+            return self.layers.index(layer)
+        if type(layer) is int and 0 <= layer < len(self.layers):
+            return layer
+        known = f"its layers are {', '.join(self.layers)}" if self.layers else "use a map with tile layers"
+        raise ValueError(f"the map has no layer {layer!r:.80}; {known}")
 
     def is_free(self, x: float, y: float) -> bool:
         """Whether the point is inside the map and not on a solid tile."""

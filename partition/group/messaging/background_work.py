@@ -53,6 +53,7 @@ class BackgroundWork:
                     now=self._core.turn.now,
                     result=result,
                     runs_again=work.runs_again,
+                    can_restart=False,  # its result and arguments cannot be stored
                 )
         else:
             outcome = dispatcher.returned(work.function, result, caller)

@@ -144,7 +144,7 @@ class Calls:
             call.target, call.method, call.arguments, caller, continuation, call.named, sensitive
         )
         method = self._outcomes.plugins.called(call.method)
-        if method is not None and method.signature.borrows:
+        if method is not None and (method.signature.borrows or call.rerun):
             self.begin_transaction(method, operation, call, question)
         else:
             self._router.send(call.target, operation)
@@ -296,6 +296,14 @@ class Calls:
         """
         oid = self.wait(body, then.method, then.arguments, then.caller, question)
         self._on_return(replace(result, continuation=oid))
+
+    def park_rerun(self, body: int, then: CallObject, result: Result, error: ClientError) -> None:
+        """Park a continuation that has failed after it had become a transaction."""
+        question = PendingRequest.of_call(then.continuation) if then.continuation else None
+        oid = self.wait(body, then.method, then.arguments, then.caller, question)
+        continuation = self._objects.get(oid, Continuation)
+        assert continuation is not None
+        self._park(continuation, Return(oid, result.value, Refusal.of(result.failure())), error)
 
     def _park(self, continuation: Continuation, result: Return, error: ClientError) -> None:
         """Store a failed continuation with its result and incident, so that an operator can retry it."""

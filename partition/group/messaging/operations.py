@@ -15,6 +15,7 @@ from connserver.errors import ClientError, WireError
 from connserver.limits import BOT_ROLE
 from connserver.protocol.records import Record, Row, field, record_reader
 from partition.callbacks.effects import SYSTEM_CALLER, Caller
+from partition.callbacks.tile_access import Chunks, Rerun
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.reply_cache import RequestKey
 from partition.group.sync.grid import Point, View
@@ -594,6 +595,12 @@ class Borrow(Operation, tag="borrow"):
     room: str = ""
     """The room that has made the call to itself, if any."""
     question: PendingRequest | None = None
+    rerun: Rerun | None = None
+
+    @property
+    def chunks(self) -> Chunks:
+        """The chunks among `wanted`."""
+        return {} if self.rerun is None else self.rerun.chunks
 
     @property
     def called(self) -> str:
@@ -757,6 +764,20 @@ class GhostsWanted(Operation, tag="zone.ghosts.wanted"):
     by: str
 
 
+class ChunksWanted(Operation, tag="chunks.wanted"):
+    """Subscribes the group of the ID `by` to chunks, with the checksums of its replicas. It is volatile."""
+
+    by: int
+    checksums: list[tuple[int, int]]
+
+
+class ChunkReplicas(Operation, tag="chunks.replicas"):
+    """The ID, ground and changes of chunks, for the subscriber `to`. It is volatile."""
+
+    to: int
+    chunks: list[tuple[int, bytes, bytes]]
+
+
 class EntityMessage(Operation, tag="entity.message"):
     """An `entity.send` to an entity that `zone` knows. It is volatile.
 
@@ -780,6 +801,7 @@ Known: TypeAlias = (
     | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
+    | ChunksWanted | ChunkReplicas
 )  # fmt: skip
 
 

@@ -43,6 +43,10 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.body
         case op.ClearZone() | op.Ghosts() | op.GhostsWanted() | op.EntityMessage():
             return named_id("room", operation.zone)
+        case op.ChunksWanted():
+            return operation.checksums[0][0]
+        case op.ChunkReplicas():
+            return operation.to
         case op.Sweep():
             return object_id(operation.partition, 0)
         case op.Undo():

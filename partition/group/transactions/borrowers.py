@@ -7,15 +7,18 @@ from collections.abc import Iterable
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, PluginLoadError, Refused
 from connserver.limits import BORROWED_BYTES, STALLED_LOAN_S, WAITING_TRANSACTIONS
+from connserver.plugin import Result
 from connserver.plugin.rooms import RoomObject
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.objects import Object
 from connserver.protocol.records import replace
 from connserver.world import Entity
+from connserver.world.stored_chunk import chunk_kind
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.borrowing import wanted_objects
 from partition.callbacks.effects import Call, Outcome
 from partition.callbacks.plugin_table import Method, is_client_call
+from partition.callbacks.tile_access import ChunksNeeded
 from partition.group.core import Core
 from partition.group.messaging.operations import (
     Address,
@@ -28,8 +31,10 @@ from partition.group.messaging.operations import (
 )
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.transactions.addresses import Addresses
+from partition.group.transactions.chunk_loans import ChunkLoans, with_chunks
 from partition.group.transactions.lending import Lending, owner_of
 from partition.group.transactions.recall import Recall
+from partition.group.worlds.terrain.replicas import Replicas
 from partition.objects.copies import Copy
 from partition.objects.kinds import USER, Kind
 from partition.objects.stored_form import DamagedObject
@@ -45,7 +50,8 @@ class _Unreadable(Exception):
 class Borrowers:
     """Starts transactions, and advances those that arrive. `here` maps IDs to those of local bodies."""
 
-    def __init__(self, core: Core, recall: Recall) -> None:
+    def __init__(self, core: Core, recall: Recall, replicas: Replicas) -> None:
+        self._chunks = ChunkLoans(core, replicas)
         self._recall = recall
         self._addresses = Addresses(core)
         self._lending = Lending(core, self._addresses, recall)
@@ -69,15 +75,17 @@ class Borrowers:
         has_client = call.caller.session or call.caller.http or call.caller.is_operator
         is_awaited = bool(has_client and effect.deferred and (call.continuation or question))
         borrow = Borrow(ticket, call, Address(call.target), effect.origin, is_awaited, question=question)
+        if effect.rerun is not None:
+            borrow = replace(borrow, rerun=effect.rerun, is_awaited=effect.rerun.may_fail)
         try:
             if self._dispatcher.level < FeatureLevel.CLUSTER_TIME:
                 raise Refused("upgrading", "transactions are available once the server's upgrade is finished")
-            borrow = replace(borrow, wanted=self._wanted(method, call))
+            borrow = replace(borrow, wanted=self._wanted(method, borrow))
         except ClientError as error:
             self._end(borrow, Outcome(error=error))
             return
         self._latest = method, borrow.ticket
-        if question is not None:  # a client's method, which starts at `me`
+        if question is not None or effect.rerun is not None:  # these start at `me`
             self._router.send(effect.origin, replace(borrow, to=Address(call.target, effect.origin)))
             return
         if effect.origin == call.target and (room := self._rooms.of_object(call.target)):
@@ -89,8 +97,9 @@ class Borrowers:
         first = next(iter(here), call.target) if here.keys() >= borrow.wanted.keys() else call.target
         self._send(borrow, Address(first, here.get(first, 0)))
 
-    def _wanted(self, method: Method, call: CallObject) -> dict[int, tuple[str, ...]]:
-        wanted = wanted_objects(method, call.target, call.arguments, self._dispatcher.plugins)
+    def _wanted(self, method: Method, borrow: Borrow) -> dict[int, tuple[str, ...]]:
+        wanted = wanted_objects(method, borrow.call.target, borrow.call.arguments, self._dispatcher.plugins)
+        wanted |= {oid: (chunk_kind(name.world),) for oid, name in borrow.chunks.items()}
         # In a common order, transactions queue at their first object instead of restarting each other.
         return dict(sorted(wanted.items()))
 
@@ -111,6 +120,7 @@ class Borrowers:
         if self._recall.covers(borrow.ticket):
             self._send(replace(self._release(borrow), ticket=self._recall.renewed(borrow.ticket)), borrow.to)
             return
+        self._chunks.create_missing(borrow)
         here, me = self._find(borrow), borrow.call.target
         if borrow.to.oid not in here:
             self._pass_on(borrow, borrow.to)
@@ -161,7 +171,9 @@ class Borrowers:
                 or oid in self._loans.withheld
             ):
                 return _not_found(borrow, oid)
-            if isinstance(live, RoomObject) or not (live.named or isinstance(live, Entity)):
+            if isinstance(live, RoomObject) or not (
+                live.named or isinstance(live, Entity) or oid in borrow.chunks
+            ):
                 reason = "only users, named objects and entities can be borrowed; make it `me` instead"
                 return ClientError("not_found", f"{kind.name} {format_oid(oid)}: {reason}")
             try:
@@ -265,7 +277,7 @@ class Borrowers:
         method = plugins.called(call.method)
         try:
             is_known = self._latest == (method, borrow.ticket)
-            wanted = borrow.wanted if method is None or is_known else self._wanted(method, call)
+            wanted = borrow.wanted if method is None or is_known else self._wanted(method, borrow)
         except ClientError as error:
             self._end(borrow, Outcome(error=error, failed=True))
             return
@@ -277,6 +289,8 @@ class Borrowers:
             return
         if method is not None and method.room:
             self._turn.send_postponed()  # a newcomer must get the room's state from before this call
+        result = Result(**borrow.rerun.result) if borrow.rerun and borrow.rerun.result else None
+        self._chunks.show(borrow, {})
         with self._store.unlocked(own):
             outcome = self._dispatcher.internal(
                 call.method,
@@ -284,11 +298,21 @@ class Borrowers:
                 me=at_me.body,
                 caller=call.caller,
                 now=self._turn.now,
+                result=result,
                 borrowed={**here, **copies},
             )
         if outcome.waits_for:
             self._wait(borrow, at_me, outcome.waits_for)
             return
+        if isinstance(outcome.error, ChunksNeeded) and outcome.error.chunks and method is not None:
+            borrow = with_chunks(self._release(borrow), outcome.error.chunks)
+            self._send(replace(borrow, wanted=self._wanted(method, borrow)), at_me)
+            return
+        if result is not None and outcome.failed and outcome.error is not None:
+            self._release(borrow)
+            self._calls.park_rerun(at_me.body, call, result, outcome.error)
+            return
+        self._chunks.show(borrow, outcome.edits or {})
         for body in (at_me.body, *here.values()):
             self._outcomes.save_transients(body)
         self._end(borrow, outcome)
@@ -322,6 +346,8 @@ class Borrowers:
         self._release(borrow, outcome)
         if (session := call.caller.session) and borrow.question is not None:
             self._router.send_volatile(session, TransactionEnded(session, borrow.question.key))
+        if borrow.rerun is not None and borrow.rerun.may_fail:
+            call = replace(call, is_quiet=True)  # a dropped input or message is no incident
         self._calls.finish(call, outcome, borrow.question)
         if borrow.room:
             self._router.send(call.target, ReleaseRoom(borrow.room))

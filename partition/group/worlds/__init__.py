@@ -17,6 +17,7 @@ bodies.
 * `crossings`, `time_floor`: where routes enter areas, and the world time that a group has reached.
 * `ghosts`, `messages`, `inputs`, `input_backlog`: the volatile paths.
 * `ticks`, `handlers`: when timed work runs, and the handlers that it calls.
+* `terrain`: changed and generated tiles.
 * `population`: spawn points.
 * `interest`, `frames`, `crowds`: what players see, their updates, and the selection under the byte budget.
 """

@@ -7,9 +7,10 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from connserver.plugin import Result
 from connserver.protocol.model import Message
 from connserver.world.places import Point
-from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
+from partition.callbacks.effects import SYSTEM_CALLER, Call, Caller, Outcome
 from partition.callbacks.plugin_table import Method
 from partition.group.core import Core
 from partition.group.faults.crash_guard import CrashGuard, NoCrashGuard
@@ -38,6 +39,7 @@ class TickHandlers:
         self._messages = messages
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
+        self._calls = core.calls
         self._loans = core.loans
         self._outcomes = core.outcomes
         self._router = core.router
@@ -80,21 +82,22 @@ class TickHandlers:
         """Leave and enter areas, each in its own transaction, so that a failing handler disables no other."""
         entity = self._zones.read(entry.body)
         assert entity is not None
-        keys, route, body = entity.tiles.area_keys, entry.planned, entry.body
-        before, after = keys.unpack(entity.area_ids, *point), entity.tiles.objects_at(*point)
+        tiles = zone.world.declared.maps[entity.map]
+        keys, route, body = tiles.area_keys, entry.planned, entry.body
+        before, after = keys.unpack(entity.area_ids, *point), tiles.objects_at(*point)
         inside = before
         self._store.set_transient(body, "area_ids", keys.pack(inside))  # the map may have been edited
         for area in [area for area in (*before, *after) if (area in before) != (area in after)]:
             outcome = run_hook(key := keys.pack([area]))
-            if outcome is not None and outcome.waits_for:
+            if outcome is not None and (outcome.waits_for or outcome.needs_chunks):
                 crossed: Message = {
                     "map": entity.map,
                     "key": key,
                     "at": [*point],
                     "has_entered": area in after,
                 }
-                self._loans.defer(
-                    body, entry.kind.hooks["earlier areas"], crossed, self._caller_of(zone, entry)
+                self._defer(
+                    outcome, body, entry.kind.hooks["earlier areas"], crossed, self._caller_of(zone, entry)
                 )
                 inside = [*inside, area] if area in after else [each for each in inside if each is not area]
                 self._store.set_transient(body, "area_ids", keys.pack(inside))
@@ -107,6 +110,15 @@ class TickHandlers:
             inside = [each for each in entered if each is not area or area in after]
             self._store.set_transient(body, "area_ids", keys.pack(inside))
         self._store.set_transient(body, "area_ids", keys.pack(area for area in after if area in inside))
+
+    def _defer(self, outcome: Outcome, body: int, method: Method, arguments: Message, caller: Caller) -> None:
+        """Turn a handler into a call, because its entity is lent or it needs chunks."""
+        if outcome.waits_for:
+            self._loans.defer(body, method, arguments, caller)
+        else:
+            self._outcomes.apply(
+                self._dispatcher.rerun(outcome, method, body, arguments, may_fail=False), caller
+            )
 
     def _run_area_hook(
         self, zone: Zone, entry: Entry, time: float, in_request: bool, key: str
@@ -125,8 +137,10 @@ class TickHandlers:
         """Run an AI update that is due, and schedule the next."""
         if zone.sleep_if_unseen(entry):
             return
-        method, entry.think_at = entry.kind.hooks["think"], inf
-        outcome = self._run_hook(zone, entry, method, SYSTEM_CALLER)
+        entry.think_at = inf
+        self._think_again(zone, entry, self._run_hook(zone, entry, entry.kind.hooks["think"], SYSTEM_CALLER))
+
+    def _think_again(self, zone: Zone, entry: Entry, outcome: Outcome | None) -> None:
         if not entry.body or entry.think_at != inf:
             return  # it has left, or has woken itself
         if outcome is not None and outcome.error is None:
@@ -135,12 +149,29 @@ class TickHandlers:
                 # Half a tick early, so that a delay of n ticks does not take n + 1.
                 zone.schedule_think(entry, self._turn.world_time + delay - 0.5 / zone.world.declared.hz)
             elif outcome.result is not None:
-                self._dispatcher.report(f"{method.name} must return a number of seconds or None")
+                self._dispatcher.report(
+                    f"{entry.kind.hooks['think'].name} must return a number of seconds or None"
+                )
         elif outcome is not None and outcome.waits_for:
             zone.schedule_think(entry, self._turn.world_time)
             self._retry(outcome.waits_for, "think", zone, entry, partial(self.think, zone, entry))
+        elif outcome is not None and outcome.needs_chunks:
+            self._think_with_chunks(zone, entry, outcome)
         else:
             zone.schedule_think(entry, self._turn.world_time + FAILED_THINK_S)
+
+    def _think_with_chunks(self, zone: Zone, entry: Entry, outcome: Outcome) -> None:
+        """Repeat an AI update as a transaction, or at the next tick if it only reads tiles."""
+
+        def on_result(result: Result, _: object) -> None:
+            self._think_again(zone, entry, Outcome(result=result.value, error=result.failure()))
+
+        match self._dispatcher.rerun(outcome, entry.kind.hooks["think"], entry.body, {}).effects:
+            case [Call() as call]:
+                self._calls.send_from_memory(call, SYSTEM_CALLER, on_result)
+                self._router.deliver_local()
+            case _:
+                zone.schedule_think(entry, self._turn.world_time)
 
     def _retry(self, lent: int, name: str, zone: Zone, entry: Entry, work: Callable[[], None]) -> None:
         """Repeat work on an entity as soon as a loan ends. By the next tick, another may have begun."""

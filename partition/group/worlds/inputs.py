@@ -130,7 +130,7 @@ class AvatarInputs:
         return False
 
     def _execute(self, zone: Zone, player: Player, frame: InputFrame, is_json: bool) -> bool:
-        """Check and run an input. Returns False if its user has had too much of the worker's time."""
+        """Check and run an input. Returns False if its user has had too much time, or it lacks tiles."""
         dispatcher, caller, now = self._dispatcher, player.caller, self._turn.now
         assert caller is not None
         method = zone.world.methods.get(frame.method)
@@ -152,11 +152,14 @@ class AvatarInputs:
             return False
         body = player.entry.body
         outcome = dispatcher.on_entity(method, body, caller, now, positional, keywords, frame.render_time)
-        if outcome.waits_for:
+        if outcome.error is not None and (outcome.waits_for or outcome.needs_chunks):
             fields = method.signature.unbind(*arguments.decode(frame.arguments, is_json))
             # Without its acknowledgement, it would run twice after a failover.
             self._outcomes.save_transients(body)
-            return self._outcomes.loans.defer(body, method, fields, caller)
+            if outcome.waits_for:
+                return self._outcomes.loans.defer(body, method, fields, caller)
+            if (outcome := dispatcher.rerun(outcome, method, body, fields)).needs_chunks:
+                return False
         self._outcomes.apply(outcome, caller)
         if player.entry.crossings:  # a backdated step has already reached some
             self._zones.cross_areas(zone, player.entry, 0.0)

@@ -89,6 +89,8 @@ class Messages:
         if outcome.waits_for:
             self._outcomes.loans.defer(body, method, message.arguments, caller)
             return
+        if outcome.error is not None:
+            outcome = dispatcher.rerun(outcome, method, body, message.arguments)
         if SendToEntity in map(type, outcome.effects):
             self._share_allowance(message, outcome)
         self._outcomes.apply(outcome, caller)

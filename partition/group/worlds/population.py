@@ -256,6 +256,7 @@ class Spawner:
                 self._remove(parse_oid(entry.id), entry.kind)
         for oid, _ in self._vacancies(name):
             self._objects.delete(oid, Vacancy.KIND)
+        self._zones.terrains.reset(zone)
         zone.population = None
         if zone.players:
             self.note_arrival(name)

@@ -124,7 +124,7 @@ class WorldTicks:
     def next_due(self) -> float:
         """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
         zones = self._zones
-        if not (zones.loaded or self._spawner.instances):
+        if not (zones.loaded or self._spawner.instances or zones.terrains.loaded or zones.terrains.replicas):
             return inf
         if self._work is not None or self._store.changed_entities or self._inputs.backlog.queues:
             return 0.0
@@ -223,6 +223,7 @@ class WorldTicks:
             Publication(zone, self._turn).send()
             yield zone
         self._players.confirm_controllers()
+        self._zones.terrains.replicas.request_missing()
         if self._turn.now >= self._sweep_at:
             self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
             yield from self._sweep()
@@ -319,6 +320,7 @@ class WorldTicks:
                     self._zones.loaded.pop(zone.name, None)
                     self._handlers.clear()
             yield zone
+        self._zones.terrains.sweep(self._zones.loaded.values())
         while self._spawner.expire_instance():
             self._router.deliver_local()
             yield None

@@ -23,6 +23,7 @@ from partition.group.worlds.crossings import Crossing, find_crossings
 from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.layout import region_named, world_of
 from partition.group.worlds.records import StoredPlayer, locator_id, player_id
+from partition.group.worlds.terrain.terrains import Terrains
 from partition.group.worlds.zone import ROUNDING_TILES, Zone
 from partition.objects.stored_form import DamagedObject
 
@@ -41,6 +42,7 @@ class ZoneRegistry:
         self.awake: dict[str, Zone] = {}
         self.cross_areas: Callable[[Zone, Entry, float], None] = lambda zone, entry, at_least: None
         """Runs an entity's due area handlers before a request, which could otherwise act behind a guard."""
+        self.terrains = Terrains(core)
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._objects = core.objects
@@ -51,6 +53,7 @@ class ZoneRegistry:
         """Forget all zones, because their entries belong to other plugins."""
         self.loaded.clear()
         self.awake.clear()
+        self.terrains.clear()
         self._entity_kinds = {kind.kind.name for kind in self._dispatcher.plugins.entities.values()}
 
     def get(self, name: str) -> Zone | None:
@@ -150,7 +153,7 @@ class ZoneRegistry:
         elif dist(former.position(since), route.origin) <= ROUNDING_TILES:
             passed = [crossing for crossing in entry.crossings if crossing.begin < since]
         current = passed[-1].area_ids if passed else entity.area_ids
-        ahead = find_crossings(entity.tiles, route, since, current)
+        ahead = find_crossings(zone.world.declared.maps[entity.map], route, since, current)
         if passed:
             passed[-1].end = ahead[0].begin if ahead else inf
             passed[-1].time = min(passed[-1].time, since)

@@ -1,0 +1,125 @@
+"""The tiles of one chunk, in memory and as they are stored. A tile's index is `row * 32 + column`."""
+
+from __future__ import annotations
+
+import zlib
+from array import array
+from collections.abc import Callable, Iterable, Sequence
+from itertools import compress, count
+from operator import ne
+from typing import Any, Final, TypeAlias
+
+from msgspec import Struct, msgpack
+
+from connserver.protocol.records import pack_record
+
+CHUNK_TILES: Final = 32
+"""The width and height of the squares in which a map is generated, stored and sent."""
+CHUNK_AREA: Final = CHUNK_TILES**2
+MAX_TILE_ID: Final = 2**32 - 1
+
+SOLID: Final = 1
+OPAQUE: Final = 2
+
+ChunkKey: TypeAlias = tuple[int, int]
+"""The column and row of a chunk."""
+
+TileFlags: TypeAlias = Callable[[int, int], int]
+"""Says whether a tile is SOLID or OPAQUE, given the index of its layer and its ID."""
+
+Spawn: TypeAlias = tuple[str, float, float, dict[str, Any]]
+"""The kind, position and fields of a generated spawn point."""
+
+Changes: TypeAlias = dict[str, list[int | None]]
+"""The IDs that handlers have set, by the name of the layer. An unchanged tile has None."""
+
+
+class Ground(Struct, array_like=True):
+    """What a map's generator has made for one chunk."""
+
+    layers: dict[str, list[int]]
+    spawns: list[Spawn] = []
+
+
+class ChunkTiles(Struct, frozen=True, eq=False):
+    """A snapshot of a chunk: the IDs of each layer, and the flags of each tile."""
+
+    layers: tuple[Sequence[int], ...]
+    flags: bytes
+    spawns: Sequence[Spawn] = ()
+
+    @classmethod
+    def of_ground(cls, ground: Ground, names: Sequence[str], rule: TileFlags) -> ChunkTiles:
+        """Return a generated chunk. A layer that was added to the map after it was stored is empty."""
+        layers = tuple(compact(ground.layers.get(name) or bytes(CHUNK_AREA)) for name in names)
+        return cls(layers, _flags_by_rule(layers, rule).to_bytes(CHUNK_AREA), ground.spawns)
+
+    def with_changes(self, changes: Changes, names: Sequence[str], rule: TileFlags) -> ChunkTiles:
+        """Return this unchanged chunk with changes. Those of layers that the map lacks are ignored."""
+        if not changes:
+            return self
+        layers = tuple(
+            compact([old if new is None else new for old, new in zip(ids, changes[name], strict=True)])
+            if name in changes
+            else ids
+            for name, ids in zip(names, self.layers, strict=True)
+        )
+        return ChunkTiles(layers, changed_flags(self.flags, self.layers, layers, rule), self.spawns)
+
+    def differences(self, other: ChunkTiles) -> list[int]:
+        """Return the indexes of the tiles whose IDs or flags differ in another snapshot."""
+        indexes: set[int] = set()
+        for ours, theirs in zip((self.flags, *self.layers), (other.flags, *other.layers), strict=True):
+            if ours != theirs:
+                indexes.update(compress(count(), map(ne, ours, theirs)))
+        return sorted(indexes)
+
+
+def changed_flags(
+    flags: bytes, before: Iterable[Sequence[int]], after: Iterable[Sequence[int]], rule: TileFlags
+) -> bytes:
+    """Return the flags of tiles whose IDs have changed. What a solid object has blocked stays blocked."""
+    old, new = _flags_by_rule(before, rule), _flags_by_rule(after, rule)
+    return (int.from_bytes(flags) & ~(old & ~new) | new & ~old).to_bytes(len(flags))
+
+
+def _flags_by_rule(layers: Iterable[Sequence[int]], rule: TileFlags) -> int:
+    """Return one byte of flags per tile, as an integer, whose operators combine all tiles at once."""
+    flags = 0
+    for layer, ids in enumerate(layers):
+        table = {tile: rule(layer, tile) for tile in set(ids)}
+        if isinstance(ids, bytes):
+            flags |= int.from_bytes(ids.translate(bytes.maketrans(bytes(table), bytes(table.values()))))
+        elif any(table.values()):
+            flags |= int.from_bytes(bytes(map(table.__getitem__, ids)))
+    return flags
+
+
+def compact(ids: Sequence[int]) -> Sequence[int]:
+    """Return tile IDs in a form that takes little memory."""
+    try:
+        return bytes(ids)
+    except ValueError:
+        return array("I", ids)
+
+
+def pack_ground(ground: Ground) -> bytes:
+    """Return the stored form of a generated chunk."""
+    return zlib.compress(pack_record(ground))
+
+
+def read_ground(data: bytes) -> Ground:
+    """Reverse `pack_ground`."""
+    return msgpack.decode(zlib.decompress(data), type=Ground)
+
+
+def pack_changes(changes: Changes) -> bytes:
+    """Return the stored form of changes, which is empty if there are none."""
+    layers = {name: ids for name, ids in sorted(changes.items()) if ids.count(None) < CHUNK_AREA}
+    return zlib.compress(pack_record(layers), level=3) if layers else b""
+
+
+def read_changes(data: bytes) -> Changes:
+    """Reverse `pack_changes`."""
+    changes: Changes = msgpack.decode(zlib.decompress(data)) if data else {}
+    return changes

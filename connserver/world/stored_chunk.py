@@ -1,0 +1,24 @@
+"""The object that stores the changed tiles of a chunk. Each editable world declares a kind of it."""
+
+from __future__ import annotations
+
+from connserver.protocol.objects import Object
+
+
+class StoredChunk(Object):
+    """The chunk in column `x` and row `y` of a place. `connserver.world.maps.chunks` has the formats.
+
+    `ground` is the generated chunk as it was at its first change, and is empty for other maps. `changes` lie
+    over that, or over the map's file. An object with neither is equivalent to none.
+    """
+
+    place: str
+    x: int
+    y: int
+    ground: bytes = b""
+    changes: bytes = b""
+
+
+def chunk_kind(world: str) -> str:
+    """Return the name of the kind of a world's chunks."""
+    return f"{world}-chunk"

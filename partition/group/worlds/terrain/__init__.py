@@ -1,0 +1,14 @@
+"""The tiles of editable worlds.
+
+A changed chunk is an ordinary object, a `StoredChunk`, in the partition of the zone that has its first tile.
+Replication, backups, splits and the history therefore need nothing new. All else is a cache of those objects.
+
+Handlers run optimistically on that cache. One that has changed a tile commits only if all chunks that it has
+used are in its group and not lent. Otherwise it is rolled back, and runs again as a transaction that borrows
+them.
+
+* `terrain`, `terrains`: the map of one place as handlers see it, and all those of a group.
+* `draft`: the reads and changes of the running handler.
+* `replicas`: copies of other groups' chunks.
+* `generation`: runs the generators of maps.
+"""
