@@ -15,6 +15,9 @@ T = TypeVar("T")
 IMMUTABLE_TYPES = frozenset({str, int, float, bool, bytes, type(None), Ref})
 """Types whose values cannot change in place."""
 
+NO_DEFAULT: Any = object()
+"""As a class attribute, hides an inherited one that would otherwise be the default of a field."""
+
 
 class Object:
     """The base class of persistent objects. Subclass it, annotate the fields, and apply `@plugin.kind`.

@@ -16,6 +16,7 @@ from connserver.world.context import running
 from connserver.world.declarations import EntityDeclaration
 from connserver.world.fields import own, resolve_markers
 from connserver.world.maps import MapObject, TileMap
+from connserver.world.newer_members import prefer_game_members
 from connserver.world.places import (
     Point,
     Position,
@@ -92,6 +93,7 @@ class Entity(Object):
         def __init__(self, **fields: Any) -> None: ...
 
     def __init_subclass__(cls) -> None:
+        prefer_game_members(cls)
         resolve_markers(cls)
 
     # --- handlers that games override ---

@@ -20,6 +20,7 @@ from connserver.protocol.packing import array_header
 from connserver.world import Avatar, Entity
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
+from connserver.world.newer_members import NEWER_MEMBERS
 from partition.callbacks.arguments import read_room_signature
 from partition.callbacks.entity_copies import read_only_class
 from partition.callbacks.kind_assembly import require_defaults
@@ -120,7 +121,8 @@ def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
     inherited = set(base.__mro__)
     for owner in (owner for owner in cls.__mro__ if owner not in inherited):
         for name in inspect.get_annotations(owner):
-            if name in kind.fields and name != "speed" and (name in SERVER_FIELDS or hasattr(base, name)):
+            is_allowed = name == "speed" or name in NEWER_MEMBERS
+            if name in kind.fields and not is_allowed and (name in SERVER_FIELDS or hasattr(base, name)):
                 line = source_of_attribute(owner, name) or source
                 line.refuse(f"{label}: every entity has an attribute {name!r}; give the field another name")
         for name, value in vars(owner).items():

@@ -22,7 +22,7 @@ from connserver.limits import NEARBY_BYTES, OBJECT_BYTES
 from connserver.plugin.declarations import UndoPolicy
 from connserver.plugin.rooms import Shared
 from connserver.protocol.ids import format_oid
-from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
+from connserver.protocol.objects import IMMUTABLE_TYPES, NO_DEFAULT, Object, copied
 from connserver.protocol.packing import reusable_packer
 from connserver.world import Entity
 from connserver.world.entity import SERVER_FIELDS
@@ -51,7 +51,7 @@ NAME = "cs.name"
 """The key of an object's name in its stored form; no field can have this name."""
 
 
-REQUIRED: Any = object()
+REQUIRED: Any = NO_DEFAULT
 """Marks a field without a default."""
 
 MISFIT_ERRORS = (ValueError, TypeError, AttributeError)
