@@ -7,7 +7,7 @@ from connserver.world.avatar import Avatar
 from connserver.world.checked_entity import CheckedEntity
 from connserver.world.entity import Entity
 from connserver.world.fields import nearby, own
-from connserver.world.maps import MapObject, TileMap
+from connserver.world.maps import MapObject, NewChunk, TileMap
 from connserver.world.world import World
 
-__all__ = ["Avatar", "CheckedEntity", "Entity", "MapObject", "TileMap", "World", "nearby", "own"]
+__all__ = ["Avatar", "CheckedEntity", "Entity", "MapObject", "NewChunk", "TileMap", "World", "nearby", "own"]

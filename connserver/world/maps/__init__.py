@@ -16,6 +16,7 @@ from connserver.world.maps.contents import (
     MapError,
     MapWarning,
 )
+from connserver.world.maps.new_chunk import NewChunk
 from connserver.world.maps.objects import MapObject
 from connserver.world.maps.tile_map import TileMap
 
@@ -27,5 +28,6 @@ __all__ = [
     "MapError",
     "MapObject",
     "MapWarning",
+    "NewChunk",
     "TileMap",
 ]

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from copy import deepcopy
 from functools import lru_cache, partial
 from hashlib import sha256
 from pathlib import Path
 from types import MappingProxyType
-from typing import Final, Self
+from typing import Any, Final, NoReturn, Self, cast
 
 from connserver.world.maps.area_keys import AreaKeys
 from connserver.world.maps.areas import AreaIndex
 from connserver.world.maps.contents import Chunk, Contents, MapDescription, check_size
 from connserver.world.maps.extra import import_libraries
 from connserver.world.maps.grid import Grid
+from connserver.world.maps.new_chunk import NewChunk
 from connserver.world.maps.objects import MapObject, Properties
 from connserver.world.maps.sliding import slide
 
@@ -24,7 +25,7 @@ WAY_OUT_TILES: Final = 32
 
 
 class TileMap:
-    """A map of up to 4096 × 4096 tiles. Create it with `load`, `from_text` or `empty`.
+    """A map of up to 4096 × 4096 tiles. Create it with `load`, `from_text`, `generated` or `empty`.
 
     Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points down. A route is a flat
     list of points, `[x0, y0, x1, y1, ...]`. `tile_size` is in pixels, and `origin` is the position that
@@ -56,9 +57,12 @@ class TileMap:
         self.objects: Final[Sequence[MapObject]] = tuple(contents.objects)
         self.properties: Final[Properties] = MappingProxyType(contents.properties)
         self.area_keys: Final = AreaKeys(self.objects)
-        self._solid = Grid(self.width, self.height, contents.solid)
-        self._opaque = Grid(self.width, self.height, contents.opaque)
-        self._pathfinder = Pathfinder(self._solid)
+        if contents.generate is None:
+            self._solid = Grid(self.width, self.height, contents.solid)
+            self._opaque = Grid(self.width, self.height, contents.opaque)
+            self._pathfinder = Pathfinder(self._solid)
+        else:
+            self._solid = self._opaque = self._pathfinder = cast(Any, _NoTiles())
         self.area_index = AreaIndex(self.objects, self.width, self.height)
         self._chunk = lru_cache(CACHED_CHUNKS)(partial(encode_chunk, contents))
         self._description = _describe(contents)
@@ -97,6 +101,30 @@ class TileMap:
         return cls(read_text(text, solid, transparent, objects))
 
     @classmethod
+    def generated(
+        cls,
+        function: Callable[[NewChunk], None],
+        width: int,
+        height: int,
+        *,
+        layers: Sequence[str] = ("ground",),
+        solid: Collection[int] = (),
+        transparent: Collection[int] = (),
+        seed: int | str = 0,
+        start: tuple[float, float] | None = None,
+    ) -> Self:
+        """Create a map whose chunks a function [generates](../building.md#generate-a-map) on demand.
+
+        The function fills a `NewChunk`, and must depend on nothing else. In every layer, the IDs in `solid`
+        block movement and sight, and those in `transparent` only movement. Avatars begin on the tile `start`,
+        by default in the middle. Handlers query the map through `Entity.tiles`, and tests through `preview`.
+        """
+        import_libraries()
+        from connserver.world.maps.generated import declare_generated
+
+        return cls(declare_generated(function, width, height, layers, solid, transparent, seed, start))
+
+    @classmethod
     def empty(cls, width: int, height: int) -> Self:
         """Create a map without walls, layers or objects."""
         check_size(width, height)
@@ -106,8 +134,19 @@ class TileMap:
     def __repr__(self) -> str:
         return f"<TileMap of {self.width} × {self.height} tiles>"
 
+    def preview(self, instance: str = "") -> TileMap:
+        """Generate every chunk now, and return a fixed map whose `objects` include the spawn points.
+
+        It is meant for tests and tools, takes seconds for a large map, and has no changed tiles.
+        """
+        from connserver.world.maps.generated import generate_all
+
+        return TileMap(generate_all(self.contents, instance))
+
     def tile(self, layer: str | int, x: float, y: float) -> int:
         """Return the ID of the tile at a point, or 0 if there is none. `layer` is a name or an index."""
+        if self.contents.generate is not None:
+            _refuse_query()
         ids = self.contents.layers[self._layer_index(layer)].ids
         return int(ids[int(y), int(x)]) if self._contains(x, y) else 0
 
@@ -180,11 +219,27 @@ class TileMap:
 
     def chunk(self, cx: int, cy: int) -> Chunk:
         """Return the 32 × 32 tiles from (32 cx, 32 cy) for clients. The result is shared: don't modify it."""
-        return self._chunk(cx, cy)
+        return self._chunk(cx, cy) if self.contents.generate is None else _refuse_query()
 
     def describe(self) -> MapDescription:
         """Return the size, layer names and tilesets for clients, and a digest of the tiles."""
         return deepcopy(self._description)
+
+
+class _NoTiles:
+    """Stands in for the grids of a generated map, so that the queries of other maps need no check."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):  # `copy` and `inspect` probe for these
+            raise AttributeError(name)
+        _refuse_query()
+
+
+def _refuse_query() -> NoReturn:
+    raise TypeError(
+        "a generated map has no tiles of its own: query self.tiles or world.tiles() in a handler, or the "
+        "map's preview() in a test"
+    )
 
 
 def _describe(contents: Contents) -> MapDescription:
