@@ -22,6 +22,7 @@ from connserver.protocol.references import Ref
 from connserver.protocol.routes import PRECISION, pack_route, read_route, to_units
 from connserver.world.context import running
 from connserver.world.entity import Entity
+from connserver.world.intents import HOLD, LAND
 from connserver.world.maps import TileMap
 from connserver.world.places import Position, out_of_wall
 
@@ -124,6 +125,8 @@ class Avatar(Entity):
         time = max(present - min(age_s, MAX_STEER_DELAY_S), self._final_time(present))
         tiles, speed = self.tiles, self._checked_speed(None)
         start, x, y = self._departure(tiles, round(time, 3))
+        if self._has_intent and self.cs_intent != LAND:
+            self._set_intent(f"{HOLD} {dx} {dy} {start + STEER_S:.3f}" if dx or dy else "")
         self.route = pack_route(start, speed, tiles.slide(x, y, dx, dy, speed * STEER_S))
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
@@ -139,6 +142,8 @@ class Avatar(Entity):
             start, x, y = self._departure(self.tiles, time)
             rest = [coordinate for end, point in route.corners() if end > time for coordinate in point]
             self.route = pack_route(start, self.speed, [x, y, *rest])
+            if self._has_intent and not read_route(self.route).speed:
+                self.cs_intent = ""
 
     # These run for every input, where `min` and `max` would cost more than the rest.
 

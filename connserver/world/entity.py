@@ -15,6 +15,7 @@ from connserver.protocol.routes import PRECISION, pack_route, read_route
 from connserver.world.context import running
 from connserver.world.declarations import EntityDeclaration
 from connserver.world.fields import own, resolve_markers
+from connserver.world.intents import DETOUR, INTENT, LAND, WALK
 from connserver.world.maps import MapObject, TileMap
 from connserver.world.newer_members import prefer_game_members
 from connserver.world.places import (
@@ -72,6 +73,8 @@ class Entity(Object):
     """
 
     DECLARATION: ClassVar[EntityDeclaration]
+    _has_intent: ClassVar[bool] = False
+    _has_on_arrive: ClassVar[bool] = False
 
     # The server's fields. An entity outside its home partition is stored under another ID than `entity_id`.
     entity_id: Ref[Object]
@@ -84,6 +87,7 @@ class Entity(Object):
     route: bytes = transient(b"")
     area_ids: str = transient("")
     cs_areas_due_at: float = transient(0.0)  # the next crossing on its route that has not been handled, or 0
+    cs_intent = ""  # a transient field only if `_has_intent`
 
     speed: float = own(4.0, fast=True)
     cs_class_speed: float | None = transient(None)
@@ -108,6 +112,12 @@ class Entity(Object):
         a failover or a reload, and may run early after a long walk. Keep cooldowns in fields.
         """
         return None
+
+    def on_arrive(self, ctx: Context) -> None:
+        """Called once when the entity has reached the goal of `walk_to`, `follow`, `wander` or a click.
+
+        It runs even if no player is near. A walk that was stopped or replaced does not arrive.
+        """
 
     def on_enter_area(self, ctx: Context, area: MapObject) -> None:
         """Called when the entity has walked into a shape of the map. Arriving by teleport does not count."""
@@ -251,7 +261,10 @@ class Entity(Object):
         start, from_x, from_y = self._departure(tiles, running.get().world_time)
         points = tiles.find_path(from_x, from_y, x, y)
         if points is not None:
-            self.route = pack_route(start, self._checked_speed(speed), points)
+            route = pack_route(start, self._checked_speed(speed), points)
+            if self._has_intent:
+                self._set_intent(WALK if read_route(route).speed else "")
+            self.route = route
         return points is not None
 
     def follow(self, target: Position, *, speed: float | None = None, distance: float = 1.0) -> bool:
@@ -262,7 +275,10 @@ class Entity(Object):
         x, y = goal = _point_of(target)
         route, time = read_route(self.route), running.get().world_time
         if dist(route.position(time), goal) <= distance and self.can_see(goal):
+            arrives = self._has_on_arrive and self.cs_intent.startswith((WALK, DETOUR))
             self.stop()
+            if arrives:
+                self.cs_intent = WALK
             return True
         checked_speed = self._checked_speed(speed)
         is_on_course = time < route.end and dist(route.destination, goal) <= distance / 2
@@ -287,6 +303,10 @@ class Entity(Object):
         if self.is_moving:
             start, x, y = self._departure(self.tiles, running.get().world_time)
             self.route = pack_route(start, 0, (x, y))
+            if self._has_intent:
+                self.cs_intent = ""
+        elif self._has_intent and self.cs_intent not in (WALK, LAND):
+            self.cs_intent = ""
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
         """Move at once to a point, an entity, or the map object with this name.
@@ -302,8 +322,16 @@ class Entity(Object):
         x, y = landing_point(tiles, to if to is None or isinstance(to, str) else _point_of(to))
         handler = running.get()
         self._exit_areas(cast(Context, handler), ())
+        if self._has_intent:
+            self._set_intent("")
         self.place, self.route = place, pack_route(handler.world_time, 0, (x, y))
         self.area_ids = area_ids(tiles, x, y)
+
+    def _set_intent(self, intent: str) -> None:
+        """Prepare for a new route. If the entity has arrived since the last tick, it is still told."""
+        if self._has_on_arrive and self.cs_intent == WALK and not self.is_moving:
+            cast(Context, running.get()).call(self, self.on_arrive)
+        self.cs_intent = intent
 
     def _own_time(self, present: float) -> float:
         """Return the world time at which the entity's handlers run."""
@@ -330,6 +358,12 @@ class Entity(Object):
 
     def _remove(self, ctx: Context) -> None:
         self.remove()
+
+    def _arrive(self, ctx: Context) -> None:
+        """Run `on_arrive` at the goal, even for an avatar whose handlers run behind the present."""
+        handler = running.get()
+        handler.world_time = max(handler.world_time, min(read_route(self.route).end, handler.present))
+        self.on_arrive(ctx)
 
     def _cross_areas(self, ctx: Context, time: float, key: str) -> None:
         """Enter the area with this key at a time, or leave it if the entity is inside."""
@@ -367,7 +401,7 @@ resolve_markers(Entity)
 
 SERVER_FIELDS: Final = frozenset(
     {"entity_id", "zone", "epoch", "spawn_point", "spawn_x", "spawn_y", "place", "route", "area_ids"}
-    | {CLASS_SPEED, "user", "input_ack", "input_source", "teleported_at"}
+    | {CLASS_SPEED, INTENT, "user", "input_ack", "input_source", "teleported_at"}
     | {"cs_areas_due_at", "cs_input_lag_s", "cs_route_final_at"}
 )
 """The fields of `Entity` and `Avatar` that only the server sets."""

@@ -10,6 +10,7 @@ from typing import Any, Final, ParamSpec, TypeVar, cast
 from connserver.errors import Refused
 from connserver.plugin.context import Context, Target
 from connserver.plugin.registry import Plugin
+from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RESERVED_PREFIXES
 from connserver.plugin.source_lines import SourceLine, caller
 from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
@@ -195,6 +196,10 @@ class World:
 
     def _register(self, cls: type[Entity], declared: EntityDeclaration, schema: int) -> None:
         cls.DECLARATION = declared
+        # A released game can have a field or a client method of this name.
+        is_handler = callable(cls.on_arrive) and declaration_of(cls, "on_arrive") is None
+        cls._has_on_arrive = is_handler and cls.on_arrive is not Entity.on_arrive
+        cls._has_intent = cls._has_on_arrive
         fixed: dict[str, object] = {"world": FixedWorld(self.name)}
         if issubclass(cls, Avatar):
             fixed[AVATAR_OF] = self.name

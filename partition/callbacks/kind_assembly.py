@@ -18,6 +18,8 @@ from connserver.plugin.rooms import RoomObject, Shared
 from connserver.plugin.source_lines import SourceLine, source_of_attribute
 from connserver.protocol.model import is_name
 from connserver.protocol.objects import Object, Sensitive, Transient
+from connserver.world import Entity
+from connserver.world.intents import INTENT
 from partition.callbacks.arguments import type_hints
 from partition.objects.drafts import ContainerField
 from partition.objects.fields import field_type
@@ -151,6 +153,8 @@ def _fields(cls: type[Object], declared: KindDeclaration) -> dict[str, Field]:
             except ValueError as error:
                 declared.source.refuse(f"{label}: the default does not match the annotation: {error}")
         fields[name] = Field(name, prepared, default, transient, shared, sensitive)
+    if issubclass(cls, Entity) and cls._has_intent:
+        fields[INTENT] = Field(INTENT, field_type(str), "", transient=True)
     return fields
 
 

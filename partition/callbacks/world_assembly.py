@@ -89,6 +89,8 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
     hooks = {name: handlers[name] for name in HOOKS if _overrides(cls, base, name)}
     if any(_overrides(cls, base, name) for name in AREA_HOOKS):
         hooks |= {"areas": handlers["_cross_areas"], "earlier areas": handlers["_crossed_earlier"]}
+    if cls._has_on_arrive:
+        hooks["arrival"] = handlers["_arrive"]
     public = visible_fields(cls, public=True)
     return EntityKind(
         declared=cls.DECLARATION,
@@ -129,7 +131,7 @@ def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
             if not inspect.isfunction(value):
                 continue
             if name.startswith("on_") and not hasattr(base, name) and declaration_of(cls, name) is None:
-                known = ", ".join(hook for hook in (*HOOKS, *AREA_HOOKS) if hasattr(base, hook))
+                known = ", ".join(hook for hook in (*HOOKS, "on_arrive", *AREA_HOOKS) if hasattr(base, hook))
                 source_of(value).refuse(f"{label}: the server never calls {name}; its handlers are {known}")
             declared = declaration_of(cls, name)
             if declared is not None and not (isinstance(declared, RoomMethod) and base is Avatar):
@@ -146,6 +148,7 @@ def _add_internal_methods(
     methods = {}
     for attribute, function in inspect.getmembers(cls, inspect.isfunction):
         is_hook = attribute in HOOKS and hasattr(Avatar if issubclass(cls, Avatar) else Entity, attribute)
+        is_hook = is_hook or (attribute == "on_arrive" and cls._has_on_arrive)
         if not is_hook and list(inspect.signature(function).parameters)[1:2] != ["ctx"]:
             continue
         label, source = f"{plugin.name}.{kind.name}.{attribute}", source_of(function)

@@ -20,7 +20,7 @@ class EntityKind(Struct, frozen=True, kw_only=True, eq=False):
 
     * `number`: its index in the world's kinds, which rows carry.
     * `public`, `private`: the fields that everyone nearby sees, and those that only an avatar's player sees.
-    * `hooks`: the handlers that the class overrides, by name. "areas" runs those for areas.
+    * `hooks`: the handlers that the class overrides, by name. "areas" and "arrival" run those of routes.
     * `has_containers`: whether a public field can hold a list or map.
     * `read_only_class`: the class of the copies that other entities see.
     * `row_head`: the bytes with which its rows begin.
@@ -72,7 +72,11 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
     @property
     def new_features(self) -> list[str]:
         """What it uses that release 537f38ed lacks."""
-        return ["editable or generated maps"] if self.declared.editable else []
+        features = {
+            "editable or generated maps": self.declared.editable,
+            "on_arrive": any("arrival" in kind.hooks for kind in self.kinds),
+        }
+        return [name for name, is_used in features.items() if is_used]
 
     @property
     def name(self) -> str:

@@ -15,6 +15,7 @@ bodies.
 * `homes`, `entity_calls`, `players`: exactly-once handovers, calls, and the sessions that control avatars.
 * `zone`, `zones`: the interest grid of one zone, and the zones of a group.
 * `crossings`, `time_floor`: where routes enter areas, and the world time that a group has reached.
+* `arrivals`: the zones that a new primary loads for `on_arrive`.
 * `ghosts`, `messages`, `inputs`, `input_backlog`: the volatile paths.
 * `ticks`, `handlers`: when timed work runs, and the handlers that it calls.
 * `terrain`: changed and generated tiles.

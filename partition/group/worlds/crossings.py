@@ -25,6 +25,8 @@ class Crossing(Struct, gc=False):
     point: tuple[float, float]
     area_ids: str
     end: float = inf
+    is_arrival: bool = False
+    """Whether it is the goal of a walk instead of a border. That is always the last crossing."""
 
 
 def find_crossings(tiles: TileMap, route: Route, since: float, current: str) -> list[Crossing]:

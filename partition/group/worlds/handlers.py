@@ -9,6 +9,7 @@ from typing import Final
 
 from connserver.plugin import Result
 from connserver.protocol.model import Message
+from connserver.world.intents import INTENT, WALK
 from connserver.world.places import Point
 from partition.callbacks.effects import SYSTEM_CALLER, Call, Caller, Outcome
 from partition.callbacks.plugin_table import Method
@@ -30,7 +31,7 @@ MAX_CROSSINGS: Final = 64
 
 
 class TickHandlers:
-    """AI updates, messages, area handlers and `on_leave`."""
+    """AI updates, messages, area handlers, `on_arrive` and `on_leave`."""
 
     def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes, messages: Messages) -> None:
         self.guard: CrashGuard = NoCrashGuard()
@@ -60,7 +61,7 @@ class TickHandlers:
     def cross_areas(
         self, zone: Zone, entry: Entry, at_least: float = 0.0, *, in_request: bool = False
     ) -> None:
-        """Run the handlers of the areas that an entity has reached at its own time, or at a later one."""
+        """Run the handlers of the areas and the goal that an entity has reached at its own time, or later."""
         now = self._turn.world_time
         is_due = entry.crossings and entry.crossings[0].begin <= now
         if not is_due or (entity := self._zones.read(entry.body)) is None:
@@ -70,11 +71,23 @@ class TickHandlers:
             if not entry.crossings or (crossing := entry.crossings[0]).begin > until:
                 return
             self._zones.set_crossings(zone, entry, entry.crossings[1:])
+            if crossing.is_arrival:
+                self._arrive(zone, entry, in_request)
+                return
             # If the entity has gone on since, the handler runs in the past, where it can still stop it.
             time = until if until < crossing.end else crossing.time
-            self._cross(
-                zone, entry, crossing.point, partial(self._run_area_hook, zone, entry, time, in_request)
-            )
+            run_hook = partial(self._run_route_hook, zone, entry, "areas", in_request, time)
+            self._cross(zone, entry, crossing.point, run_hook)
+
+    def _arrive(self, zone: Zone, entry: Entry, in_request: bool) -> None:
+        body, entity = entry.body, self._zones.read(entry.body)
+        if entity is None or entity.cs_intent != WALK:
+            return
+        self._store.set_transient(body, INTENT, "")  # first, so that it is saved with the handler's changes
+        outcome = self._run_route_hook(zone, entry, "arrival", in_request)
+        if outcome is not None and (outcome.waits_for or outcome.needs_chunks):
+            self._defer(outcome, body, entry.kind.hooks["arrival"], {}, self._caller_of(zone, entry))
+            self._outcomes.save_transients(body)  # or it would arrive again after a failover
 
     def _cross(
         self, zone: Zone, entry: Entry, point: Point, run_hook: Callable[[str], Outcome | None]
@@ -120,16 +133,16 @@ class TickHandlers:
                 self._dispatcher.rerun(outcome, method, body, arguments, may_fail=False), caller
             )
 
-    def _run_area_hook(
-        self, zone: Zone, entry: Entry, time: float, in_request: bool, key: str
+    def _run_route_hook(
+        self, zone: Zone, entry: Entry, hook: str, in_request: bool, *arguments: object
     ) -> Outcome | None:
-        method, caller = entry.kind.hooks["areas"], self._caller_of(zone, entry)
+        method, caller = entry.kind.hooks[hook], self._caller_of(zone, entry)
         if not in_request:
-            return self._run_hook(zone, entry, method, caller, (time, key))
+            return self._run_hook(zone, entry, method, caller, arguments)
         if not self._allowed_key(method.name, zone.name):
             return None
         # The request keeps the blame for a crash.
-        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, (time, key))
+        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
         self._outcomes.apply(outcome, caller)
         return outcome
 

@@ -24,6 +24,7 @@ from connserver.protocol.records import replace
 from connserver.protocol.routes import pack_route, read_route
 from connserver.world import Avatar, Entity
 from connserver.world.declarations import HANDOVER_MARGIN, WorldDeclaration
+from connserver.world.intents import INTENT, LAND
 from connserver.world.places import area_ids, split_place, start_objects
 from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
 from partition.group.core import Core
@@ -121,6 +122,8 @@ class Homes:
         assert image is not None and state is not None
         if not destination:
             changes = {"route": pack_route(now, 0, read_route(entity.route).position(now))}
+            if entity.cs_intent not in ("", LAND):
+                changes[INTENT] = ""
         handover = replace(
             self._describe(entity),
             zone=destination,

@@ -60,6 +60,14 @@ class StoredInstance(StoredRecord):
     created_at: float
 
 
+class PendingArrivals(StoredRecord):
+    """A zone in which an entity with `on_arrive` may be walking."""
+
+    KIND: ClassVar[str] = "cs.entity.arrivals"
+
+    zone: str
+
+
 def body_id(entity: int, near: int) -> int:
     """Return the ID of an entity's body in the partition of `near`."""
     return entity if partition_of(entity) == partition_of(near) else record_id("cs.entity", entity, near)

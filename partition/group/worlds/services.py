@@ -43,11 +43,13 @@ class WorldServices:
         )
 
     def load(self) -> None:
-        """Rebuild the zones with players, for a new primary or new plugins."""
+        """Rebuild the zones with players or pending arrivals, for a new primary or new plugins."""
         self.zones.clear()
         self.ticks.clear()
         self.inputs.clear()
         self._spawner.load()
+        for name in self.zones.with_arrivals.load():
+            self.zones.get(name)
         self.players.load()
         for zone in list(self.zones.awake.values()):
             self._ghosts.connect(zone)

@@ -277,6 +277,8 @@ class WorldTicks:
     def _run_thinks(self, until: float) -> Iterator[Zone]:
         while self._due_thinks and self._turn.now < until:
             zone, entry = self._due_thinks.popleft()
+            if entry.crossings:  # it may have arrived while it waited for its turn
+                self._handlers.cross_areas(zone, entry)
             if entry.think_at == -inf:  # a request may have removed it since
                 self._handlers.think(zone, entry)
                 yield zone
@@ -305,6 +307,7 @@ class WorldTicks:
     def _sweep(self) -> Iterator[Zone | None]:
         if self._zones.awake:
             self._time_floor.record()
+        self._zones.with_arrivals.keep_only(self._zones.awake.keys())
         for zone in list(self._zones.loaded.values()):
             now = self._turn.world_time
             zone.load, zone.busy_s = zone.busy_s / SWEEP_INTERVAL_S, 0.0

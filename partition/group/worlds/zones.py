@@ -15,10 +15,12 @@ from connserver.errors import PluginLoadError
 from connserver.protocol.ids import partition_of
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
+from connserver.world.intents import WALK
 from connserver.world.world import avatar_id
 from partition.callbacks.effects import Caller
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.group.core import Core
+from partition.group.worlds.arrivals import ZonesWithArrivals
 from partition.group.worlds.crossings import Crossing, find_crossings
 from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.layout import region_named, world_of
@@ -40,6 +42,7 @@ class ZoneRegistry:
     def __init__(self, core: Core) -> None:
         self.loaded: dict[str, Zone] = {}
         self.awake: dict[str, Zone] = {}
+        self.with_arrivals = ZonesWithArrivals(core.objects)
         self.cross_areas: Callable[[Zone, Entry, float], None] = lambda zone, entry, at_least: None
         """Runs an entity's due area handlers before a request, which could otherwise act behind a guard."""
         self.terrains = Terrains(core)
@@ -113,7 +116,7 @@ class ZoneRegistry:
         entry = zone.update(entity, kind, self._turn.world_time)
         if is_new and "think" in kind.hooks:
             zone.schedule_think(entry, self._turn.world_time + think_in_s)
-        if "areas" in kind.hooks:
+        if "areas" in kind.hooks or entity._has_on_arrive:
             self._watch_areas(entity, zone, entry)
         if is_new and kind.is_avatar:
             self.attach(zone, zone.players[entry.id])
@@ -131,8 +134,17 @@ class ZoneRegistry:
 
     def _watch_areas(self, entity: Entity, zone: Zone, entry: Entry) -> None:
         self.plan_crossings(entity, zone, entry)
+        if entity._has_on_arrive and entity.cs_intent == WALK:
+            self._plan_arrival(zone, entry)
         if self._turn.world_time < entry.route.end:
             self.wake(zone, entry.route.end)
+
+    def _plan_arrival(self, zone: Zone, entry: Entry) -> None:
+        if not (entry.crossings and entry.crossings[-1].is_arrival):
+            route = entry.route
+            arrival = Crossing(route.end, route.end, route.destination, "", is_arrival=True)
+            self.set_crossings(zone, entry, (*entry.crossings, arrival))
+            self.with_arrivals.add(zone.name)
 
     def _forget_future(self, entity: Entity) -> None:
         """Restart a route that an earlier release has stored while the system clock was ahead."""
@@ -147,17 +159,20 @@ class ZoneRegistry:
         now, route, former = self._turn.world_time, read_route(entity.route), entry.planned
         if former is not None and former.data == route.data:
             return
+        entry.planned = route
+        if "areas" not in entry.kind.hooks:
+            self.set_crossings(zone, entry, ())
+            return
         since, passed = route.start, []
         if former is None:  # it has walked on during a handover or a failover
             since = max(since, min(entity.cs_areas_due_at or now, now))
         elif dist(former.position(since), route.origin) <= ROUNDING_TILES:
-            passed = [crossing for crossing in entry.crossings if crossing.begin < since]
+            passed = [each for each in entry.crossings if each.begin < since and not each.is_arrival]
         current = passed[-1].area_ids if passed else entity.area_ids
         ahead = find_crossings(zone.world.declared.maps[entity.map], route, since, current)
         if passed:
             passed[-1].end = ahead[0].begin if ahead else inf
             passed[-1].time = min(passed[-1].time, since)
-        entry.planned = route
         self.set_crossings(zone, entry, (*passed, *ahead))
 
     def set_crossings(self, zone: Zone, entry: Entry, crossings: tuple[Crossing, ...]) -> None:

@@ -1,0 +1,91 @@
+"""A world whose handlers run the test's functions. Its two zones, in two groups, meet at x = 32."""
+
+from contextlib import contextmanager
+
+from connserver import Context, Plugin, method
+from connserver.world import Avatar, Entity, TileMap, World
+from partition.testing import TestWorld
+
+FIELD = "\n".join([".@" + "." * 62, *["." * 64] * 11])
+
+
+class Yard:
+    def __init__(self, text=FIELD, **options):
+        self.text, self.script, self.result = text, None, None
+        self.on_arrive = self.think = lambda entity: None
+        self.world = TestWorld([self.plugin()], 2, **options)
+        self.advance, self.fields, self.spawn = self.world.advance, self.world.fields, self.world.spawn
+        self.client = self.world.login("ann")
+
+    def plugin(self):
+        yard, plugin = self, Plugin("game", "1.0")
+        tiles = TileMap.from_text(self.text, objects={"@": "start"})
+        land = self.land = World(plugin, "land", tiles, zone_size=32, sight=6)
+
+        class Scripted(Entity):
+            def run(self, ctx: Context) -> None:
+                yard.result = yard.script(self)
+
+        class Walker(Scripted):
+            arrivals: list[list[float]] = []  # noqa: RUF012
+
+            def on_arrive(self, ctx: Context) -> None:
+                self.arrivals.append([*self.position])
+                yard.on_arrive(self)
+
+        @land.entity("wolf")
+        class Wolf(Walker):
+            def think(self, ctx: Context) -> float | None:
+                return yard.think(self)
+
+        @land.avatar("hero", linger_s=0)
+        class Hero(Walker, Avatar):
+            @method("land.act")
+            def act(self, ctx: Context) -> dict:
+                return {"result": yard.script(self)}
+
+        @plugin.method("game.run")
+        def run(ctx: Context, me, target: str):
+            return ctx.call(target, Scripted.run)
+
+        @plugin.method("game.borrow")
+        def borrow(ctx: Context, me, wolf: Wolf) -> None:
+            pass
+
+        return plugin
+
+    def join(self, at, name="bob"):
+        view = self.world.login(name).world("land")
+        self.world.place(view, at=at)
+        self.advance(0.3)
+        return view
+
+    def run(self, entity, script):
+        """Call a function with an entity, in a handler of that entity."""
+        self.script = script
+        reply = self.client.call("game.run", target=entity if isinstance(entity, str) else entity.me["id"])
+        assert reply["status"] == 0, reply
+        return self.result
+
+    def walker(self, start, goal, speed=4):
+        wolf = self.spawn("wolf", at=start)
+        assert self.run(wolf, lambda me: me.walk_to(*goal, speed=speed))
+        return wolf
+
+    def position(self, entity):
+        fields = self.fields(entity)
+        return fields["x"], fields["y"]
+
+    def arrivals(self, entity):
+        return [tuple(point) for point in self.fields(entity)["arrivals"]]
+
+    @contextmanager
+    def lent(self, wolf):
+        clients = (self.world.login(f"user{number}") for number in range(99))
+        borrower = next(client for client in clients if client.group != self.world.group_of(wolf))
+        with self.world.hold(borrower.group):
+            reply = borrower.start("game.borrow", wolf=wolf)
+            self.advance(0.01)
+            assert any(group.store.lent for group in self.world._cluster.groups)
+            yield
+        assert reply()["status"] == 0
