@@ -201,6 +201,8 @@ OBJECT_BYTES = 1 << 20
 """Packed size of one object: it is checked and packed completely at every change."""
 NEARBY_BYTES = 2_048
 """The packed size of the fields of an entity that nearby players see."""
+WORLD_STATE_BYTES = 4_096
+"""The packed size of the values of a `WorldState`."""
 MAX_REWIND_S = 2.0
 """Largest `rewind_s` of a fast field, and largest age of `ctx.render_time`."""
 SNAPSHOT_BYTES = 8 << 20

@@ -8,6 +8,18 @@ from connserver.world.checked_entity import CheckedEntity
 from connserver.world.entity import Entity
 from connserver.world.fields import nearby, own
 from connserver.world.maps import MapObject, NewChunk, TileMap
+from connserver.world.state import WorldState
 from connserver.world.world import World
 
-__all__ = ["Avatar", "CheckedEntity", "Entity", "MapObject", "NewChunk", "TileMap", "World", "nearby", "own"]
+__all__ = [
+    "Avatar",
+    "CheckedEntity",
+    "Entity",
+    "MapObject",
+    "NewChunk",
+    "TileMap",
+    "World",
+    "WorldState",
+    "nearby",
+    "own",
+]

@@ -15,6 +15,7 @@ from connserver.plugin.context import Callback, Target
 if TYPE_CHECKING:
     from connserver.world.entity import Entity
     from connserver.world.maps import TileMap
+    from connserver.world.state import WorldState
 
 E = TypeVar("E", bound="Entity")
 
@@ -61,6 +62,7 @@ class EntityActions(Protocol):
 class RunningHandler(Protocol):
     """The part of `ctx` that entities use."""
 
+    closed: bool
     now: float
     world_time: float
     present: float
@@ -73,6 +75,9 @@ class RunningHandler(Protocol):
     @property
     def entities(self) -> EntityActions:
         """The queries and effects of entities."""
+
+    def world_state(self, world: str) -> WorldState:
+        """See `World.state`."""
 
     def terrain(self, world: str, place: str) -> TileMap:
         """Return the map of a place in an editable world."""

@@ -11,6 +11,7 @@ from connserver.plugin.fixed_options import ChangeableOption
 from connserver.plugin.source_lines import SourceLine
 from connserver.world.context import running
 from connserver.world.maps import TileMap
+from connserver.world.state import WorldState
 
 HANDOVER_MARGIN: Final = 4.0
 """How many tiles an entity must be beyond a border before it is handed over, so that it does not flap."""
@@ -41,6 +42,7 @@ class WorldDeclaration:
     instance_kept_s: Mapping[str, float]
     source: SourceLine
     editable: bool = False
+    state: type[WorldState] | None = None
 
     def tiles(self, place: str) -> TileMap:
         """Return the map of a place for the running handler."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from math import ceil, inf
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar, cast
 
 from connserver.errors import Refused
 from connserver.plugin.context import Context, Target
@@ -29,7 +29,15 @@ from connserver.world.declarations import (
 from connserver.world.entity import Entity, create_entity
 from connserver.world.maps import CHUNK_TILES, TileMap
 from connserver.world.places import Point, checked_place
+from connserver.world.state import WorldState
 from connserver.world.stored_chunk import StoredChunk, chunk_kind
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    S = typing_extensions.TypeVar("S", bound=WorldState, default=WorldState, covariant=True)
+else:
+    S = TypeVar("S")
 
 P = ParamSpec("P")
 E = TypeVar("E", bound=Entity)
@@ -42,7 +50,7 @@ _is_name = re.compile(r"[a-z][a-z0-9_-]{0,23}\Z").match
 _is_map_name = re.compile(r"[a-z0-9][a-z0-9_-]{0,23}\Z").match
 
 
-class World:
+class World(Generic[S]):
     """A seamless world of one or more maps, which clients join by its `name`.
 
     * `maps`: a map, or several by name. A single one is named `main`. Avatars start on the first.
@@ -54,6 +62,7 @@ class World:
     * `instance_kept_s`: how long an instance keeps its entities without a player, for all maps or by map.
       With `math.inf` they are kept forever.
     * `editable`: whether handlers can [change tiles](../building.md). A generated map implies it.
+    * `state`: the subclass of `WorldState` that holds world-wide state, such as the time of day.
 
     Example:
 
@@ -82,6 +91,7 @@ class World:
         zone_size: int = 128,
         instance_kept_s: float | Mapping[str, float] = DEFAULT_KEPT_S,
         editable: bool = False,
+        state: type[S] | None = None,
     ) -> None:
         self.name = name
         self.maps: Mapping[str, TileMap] = dict(maps) if isinstance(maps, Mapping) else {"main": maps}
@@ -100,12 +110,34 @@ class World:
             bytes_per_s=bytes_per_s,
             instance_kept_s=kept_s,
             source=caller(),
+            state=state,
             editable=editable
             or any(isinstance(each, TileMap) and each.contents.generate for each in self.maps.values()),
         )
         _check_options(self._declared)
+        self._state_ref = None if state is None else _state_ref(plugin, self._declared)
         if self._declared.editable:
             plugin.kind(chunk_kind(name), fixed=self._zone_grids())(type("Chunk", (StoredChunk,), {}))
+
+    @property
+    def state(self) -> S:
+        """A read-only copy of the world's `WorldState`, in any handler. Change it with `ctx.call`."""
+        handler = running.get(None)
+        if self._state_ref is None:
+            raise self._no_state()
+        if handler is None or handler.closed:
+            raise AttributeError("only handlers can read world.state; in a test, use fields(world.state_ref)")
+        return cast(S, handler.world_state(self.name))
+
+    @property
+    def state_ref(self) -> Ref[Any]:
+        """A reference to the world's `WorldState` that also works outside handlers, as in tests."""
+        if self._state_ref is None:
+            raise self._no_state()
+        return self._state_ref
+
+    def _no_state(self) -> AttributeError:
+        return AttributeError(f"world {self.name} has no state; pass a subclass of WorldState as state=…")
 
     def entity(
         self,
@@ -245,6 +277,15 @@ class World:
 def avatar_id(world: str, user: int) -> ObjectId:
     """Return the ID of a user's avatar, whose home is the user's partition."""
     return object_id(partition_of(user), local_of(named_id("avatar", f"{world}:{user:016x}")))
+
+
+def _state_ref(plugin: Plugin, world: WorldDeclaration) -> Ref[Any]:
+    kind = next((kind for kind in plugin.kinds if kind.cls is world.state), None)
+    if kind is None or not issubclass(kind.cls, WorldState):
+        world.source.refuse(
+            f"world {world.name}: `state` must be a subclass of WorldState that is declared with @plugin.kind"
+        )
+    return Ref(named_id(kind.name, world.name), world.name)
 
 
 def _check_options(world: WorldDeclaration) -> None:

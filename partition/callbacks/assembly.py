@@ -24,7 +24,7 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.objects import Object
-from connserver.world import Entity
+from connserver.world import Entity, WorldState
 from partition.callbacks.arguments import read_job_signature, read_signature
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.exports import add_export_methods
@@ -174,6 +174,8 @@ class _Callbacks:
                     f"{declared.name}: create=True cannot create a room; its first member does: use "
                     f'ctx.room("{kind.name}").join(…)'
                 )
+            if issubclass(kind.cls, WorldState):
+                declared.source.refuse(f"{declared.name}: the server creates a WorldState; omit create=True")
             if issubclass(kind.cls, Entity):
                 declared.source.refuse(f"{declared.name}: create=True cannot create an entity; spawn it")
             require_defaults(kind, declared.source, f"{declared.name} creates objects of kind {kind.name}")
@@ -299,7 +301,11 @@ def _class_label(cls: type[Object], table: PluginTable) -> str:
 
 def _check_visible(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
     for kind, source in kinds.values():
-        if kind.shared and kind.name != table.kinds.user and not issubclass(kind.cls, RoomObject):
+        if (
+            kind.shared
+            and kind.name != table.kinds.user
+            and not issubclass(kind.cls, RoomObject | WorldState)
+        ):
             source.refuse(
                 f"kind {kind.name}: no client sees the shared field {kind.shared[0].name!r}: only those of "
                 "rooms (@plugin.room) and of users are sent. To make it the user's kind, declare a "

@@ -33,7 +33,7 @@ from connserver.protocol.model import Message, is_name, is_text
 from connserver.protocol.names import is_displayable
 from connserver.protocol.objects import Object, Sensitive, copied
 from connserver.protocol.references import Ref
-from connserver.world import Avatar, Entity
+from connserver.world import Avatar, Entity, WorldState
 from connserver.world.maps import TileMap
 from partition.callbacks.arguments import JOB_ID, NAME_ARGUMENT, outgoing_argument
 from partition.callbacks.borrowing import cannot_borrow
@@ -213,6 +213,12 @@ class RunContext(Context):
         zones = self._environment.zones
         assert zones is not None, "only a group runs worlds"
         return zones.terrains.open(self, world, place)
+
+    def world_state(self, world: str) -> WorldState:
+        """See `World.state`."""
+        zones = self._environment.zones
+        assert zones is not None, "only a group runs worlds"
+        return zones.world_state(world)
 
     def stored_id(self, target: Target) -> int:
         """Return the ID under which a target is stored. For an entity away from home, that is not its own."""

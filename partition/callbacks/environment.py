@@ -11,7 +11,7 @@ from msgspec import Struct
 from connserver.plugin.rooms import Member
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object, copied
-from connserver.world import Entity, TileMap
+from connserver.world import Entity, TileMap, WorldState
 from partition.callbacks.context_views import (
     Smoothing,
 )
@@ -85,6 +85,9 @@ class Zones(Protocol):
 
     def find(self, entity: Entity, key: str, now: float) -> Entity | None:
         """Return a read-only copy of an entity that this one's zone knows."""
+
+    def world_state(self, world: str) -> WorldState:
+        """See `World.state`."""
 
     def avatar_of(self, world: str, user: int) -> int:
         """Return the ID of the avatar of a user of this group, or 0 if it has none."""

@@ -21,7 +21,7 @@ from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
-from connserver.world import Entity
+from connserver.world import Entity, WorldState
 from partition.callbacks.arguments import Parameter, Signature, describe_arguments
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import USER, Kind, Kinds
@@ -329,11 +329,11 @@ class PluginTable(Struct, kw_only=True, eq=False):
             method = self.internals.get(callback)
         elif isinstance(owner, RoomObject):
             method = self.by_function.get((type(owner), getattr(callback, "__func__", None)))
-        elif isinstance(owner, Entity):
+        elif isinstance(owner, (Entity, WorldState)):
             method = self.by_function.get(getattr(callback, "__func__", None))
         else:
             method = self.by_function.get(callback)
-        if method is None and isinstance(owner, RoomObject | Entity):
+        if method is None and isinstance(owner, RoomObject | Entity | WorldState):
             raise TypeError(
                 f"the server cannot call {getattr(callback, '__name__', callback)}: its parameters must be "
                 "(self, ctx, …), with types that can be stored"

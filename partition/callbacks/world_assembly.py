@@ -17,7 +17,7 @@ from connserver.plugin.rooms import RoomMethod
 from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.objects import Object
 from connserver.protocol.packing import array_header
-from connserver.world import Avatar, Entity
+from connserver.world import Avatar, Entity, WorldState
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from connserver.world.newer_members import NEWER_MEMBERS
@@ -28,6 +28,7 @@ from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.room_assembly import refuse_taken
 from partition.callbacks.spawn_points import read_spawn_points
+from partition.callbacks.state_assembly import state_kind
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import Kind
 
@@ -52,6 +53,13 @@ def add_worlds(plugin: Plugin, table: PluginTable) -> None:
     for kinds in by_world.values():
         with log_as(plugin.name, plugin.version):  # so that `dev` shows the warnings
             _add_world(kinds, plugin, table)
+    states = {world.declared.state for world in table.worlds.values()}
+    for declared in plugin.kinds:
+        if issubclass(declared.cls, WorldState) and declared.cls not in states:
+            declared.source.refuse(
+                f"kind {declared.name} is the state of no world; pass state={declared.cls.__name__} to a "
+                "World that has an avatar"
+            )
 
 
 def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> None:
@@ -70,11 +78,18 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
         if other is not method and other.room not in table.worlds:
             refuse_taken(method.name, method.source, table)
     schema = [(kind.kind.name, kind.public) for kind in kinds]
+    state = None
+    if declared.state is not None:
+        stored = table.kinds.of_class(declared.state)
+        state = state_kind(
+            declared, stored, _add_internal_methods(stored.cls, stored, plugin, table)["on_start"]
+        )
     table.worlds[name] = WorldKind(
         declared=declared,
         kinds=tuple(kinds),
         avatar=avatar,
         methods=methods,
+        state=state,
         spawn_points=read_spawn_points(declared, kinds),
         row_format=crc32(repr((schema, declared.sight)).encode()),
     )
@@ -142,12 +157,15 @@ def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
 
 
 def _add_internal_methods(
-    cls: type[Entity], kind: Kind, plugin: Plugin, table: PluginTable
+    cls: type[Object], kind: Kind, plugin: Plugin, table: PluginTable
 ) -> dict[str, Method]:
     """Register each `(self, ctx, …)` method for timers, calls and messages, and return them by name."""
     methods = {}
+    base = WorldState if issubclass(cls, WorldState) else Entity
     for attribute, function in inspect.getmembers(cls, inspect.isfunction):
-        is_hook = attribute in HOOKS and hasattr(Avatar if issubclass(cls, Avatar) else Entity, attribute)
+        is_hook = attribute in (*HOOKS, "on_start") and hasattr(
+            Avatar if issubclass(cls, Avatar) else base, attribute
+        )
         is_hook = is_hook or (attribute == "on_arrive" and cls._has_on_arrive)
         if not is_hook and list(inspect.signature(function).parameters)[1:2] != ["ctx"]:
             continue
@@ -162,7 +180,7 @@ def _add_internal_methods(
             source.refuse(f"{label}: its parameters must be (self, ctx)")
         owners = [owner for owner in cls.__mro__ if attribute in vars(owner)]
         # It runs on every class that shares the method, and calls that class's override.
-        target = owners[-1] if issubclass(owners[-1], Object) else Entity
+        target = owners[-1] if issubclass(owners[-1], Object) else base
         method = methods[attribute] = table.internals[label] = Method(
             name=label,
             plugin=plugin.name,

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
+from connserver.protocol.objects import Object
 from connserver.world import Entity
 from connserver.world.declarations import EntityDeclaration, WorldDeclaration
 from partition.objects.kinds import Kind
@@ -54,6 +55,16 @@ class SpawnPoint(Struct, frozen=True, eq=False):
     """Whether it is deep inside a wall. It then keeps the entity that it has, but spawns no other."""
 
 
+class StateKind(Struct, frozen=True, eq=False):
+    """The `WorldState` of a world. `read_only_class` is that of the copy that handlers read."""
+
+    world: str
+    oid: int
+    kind: Kind
+    read_only_class: type[Object]
+    on_start: Method
+
+
 class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
     """A world.
 
@@ -68,12 +79,14 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
     methods: Mapping[str, Method]
     spawn_points: Mapping[str, tuple[SpawnPoint, ...]]
     row_format: int
+    state: StateKind | None = None
 
     @property
     def new_features(self) -> list[str]:
         """What it uses that release 537f38ed lacks."""
         features = {
             "editable or generated maps": self.declared.editable,
+            "world-wide state": self.state is not None,
             "on_arrive": any("arrival" in kind.hooks for kind in self.kinds),
         }
         return [name for name, is_used in features.items() if is_used]

@@ -18,13 +18,13 @@ from msgspec import Struct
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.limits import NEARBY_BYTES, OBJECT_BYTES
+from connserver.limits import NEARBY_BYTES, OBJECT_BYTES, WORLD_STATE_BYTES
 from connserver.plugin.declarations import UndoPolicy
 from connserver.plugin.rooms import Shared
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import IMMUTABLE_TYPES, NO_DEFAULT, Object, copied
 from connserver.protocol.packing import reusable_packer
-from connserver.world import Entity
+from connserver.world import Entity, WorldState
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from partition.objects.fields import Check, FieldType
@@ -141,7 +141,7 @@ class Kind(Struct, eq=False):
     rewinds: Mapping[str, float] = msgspec.field(default_factory=dict)
     """The `rewind_s` of the fast fields that have one."""
     public: tuple[str, ...] = ()
-    """The fields of an entity that everyone nearby sees."""
+    """The fields of an entity that everyone nearby sees, or all those of a world's state."""
     visible: frozenset[str] = frozenset()
     """The `public` fields, and those that only an avatar's player sees."""
     declaration: dict[int, int] = msgspec.field(default_factory=dict)
@@ -174,6 +174,8 @@ class Kind(Struct, eq=False):
         if issubclass(self.cls, Entity):
             self.public = visible_fields(self.cls, public=True)
             self.visible = frozenset(self.public + visible_fields(self.cls, public=False))
+        elif issubclass(self.cls, WorldState):
+            self.public = self.stored
         self.declaration = {crc32(field.name.encode()): self._checksum(field) for field in fields}
         self.scalar_checks = {
             field.name: field.type.check
@@ -244,13 +246,21 @@ class Kind(Struct, eq=False):
         return data
 
     def check_public_size(self, entity: Object) -> None:
-        """Raise ValueError if an entity's public fields would take too much of its viewers' byte budget."""
+        """Raise ValueError if the `public` fields would take too much of their viewers' byte budget."""
         size = len(_pack([entity.__dict__[name] for name in self.public]))
-        if size > NEARBY_BYTES:
+        if size <= NEARBY_BYTES:
+            return
+        if not isinstance(entity, WorldState):
             raise ValueError(
                 f"entity {self.name}: its `nearby` fields have {size} bytes, and at most {NEARBY_BYTES} are "
                 "allowed, because every change sends them to all players nearby; keep large data in a field "
                 "without `nearby`, and return it from a method"
+            )
+        if size > WORLD_STATE_BYTES:
+            raise ValueError(
+                f"kind {self.name}: its fields have {size} bytes, and at most {WORLD_STATE_BYTES} are "
+                "allowed, because every change sends a WorldState to all groups; keep large data in another "
+                "object"
             )
 
     def too_large(self, data: bytes) -> ValueError:

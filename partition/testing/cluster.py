@@ -136,6 +136,8 @@ class Cluster:
         self.groups: list[Group] = []
         for number in range(partitions):
             self.groups.append(self._start(number, TrackingStore()))
+        if any(world.state for world in plugins.worlds.values()):
+            self.settle()  # runs their `on_start`
 
     def set_level(self, level: int) -> None:
         """Set the feature level of all groups, to test what happens during a rolling upgrade."""

@@ -778,6 +778,32 @@ class ChunkReplicas(Operation, tag="chunks.replicas"):
     chunks: list[tuple[int, bytes, bytes]]
 
 
+class StateReplica(Record):
+    """The image of a world's `WorldState`. A later one has a higher `version`."""
+
+    world: str
+    oid: int
+    version: int
+    schema: int
+    data: bytes
+
+
+class StateWanted(Operation, tag="world.state.wanted"):
+    """Creates the `WorldState` `oid` if it is missing, and sends it to the partitions `first` to `last`."""
+
+    oid: int
+    first: int
+    last: int
+
+
+class ReplicateState(Operation, tag="world.state"):
+    """A replica for the groups of the partitions `first` to `last`."""
+
+    replica: StateReplica
+    first: int
+    last: int
+
+
 class EntityMessage(Operation, tag="entity.message"):
     """An `entity.send` to an entity that `zone` knows. It is volatile.
 
@@ -802,6 +828,7 @@ Known: TypeAlias = (
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
     | ChunksWanted | ChunkReplicas
+    | StateWanted | ReplicateState
 )  # fmt: skip
 
 

@@ -47,6 +47,10 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.checksums[0][0]
         case op.ChunkReplicas():
             return operation.to
+        case op.StateWanted():
+            return operation.oid
+        case op.ReplicateState():
+            return object_id(operation.first, 0)
         case op.Sweep():
             return object_id(operation.partition, 0)
         case op.Undo():

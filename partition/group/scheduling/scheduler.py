@@ -51,6 +51,7 @@ class Scheduler:
                 self.periodic_tasks,
                 sync.tick_updates,
                 worlds.ticks,
+                worlds.zones.states,
                 rooms.members,
                 sessions.presence,
                 held_calls,
@@ -64,7 +65,7 @@ class Scheduler:
                 http_answers,
                 self.delayed_writes,
             ],
-            slow=(rooms.downtime, waiting_logins, expiry, http_answers),
+            slow=(rooms.downtime, waiting_logins, expiry, http_answers, worlds.zones.states),
         )
         self._may_be_slow = self.periodic_tasks, inputs.deferred, worlds.ticks
         self._saturation = Saturation(core.dispatcher)

@@ -19,6 +19,7 @@ bodies.
 * `ghosts`, `messages`, `inputs`, `input_backlog`: the volatile paths.
 * `ticks`, `handlers`: when timed work runs, and the handlers that it calls.
 * `terrain`: changed and generated tiles.
+* `states`: the replicas of world-wide state.
 * `population`: spawn points.
 * `interest`, `frames`, `crowds`: what players see, their updates, and the selection under the byte budget.
 """

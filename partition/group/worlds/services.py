@@ -47,6 +47,7 @@ class WorldServices:
         self.zones.clear()
         self.ticks.clear()
         self.inputs.clear()
+        self.zones.states.load()
         self._spawner.load()
         for name in self.zones.with_arrivals.load():
             self.zones.get(name)

@@ -14,7 +14,7 @@ from connserver.cluster.messages.clocks import STEP_S
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import partition_of
 from connserver.protocol.routes import read_route
-from connserver.world import Entity
+from connserver.world import Entity, WorldState
 from connserver.world.intents import WALK
 from connserver.world.world import avatar_id
 from partition.callbacks.effects import Caller
@@ -25,6 +25,7 @@ from partition.group.worlds.crossings import Crossing, find_crossings
 from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.layout import region_named, world_of
 from partition.group.worlds.records import StoredPlayer, locator_id, player_id
+from partition.group.worlds.states import WorldStates
 from partition.group.worlds.terrain.terrains import Terrains
 from partition.group.worlds.zone import ROUNDING_TILES, Zone
 from partition.objects.stored_form import DamagedObject
@@ -46,6 +47,7 @@ class ZoneRegistry:
         self.cross_areas: Callable[[Zone, Entry, float], None] = lambda zone, entry, at_least: None
         """Runs an entity's due area handlers before a request, which could otherwise act behind a guard."""
         self.terrains = Terrains(core)
+        self.states = WorldStates(core, self.loaded)
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._objects = core.objects
@@ -68,6 +70,7 @@ class ZoneRegistry:
             if world is None or region is None:
                 return None
             zone = self.loaded[name] = Zone(world, region, self._turn.world_time)
+            zone.state = self.states.packed.get(world.name, b"")
             self._load(zone)
         zone.used_at = self._turn.world_time
         return zone
@@ -254,6 +257,10 @@ class ZoneRegistry:
         if entry is None or entry.cell == NOWHERE or key == entity.entity_id:
             return None
         return entry.read_only_copy(entity.place, now)
+
+    def world_state(self, world: str) -> WorldState:
+        """See `World.state`."""
+        return self.states.read(world)
 
     def avatar_of(self, world: str, user: int) -> int:
         """Return the ID of the avatar of a user of this group, or 0 if it has none."""

@@ -1,0 +1,38 @@
+"""`WorldState`, the one object of a world that all handlers and clients can read."""
+
+from __future__ import annotations
+
+from connserver.plugin.context import Context
+from connserver.protocol.objects import Object
+
+
+class WorldState(Object):
+    """The base class of world-wide state. Subclass it, apply `@plugin.kind`, and pass it to `World`.
+
+    The server creates one object of the kind, which has the world's name. Every handler reads it as
+    `World.state`, and clients receive its `shared` fields. Any method with the signature `(self, ctx, …)`
+    can be the target of a timer, `ctx.call` or `then`. See the [limits](worlds.md#world-wide-state).
+
+    Example:
+
+        from connserver import shared
+        from connserver.world import Avatar, TileMap, World, WorldState
+
+        @plugin.kind("siege")
+        class Siege(WorldState):
+            wave: int = shared(0)
+
+            def next_wave(self, ctx: Context) -> None:
+                self.wave += 1
+
+        castle = World(plugin, "castle", TileMap.empty(64, 64), state=Siege)
+
+        @castle.avatar("knight")
+        class Knight(Avatar):
+            @method("castle.ready")
+            def ready(self, ctx: Context) -> None:
+                ctx.call(castle.state, Siege.next_wave)
+    """
+
+    def on_start(self, ctx: Context) -> None:
+        """Called once, in the transaction that creates the object. Set its first timers here."""
