@@ -6,7 +6,7 @@ from connserver import Plugin
 from partition.testing import TestWorld
 from tests.support.docs import python_blocks
 
-FIRST, GARDEN, FOREST, MARKET, INN, OFFICE = python_blocks("worlds.md")
+FIRST, GARDEN, FOREST, MARKET, MOOR, INN, OFFICE = python_blocks("worlds.md")
 PREAMBLE = FIRST.partition("tiles =")[0]
 
 
@@ -70,3 +70,13 @@ def test_colleagues_hear_each_other() -> None:
     world.advance(0.5)
     assert [event.fields for event in bob.events()] == [{"text": "hello"}]
     assert bob.entities()[0]["name"] == "ann"
+
+
+def test_the_wolf_roams_at_night() -> None:
+    world = start(MOOR)
+    ann = world.login("ann").world("moor")
+    world.advance(3)
+    assert ann.entities("wolf")[0]["x"] == 5.5
+    ann.call("moor.eclipse")
+    world.advance(20)
+    assert ann.entities("wolf")[0]["x"] != 5.5
