@@ -43,7 +43,7 @@ from connserver.errors import (
     SessionReplaced,
     Unreachable,
 )
-from connserver.protocol.world_state import WorldEvent
+from connserver.protocol.world_state import TrackedEntity, WorldEvent
 
 if TYPE_CHECKING:
     from connserver.client.shell import Client
@@ -78,6 +78,7 @@ __all__ = [
     "State",
     "SyncClient",
     "SyncWorld",
+    "TrackedEntity",
     "Unreachable",
     "World",
     "WorldEvent",

@@ -1364,7 +1364,7 @@ class AvatarInputs {
 
 // The map of a world, and the chunks of it that are loaded: docs/reference/netcode.md, "Chunks".
 
-const chunkKey = (map, cx, cy) => `${map.digest} ${cx} ${cy}`;
+const chunkKey = (map, cx, cy) => `${map.editable || map.digest} ${cx} ${cy}`;
 
 function expandRuns(runs) {
   const ids = new Uint32Array(CHUNK_TILES ** 2);
@@ -1372,12 +1372,31 @@ function expandRuns(runs) {
   return ids;
 }
 
+const decodeChunk = (solid, layers) => ({ solid, layers: layers.map(expandRuns) });
+
+/** Forgets the chunks of an editable map that are outside a frame's `window`. */
+function keepWindow(chunks, [left, top, right, bottom]) {
+  for (const [key, { cx, cy }] of chunks) if (cx < left || cx > right || cy < top || cy > bottom) chunks.delete(key);
+}
+
+/** Applies an item of a frame's `tiles`. Returns its square, unless it is a tile whose chunk has yet to arrive. */
+function applyPatch(map, chunks, [x, y, size, solid, layers]) {
+  const cx = x >> 5, cy = y >> 5, column = x & 31, row = y & 31, key = chunkKey(map, cx, cy), chunk = chunks.get(key);
+  if (size === CHUNK_TILES) chunks.set(key, { cx, cy, ...decodeChunk(solid, layers) });
+  else if (!chunk) return undefined;
+  else {
+    chunk.solid[row] = chunk.solid[row] & ~(1 << column) | solid[0] << column;
+    layers.forEach(([id], layer) => { chunk.layers[layer][row * CHUNK_TILES + column] = id; });
+  }
+  return { x, y, size };
+}
+
 /** The map that the avatar is on. */
 class WorldMap {
   #chunks;
 
-  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets }, chunks) {
-    Object.assign(this, { name, instance, digest, width, height, tileSize, layers });
+  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets, editable = false }, chunks) {
+    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable });
     this.tilesets = tilesets.map(({ first_id: firstId, tile_size: tileSize, ...others }) => ({ ...others, firstId, tileSize }));
     this.#chunks = chunks;
   }
@@ -1434,7 +1453,7 @@ class ChunkLoader {
       this.#loading.delete(key);
       // During a reload, the group that answers can have another version of the map than the avatar's zone.
       if (reply?.digest !== map.digest) return void (this.#retryAt = localTime() + CHUNK_RETRY_S);
-      chunks.set(key, { solid: reply.solid, layers: reply.layers.map(expandRuns) });
+      chunks.set(key, decodeChunk(reply.solid, reply.layers));
       if (chunks.size > MAX_CHUNKS) chunks.delete(chunks.keys().next().value);
       this.#onLoad(map, { x: cx * CHUNK_TILES, y: cy * CHUNK_TILES, size: CHUNK_TILES });
     });
@@ -1443,7 +1462,7 @@ class ChunkLoader {
 
 // The client's copy of a world: docs/reference/protocol.md and docs/reference/netcode.md, "Worlds".
 
-const WORLD_EVENTS = ["map", "chunk", "enter", "change", "leave", "event", "left"];
+const WORLD_EVENTS = ["map", "chunk", "state", "tracked", "enter", "change", "leave", "event", "left"];
 
 /** An entity in view. Its position is computed whenever it is read. */
 class Entity {
@@ -1475,12 +1494,15 @@ export class World {
   #views = new Map();  // id → { entity, route: the server's, trajectory, time, departure }
   #delayed = []; #delayTimer;  // { dueAt, leaving, events } of the frames that the render time has not reached
   #description; #epoch = -1; #delay; #easedAt;
+  #editableChunks; #trackedRows = {};
   entities = new Map();
+  state = {};
+  tracked = new Map();
   me; map;
   gone;  // why the client is no longer in the world
 
   /** `link`: the client's interface for its rooms; see `Client.#link`. */
-  constructor(name, link, { chunks = true } = {}) {
+  constructor(name, link, chunks) {
     this.name = name;
     this.#link = link;
     this.#loadsChunks = chunks;
@@ -1491,13 +1513,13 @@ export class World {
     });
   }
 
-  /** Calls `listener` for each event of this type, and at once for the current map and entities. Returns a function that unsubscribes. */
+  /** Calls `listener` for each event of this type, and at once for what the world has now. Returns a function that unsubscribes. */
   on(type, listener) {
     if (!WORLD_EVENTS.includes(type))
       throw new RangeError(`a world has no event type ${type}; use one of ${WORLD_EVENTS.join(", ")}`);
     const listeners = this.#listeners, others = () => listeners.get(type)?.filter(other => other !== listener) ?? [];
     listeners.set(type, [...others(), listener]);  // a new list, because `notify` may be waiting with the old one
-    if (type === "map") listener(this.map);
+    if (["map", "state", "tracked"].includes(type)) listener(this[type]);
     if (type === "enter") for (const entity of this.entities.values()) listener(entity);
     if (type === "left" && this.gone) listener(this.gone);
     return () => { listeners.set(type, others()); };
@@ -1560,10 +1582,13 @@ export class World {
   }
 
   /** Applies a frame. Returns false if it is from a zone that the avatar has left. */
-  receive({ room: zone, t = 0, all, epoch, avatar = this.me?.id, world, ack, lost, gone = [], set = {}, events = [] }) {
+  receive(frame) {
+    const { room: zone, t = 0, all, epoch, avatar = this.me?.id, world, ack, lost, gone = [], set = {}, events = [] } = frame;
     if (this.gone || (all ? epoch < this.#epoch : zone !== this.#inputs.zone)) return false;
     const rows = { ...set.near, [avatar]: set.self }, speed = this.me?.fields.speed;
     const hasMoved = all && this.#describe(world);
+    this.#setTiles(frame);
+    this.#setWorldWide(frame);
     this.#inputs.acknowledge(all ? ack ?? 0 : ack, lost);
     if (hasMoved) this.#inputs.teleported();
     if (all) {
@@ -1598,8 +1623,28 @@ export class World {
   #describe(description) {
     const { map } = this.#description = description, hasMoved = map.name !== this.map?.name || map.instance !== this.map.instance;
     if (hasMoved) this.#showDelayed(Infinity);
-    if (hasMoved || map.digest !== this.map.digest) this.#emit("map", this.map = new WorldMap(map, this.#loader.chunks));
+    const keepsTiles = !hasMoved && same(map.layers, this.map.layers) && !!map.editable === this.map.editable;
+    if (!keepsTiles) this.#editableChunks = new Map();
+    if (!keepsTiles || map.digest !== this.map.digest)
+      this.#emit("map", this.map = new WorldMap(map, map.editable ? this.#editableChunks : this.#loader.chunks));
     return hasMoved;
+  }
+
+  #setTiles({ window, tiles = [] }) {
+    if (window) keepWindow(this.#editableChunks, window);
+    for (const patch of tiles) {
+      const square = applyPatch(this.map, this.#editableChunks, patch);
+      if (square) this.#emit("chunk", square);
+    }
+  }
+
+  /** Takes a frame's `state` and `tracked`, which are empty if a full snapshot lacks them. */
+  #setWorldWide({ all, state = all && {}, tracked = all && {} }) {
+    if (state && !same(state, this.state)) this.#emit("state", this.state = state);
+    if (!tracked || same(tracked, this.#trackedRows)) return;
+    const rows = Object.entries(this.#trackedRows = tracked);
+    this.tracked = new Map(rows.map(([id, [map, instance, x, y]]) => [id, { map, instance, x: x / 100, y: y / 100 }]));
+    this.#emit("tracked", this.tracked);
   }
 
   /** Shows the removals and events that are due at the local time `now`, and sets a timer for the next. */
@@ -1650,7 +1695,7 @@ export class World {
     const route = this.#inputs.predict(view.route, this.me.fields.speed, this.map);
     if (view.hasTeleported || !same(route.numbers, view.trajectory.route.numbers)) view.trajectory.add(route, time, time, view.hasTeleported);
     view.hasTeleported = false;
-    if (loadsChunks && this.#loadsChunks && this.#link.isReady())
+    if (loadsChunks && this.#loadsChunks && !this.map.editable && this.#link.isReady())
       this.#loader.loadAround(this.map, route.position(time), this.#description.sight);
   }
 
@@ -1832,19 +1877,21 @@ export class Client extends Shares {
   }
 
   /** Joins a world. Resolves when the avatar and its surroundings have arrived. */
-  world(name, options) {
+  world(name, { chunks = true } = {}) {
     name = name.normalize();
     const current = this.#worlds.get(name);
     if (current && !current.world.gone) return current.joining;
-    const entry = { world: new World(name, this.#link, options) };
+    const entry = { world: new World(name, this.#link, chunks) };
     this.#worlds.set(name, entry);
-    return entry.joining = this.#joinWorld(entry.world);
+    return entry.joining = this.#joinWorld(entry.world, !!chunks);
   }
 
-  async #joinWorld(world) {
+  async #joinWorld(world, chunks) {
     const { name } = world, wasMember = this.rooms.get(name)?.isMember;
     try {
-      const room = await this.join(name);
+      // A server of an earlier release does not know `chunks`.
+      const room = await this.join(name, { chunks })
+        .catch(error => error.error === "bad_argument" ? this.join(name) : Promise.reject(error));
       if (!world.me) {
         if (room.gone) throw new CallError({ error: "forbidden", reason: `no longer a member of ${name}: ${room.gone}` });
         if (!wasMember) await room.leave();

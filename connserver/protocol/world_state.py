@@ -5,11 +5,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from connserver.protocol.model import Message
 from connserver.protocol.routes import PRECISION, Route
+from connserver.protocol.world_tiles import Chunk, ChunkKey, apply_patch, is_in_window
 
 
 class SeenEntity:
@@ -81,6 +83,22 @@ class WorldEvent:
     fields: dict[str, Any]
 
 
+@dataclass(frozen=True, slots=True)
+class TrackedEntity:
+    """Where an entity is that the avatar tracks, from `World.tracked`.
+
+    Example:
+
+        realm = await me.world("realm")
+        print([(friend.x, friend.y) for friend in realm.tracked.values() if friend.map == realm.map.name])
+    """
+
+    map: str
+    instance: str
+    x: float
+    y: float
+
+
 @dataclass(slots=True)
 class WorldChanges:
     """What one frame has changed."""
@@ -92,13 +110,17 @@ class WorldChanges:
     events: list[WorldEvent] = field(default_factory=list)
     lost: range = range(0)
     """The numbers of acknowledged inputs that may never have arrived."""
+    squares: Sequence[tuple[int, int, int]] = ()
+    """The `(x, y, size)` of the tiles that were set."""
+    has_new_state: bool = False
+    has_new_tracked: bool = False
 
 
 class WorldState:
     """The entities in view by ID, including the player's `avatar`, whose `fields` also have the private ones.
 
     `zone` is where inputs go, `ack` is the last input that it has run, and `description` is the `world` of
-    the last full snapshot.
+    the last full snapshot. `chunks` has the tiles of an editable map.
     """
 
     def __init__(self) -> None:
@@ -107,6 +129,9 @@ class WorldState:
         self.zone = ""
         self.ack = 0
         self.description: dict[str, Any] = {}
+        self.chunks: dict[ChunkKey, Chunk] = {}
+        self.state: dict[str, Any] = {}
+        self.tracked: dict[str, TrackedEntity] = {}
         self._epoch = -1
 
     def restart(self) -> None:
@@ -124,6 +149,11 @@ class WorldState:
         gone = [key for _, key in frame.get("gone", ())]
         if changes.is_full:
             self.zone, self._epoch, self.ack = frame["room"], frame["epoch"], 0
+            former, tiles = self.description.get("map", {}), frame["world"]["map"]
+            if any(
+                former.get(name) != tiles.get(name) for name in ("name", "instance", "layers", "editable")
+            ):
+                self.chunks = {}
             self.avatar, self.description = frame["avatar"], frame["world"]
             gone = [key for key in self.entities if key not in rows]
         rows.pop(self.avatar, None)
@@ -149,4 +179,20 @@ class WorldState:
             WorldEvent(name, key, x / PRECISION, y / PRECISION, fields)
             for name, key, x, y, fields in frame.get("events", ())
         ]
+        if "window" in frame:
+            for chunk in [chunk for chunk in self.chunks if not is_in_window(frame["window"], *chunk[1:])]:
+                del self.chunks[chunk]
+        if "tiles" in frame:
+            changes.squares = [
+                tuple(patch[:3]) for patch in frame["tiles"] if apply_patch(self.chunks, patch)
+            ]
+        if changes.is_full or "state" in frame:
+            state = frame.get("state", {})
+            changes.has_new_state, self.state = state != self.state, state
+        if changes.is_full or "tracked" in frame:
+            tracked = {
+                key: TrackedEntity(map_name, instance, x / PRECISION, y / PRECISION)
+                for key, (map_name, instance, x, y) in frame.get("tracked", {}).items()
+            }
+            changes.has_new_tracked, self.tracked = tracked != self.tracked, tracked
         return changes

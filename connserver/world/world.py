@@ -246,6 +246,10 @@ class World(Generic[S]):
         digests = {name: tiles.describe()["digest"] for name, tiles in self.maps.items()}
 
         def chunk(ctx: Context, me: Object, map: str, x: int, y: int) -> Mapping[str, Any]:
+            if self._declared.editable:
+                raise Refused(
+                    "no_chunk", f"world {self.name} is editable, so its tiles arrive only in frames"
+                )
             tiles = self.maps.get(map)
             if tiles is None or not (
                 0 <= x * CHUNK_TILES < tiles.width and 0 <= y * CHUNK_TILES < tiles.height

@@ -11,11 +11,13 @@ from typing import Any, Final
 
 from msgspec.msgpack import Decoder
 
+from connserver.client_constants import CHUNK_TILES
 from connserver.limits import ROOM_STATE_BYTES
 from connserver.protocol.encodings import Encoding, encode, json
 from connserver.protocol.model import Message, Value, pack, unpack_trusted
 from connserver.protocol.records import pack_record
 from connserver.protocol.shared_changes import MergedDelta
+from connserver.protocol.world_tiles import is_in_window
 from gateway.connection import earlier_clients
 from gateway.connection.websocket import frame
 
@@ -139,11 +141,34 @@ class _MissedChanges(MergedDelta):
     def __init__(self) -> None:
         super().__init__()
         self.head: Message = {}
+        self._patches: dict[tuple[int, int], dict[tuple[int, ...], bytes]] = {}
+        """A zone's packed patches, by chunk and square."""
+
+    @property
+    def size(self) -> int:
+        """The approximate memory use."""
+        patches = (patch for chunk in self._patches.values() for patch in chunk.values())
+        return _size(self.difference) + sum(len(patch) + VALUE_BYTES for patch in patches)
+
+    def add_tiles(self, head: dict[str, Any]) -> int:
+        """Merge a frame's patches with those that still matter, and return the size of the new ones."""
+        if window := head.get("window"):
+            self._patches = {key: kept for key, kept in self._patches.items() if is_in_window(window, *key)}
+        added = 0
+        for patch in head.get("tiles", ()):
+            x, y, size = square = tuple(patch[:3])
+            kept = self._patches.setdefault((x // CHUNK_TILES, y // CHUNK_TILES), {})
+            if size == CHUNK_TILES:
+                kept.clear()
+            kept[square] = pack(patch)
+            added += len(kept[square]) + VALUE_BYTES
+        return added
 
     def messages(self) -> list[Message]:
         """One message; or several of limited size with volatile values, the first of which has the `all`."""
         if self.head["msg"] == "room.shared":
-            return [self.head | self.difference]
+            tiles = [_decode(patch) for chunk in self._patches.values() for patch in chunk.values()]
+            return [self.head | self.difference | ({"tiles": tiles} if tiles else {})]
         parts: list[list[Value]] = [[]]
         left = ROOM_STATE_BYTES
         values: Any = self.difference.get("set", {})
@@ -178,12 +203,13 @@ class LatestChanges:
         missed = self._missed.setdefault(_key_of(head), _MissedChanges())
         earlier, later = missed.head.get("events"), head.get("events")
         missed.head |= head
+        missed.head.pop("tiles", None)
         if isinstance(earlier, list) and isinstance(later, list):
             missed.head["events"] = (earlier + later)[-MAX_KEPT_EVENTS:]
         if ack:
             missed.head["ack"] = ack
         missed.add(change)
-        self._kept_bytes += size
+        self._kept_bytes += size + missed.add_tiles(head)
         if self._kept_bytes > BURST_BYTES + RECOUNT_BYTES:
             self._kept_bytes = self._size_of_kept()
             if self._kept_bytes > BURST_BYTES:
@@ -192,7 +218,7 @@ class LatestChanges:
         return True
 
     def _size_of_kept(self) -> int:
-        return sum(_size(changes.difference) for changes in self._missed.values())
+        return sum(changes.size for changes in self._missed.values())
 
     def drop_outdated(self, broadcast: Broadcast) -> None:
         """Discard the kept changes that this message supersedes, if it is a full snapshot."""

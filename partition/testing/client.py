@@ -146,7 +146,7 @@ class Client:
         former, view = self._worlds.get(name), WorldView(self, name)
         self._worlds[name] = view
         try:
-            self.join(name)
+            self.join(name, chunks=True)
         except ClientError:
             self._worlds.pop(name)
             self._worlds |= {name: former} if former else {}

@@ -3,14 +3,34 @@
 from __future__ import annotations
 
 from copy import deepcopy
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
+from connserver.client.worlds.tiles import WorldMap
 from connserver.errors import ClientError
 from connserver.protocol.model import Message, Value
 from connserver.protocol.world_state import SeenEntity, WorldEvent, WorldState
 
 if TYPE_CHECKING:
+    from connserver.world import TileMap
     from partition.testing.client import Client
+
+
+class SeenMap(str):
+    """The name of a map, with the tiles that a client has of it."""
+
+    _tiles: WorldMap | TileMap
+
+    def tile(self, layer: str, x: float, y: float) -> int | None:
+        """Return the tile ID at a point, or None if the client does not have it."""
+        return self._tiles.tile(layer, x, y)
+
+    def is_free(self, x: float, y: float) -> bool | None:
+        """Return whether a point is walkable, or None if the client does not have its tile."""
+        return self._tiles.is_free(x, y)
+
+    def __reduce__(self) -> tuple[type[str], tuple[str]]:
+        return str, (str(self),)  # a copy is only the name
 
 
 class WorldView:
@@ -51,14 +71,32 @@ class WorldView:
         return self._describe(self._state.entities[self._state.avatar])
 
     @property
-    def map(self) -> str:
-        """The name of the avatar's map."""
-        return str(self._state.description["map"]["name"])
+    def map(self) -> SeenMap:
+        """The name of the avatar's map, as a string that also has `tile(layer, x, y)` and `is_free(x, y)`.
+
+        In an editable world, both return None for tiles that the client does not have.
+        """
+        description = self._state.description["map"]
+        seen = SeenMap(description["name"])
+        world = self._client._cluster.plugins.worlds.get(self._name)
+        fixed = None if world is None or description.get("editable") else world.declared.maps.get(seen)
+        seen._tiles = fixed or WorldMap(description, self._state.chunks)
+        return seen
 
     @property
     def instance(self) -> str:
         """The name of the instance of that map, or "" for the shared one."""
         return str(self._state.description["map"]["instance"])
+
+    @property
+    def state(self) -> dict[str, Any]:
+        """The fields of the world-wide state."""
+        return deepcopy(self._state.state)
+
+    @property
+    def tracked(self) -> dict[str, dict[str, Any]]:
+        """The entities that the avatar tracks, by ID, each with `map`, `instance`, `x` and `y`."""
+        return {key: asdict(entity) for key, entity in self._state.tracked.items()}
 
     def entities(self, kind: str = "") -> list[dict[str, Any]]:
         """Return the other entities in view, or those of one kind, nearest first."""

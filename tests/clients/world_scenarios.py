@@ -1,4 +1,4 @@
-"""Scenarios for the worlds of the Godot and C# libraries: world_vectors.json, and a membership's life cycle.
+"""Scenarios for the worlds of the client libraries: world_vectors.json, and a membership's life cycle.
 
 A library's runner plays each scenario with a new client on a socket in memory. Besides those of "World test
 vectors" in docs/reference/netcode.md, there are these steps:
@@ -7,6 +7,8 @@ vectors" in docs/reference/netcode.md, there are these steps:
 * `reply`: answer the unanswered requests for this method with `fields`.
 * `join_world`, `join`, `call`, `stop`, `leave`: call this method.
 * `position`: read the tile there.
+
+The notifications `state` and `tracked` have their values, the latter as `[map, instance, x, y]` by ID.
 
 For each step, the runner returns `sent` and `told`, the other requests as `asked`, the corners of new
 chunks as `loaded`, and what it has read as `draw` or `tile`. `claim` is that of a join that it has sent.
@@ -111,8 +113,71 @@ CROWD = [
 ]
 """Fifty orcs and the avatar are walking."""
 
+
+def patch(x: int, y: int, solid: int, tile: int, size: int = 1) -> list[object]:
+    return [x, y, size, [solid] * size, [[tile, size * size]]]
+
+
+def editable(**map_fields: Any) -> Step:
+    return whole(editable=True, width=96, height=96, **map_fields)
+
+
+PARTY = {"state": {"night": True}, "tracked": {"bob": ["cave", "x", 150, 225]}}
+PARTY_TOLD = [["state", {"night": True}], ["tracked", {"bob": ["cave", "x", 1.5, 2.25]}]]
+PUSHED: list[Step] = [
+    {"receive": editable(), "told": [["map", "land"]], "asked": []},
+    {"receive": frame({}, tiles=[patch(63, 2, 1, 5)]), "loaded": [], "position": [63, 2], "tile": None},
+    {
+        "receive": frame(
+            {}, tiles=[patch(32, 0, 0, 7, 32), patch(0, 32, 0, 8, 32), patch(63, 2, 1, 2**31 + 9)]
+        ),
+        "loaded": [[32, 0], [0, 32], [63, 2]],
+    },
+    {"position": [63, 2], "tile": ["solid", 2**31 + 9]},
+    {"position": [62, 2], "tile": ["free", 7]},
+    {"receive": frame({}, tiles=[patch(62, 2, 1, 5), patch(63, 2, 0, 0)])},
+    {"position": [63, 2], "tile": ["free", 0]},
+    {"receive": editable(), "position": [62, 2], "tile": ["solid", 5]},
+    {"receive": editable(digest="d2"), "told": [["map", "land"]], "position": [0, 32], "tile": ["free", 8]},
+    {"receive": frame({}, window=[0, 0, 1, 0]), "position": [0, 32], "tile": None},
+    {"position": [62, 2], "tile": ["solid", 5]},
+    {
+        "receive": editable(layers=["floor"], digest="d2"),
+        "told": [["map", "land"]],
+        "position": [62, 2],
+        "tile": None,
+    },
+    {"receive": editable() | {"tiles": [patch(32, 0, 0, 7, 32)]}, "told": [["map", "land"]]},
+    {"receive": frame({}, **PARTY), "told": PARTY_TOLD},
+    {"receive": frame({})},
+    {"receive": editable() | PARTY},
+    {"receive": frame({}, tracked={}), "told": [["tracked", {}]]},
+    {"receive": editable(), "told": [["state", {}]], "position": [62, 2], "tile": ["free", 7]},
+    {
+        "receive": editable(instance="ann", values={"self": WALKING}),
+        "told": [["map", "land"], ["change", "me"]],
+    },
+    {"position": [62, 2], "tile": None},
+]
+"""Tiles, state and tracked entities in frames. The JavaScript and Python libraries play these steps too."""
+
 SCENARIOS: dict[str, list[Step]] = {
     **{scenario["name"]: from_vectors(scenario) for scenario in VECTORS["worlds"]},
+    "frames carry tiles, state and tracked entities": [*IN_WORLD, *PUSHED],
+    "the first frame's state is reported": [
+        *log_in(),
+        *join(whole() | PARTY, [*ARRIVED[:2], *PARTY_TOLD, ARRIVED[2]]),
+    ],
+    "an earlier server is joined without chunks": [
+        *log_in(),
+        {"at": 100, "join_world": "realm"},
+        {
+            "reply": "room.join",
+            "fields": {"status": 1, "error": "bad_argument", "reason": "chunks"},
+            "asked": ["room.join"],
+        },
+        *join(whole())[1:],
+    ],
     "the first frame follows the reply, and a second join shares the first": [
         *log_in(),
         {"at": 100, "join_world": "realm", "asked": ["room.join"]},
@@ -253,8 +318,8 @@ def by_type(told: Sequence[list[str]]) -> list[list[list[str]]]:
     return [sorted(group) for _, group in groupby(told, key=lambda notification: notification[0])]
 
 
-def check_results(results: Sequence[Sequence[Step]]) -> None:
-    for (name, steps), actual_steps in zip(SCENARIOS.items(), results, strict=True):
+def check_results(results: Sequence[Sequence[Step]], scenarios: dict[str, list[Step]] = SCENARIOS) -> None:
+    for (name, steps), actual_steps in zip(scenarios.items(), results, strict=True):
         for index, (step, actual) in enumerate(zip(steps, actual_steps, strict=True)):
             expected = {key: step[key] for key in ("asked", "loaded", "draw", "tile", "claim") if key in step}
             expected |= {"sent": step.get("sent", []), "told": by_type(step.get("told", []))}

@@ -43,6 +43,8 @@ func show_chunk(area: Rect2i) -> void:
 				var id := _map.tile(index, Vector2i(x, y)) & ~FLIP_FLAGS
 				if id > 0 and id <= COLORS.size():
 					_layers[index].set_cell(Vector2i(x, y), 0, Vector2i(id - 1, 0))
+				else:
+					_layers[index].erase_cell(Vector2i(x, y))
 
 
 static func _make_tile_set() -> TileSet:

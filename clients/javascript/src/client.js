@@ -181,19 +181,21 @@ export class Client extends Shares {
   }
 
   /** Joins a world. Resolves when the avatar and its surroundings have arrived. */
-  world(name, options) {
+  world(name, { chunks = true } = {}) {
     name = name.normalize();
     const current = this.#worlds.get(name);
     if (current && !current.world.gone) return current.joining;
-    const entry = { world: new World(name, this.#link, options) };
+    const entry = { world: new World(name, this.#link, chunks) };
     this.#worlds.set(name, entry);
-    return entry.joining = this.#joinWorld(entry.world);
+    return entry.joining = this.#joinWorld(entry.world, !!chunks);
   }
 
-  async #joinWorld(world) {
+  async #joinWorld(world, chunks) {
     const { name } = world, wasMember = this.rooms.get(name)?.isMember;
     try {
-      const room = await this.join(name);
+      // A server of an earlier release does not know `chunks`.
+      const room = await this.join(name, { chunks })
+        .catch(error => error.error === "bad_argument" ? this.join(name) : Promise.reject(error));
       if (!world.me) {
         if (room.gone) throw new CallError({ error: "forbidden", reason: `no longer a member of ${name}: ${room.gone}` });
         if (!wasMember) await room.leave();

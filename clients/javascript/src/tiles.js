@@ -4,7 +4,7 @@ import {
 } from "./constants.js";
 import { localTime, max, min } from "./values.js";
 
-const chunkKey = (map, cx, cy) => `${map.digest} ${cx} ${cy}`;
+const chunkKey = (map, cx, cy) => `${map.editable || map.digest} ${cx} ${cy}`;
 
 function expandRuns(runs) {
   const ids = new Uint32Array(CHUNK_TILES ** 2);
@@ -12,12 +12,31 @@ function expandRuns(runs) {
   return ids;
 }
 
+const decodeChunk = (solid, layers) => ({ solid, layers: layers.map(expandRuns) });
+
+/** Forgets the chunks of an editable map that are outside a frame's `window`. */
+export function keepWindow(chunks, [left, top, right, bottom]) {
+  for (const [key, { cx, cy }] of chunks) if (cx < left || cx > right || cy < top || cy > bottom) chunks.delete(key);
+}
+
+/** Applies an item of a frame's `tiles`. Returns its square, unless it is a tile whose chunk has yet to arrive. */
+export function applyPatch(map, chunks, [x, y, size, solid, layers]) {
+  const cx = x >> 5, cy = y >> 5, column = x & 31, row = y & 31, key = chunkKey(map, cx, cy), chunk = chunks.get(key);
+  if (size === CHUNK_TILES) chunks.set(key, { cx, cy, ...decodeChunk(solid, layers) });
+  else if (!chunk) return undefined;
+  else {
+    chunk.solid[row] = chunk.solid[row] & ~(1 << column) | solid[0] << column;
+    layers.forEach(([id], layer) => { chunk.layers[layer][row * CHUNK_TILES + column] = id; });
+  }
+  return { x, y, size };
+}
+
 /** The map that the avatar is on. */
 export class WorldMap {
   #chunks;
 
-  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets }, chunks) {
-    Object.assign(this, { name, instance, digest, width, height, tileSize, layers });
+  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets, editable = false }, chunks) {
+    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable });
     this.tilesets = tilesets.map(({ first_id: firstId, tile_size: tileSize, ...others }) => ({ ...others, firstId, tileSize }));
     this.#chunks = chunks;
   }
@@ -74,7 +93,7 @@ export class ChunkLoader {
       this.#loading.delete(key);
       // During a reload, the group that answers can have another version of the map than the avatar's zone.
       if (reply?.digest !== map.digest) return void (this.#retryAt = localTime() + CHUNK_RETRY_S);
-      chunks.set(key, { solid: reply.solid, layers: reply.layers.map(expandRuns) });
+      chunks.set(key, decodeChunk(reply.solid, reply.layers));
       if (chunks.size > MAX_CHUNKS) chunks.delete(chunks.keys().next().value);
       this.#onLoad(map, { x: cx * CHUNK_TILES, y: cy * CHUNK_TILES, size: CHUNK_TILES });
     });

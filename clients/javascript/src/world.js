@@ -4,11 +4,11 @@ import { DELAY_TICKS, MAX_STEER_DELAY_S, UPKEEP_S } from "./constants.js";
 import { checkInputArguments } from "./inputs.js";
 import { Route, Trajectory } from "./route.js";
 import { notify } from "./shares.js";
-import { ChunkLoader, WorldMap } from "./tiles.js";
+import { ChunkLoader, WorldMap, applyPatch, keepWindow } from "./tiles.js";
 import { ease } from "./timeline.js";
 import { localTime, max, min, same } from "./values.js";
 
-const WORLD_EVENTS = ["map", "chunk", "enter", "change", "leave", "event", "left"];
+const WORLD_EVENTS = ["map", "chunk", "state", "tracked", "enter", "change", "leave", "event", "left"];
 
 /** An entity in view. Its position is computed whenever it is read. */
 class Entity {
@@ -40,12 +40,15 @@ export class World {
   #views = new Map();  // id → { entity, route: the server's, trajectory, time, departure }
   #delayed = []; #delayTimer;  // { dueAt, leaving, events } of the frames that the render time has not reached
   #description; #epoch = -1; #delay; #easedAt;
+  #editableChunks; #trackedRows = {};
   entities = new Map();
+  state = {};
+  tracked = new Map();
   me; map;
   gone;  // why the client is no longer in the world
 
   /** `link`: the client's interface for its rooms; see `Client.#link`. */
-  constructor(name, link, { chunks = true } = {}) {
+  constructor(name, link, chunks) {
     this.name = name;
     this.#link = link;
     this.#loadsChunks = chunks;
@@ -56,13 +59,13 @@ export class World {
     });
   }
 
-  /** Calls `listener` for each event of this type, and at once for the current map and entities. Returns a function that unsubscribes. */
+  /** Calls `listener` for each event of this type, and at once for what the world has now. Returns a function that unsubscribes. */
   on(type, listener) {
     if (!WORLD_EVENTS.includes(type))
       throw new RangeError(`a world has no event type ${type}; use one of ${WORLD_EVENTS.join(", ")}`);
     const listeners = this.#listeners, others = () => listeners.get(type)?.filter(other => other !== listener) ?? [];
     listeners.set(type, [...others(), listener]);  // a new list, because `notify` may be waiting with the old one
-    if (type === "map") listener(this.map);
+    if (["map", "state", "tracked"].includes(type)) listener(this[type]);
     if (type === "enter") for (const entity of this.entities.values()) listener(entity);
     if (type === "left" && this.gone) listener(this.gone);
     return () => { listeners.set(type, others()); };
@@ -125,10 +128,13 @@ export class World {
   }
 
   /** Applies a frame. Returns false if it is from a zone that the avatar has left. */
-  receive({ room: zone, t = 0, all, epoch, avatar = this.me?.id, world, ack, lost, gone = [], set = {}, events = [] }) {
+  receive(frame) {
+    const { room: zone, t = 0, all, epoch, avatar = this.me?.id, world, ack, lost, gone = [], set = {}, events = [] } = frame;
     if (this.gone || (all ? epoch < this.#epoch : zone !== this.#inputs.zone)) return false;
     const rows = { ...set.near, [avatar]: set.self }, speed = this.me?.fields.speed;
     const hasMoved = all && this.#describe(world);
+    this.#setTiles(frame);
+    this.#setWorldWide(frame);
     this.#inputs.acknowledge(all ? ack ?? 0 : ack, lost);
     if (hasMoved) this.#inputs.teleported();
     if (all) {
@@ -163,8 +169,28 @@ export class World {
   #describe(description) {
     const { map } = this.#description = description, hasMoved = map.name !== this.map?.name || map.instance !== this.map.instance;
     if (hasMoved) this.#showDelayed(Infinity);
-    if (hasMoved || map.digest !== this.map.digest) this.#emit("map", this.map = new WorldMap(map, this.#loader.chunks));
+    const keepsTiles = !hasMoved && same(map.layers, this.map.layers) && !!map.editable === this.map.editable;
+    if (!keepsTiles) this.#editableChunks = new Map();
+    if (!keepsTiles || map.digest !== this.map.digest)
+      this.#emit("map", this.map = new WorldMap(map, map.editable ? this.#editableChunks : this.#loader.chunks));
     return hasMoved;
+  }
+
+  #setTiles({ window, tiles = [] }) {
+    if (window) keepWindow(this.#editableChunks, window);
+    for (const patch of tiles) {
+      const square = applyPatch(this.map, this.#editableChunks, patch);
+      if (square) this.#emit("chunk", square);
+    }
+  }
+
+  /** Takes a frame's `state` and `tracked`, which are empty if a full snapshot lacks them. */
+  #setWorldWide({ all, state = all && {}, tracked = all && {} }) {
+    if (state && !same(state, this.state)) this.#emit("state", this.state = state);
+    if (!tracked || same(tracked, this.#trackedRows)) return;
+    const rows = Object.entries(this.#trackedRows = tracked);
+    this.tracked = new Map(rows.map(([id, [map, instance, x, y]]) => [id, { map, instance, x: x / 100, y: y / 100 }]));
+    this.#emit("tracked", this.tracked);
   }
 
   /** Shows the removals and events that are due at the local time `now`, and sets a timer for the next. */
@@ -215,7 +241,7 @@ export class World {
     const route = this.#inputs.predict(view.route, this.me.fields.speed, this.map);
     if (view.hasTeleported || !same(route.numbers, view.trajectory.route.numbers)) view.trajectory.add(route, time, time, view.hasTeleported);
     view.hasTeleported = false;
-    if (loadsChunks && this.#loadsChunks && this.#link.isReady())
+    if (loadsChunks && this.#loadsChunks && !this.map.editable && this.#link.isReady())
       this.#loader.loadAround(this.map, route.position(time), this.#description.sight);
   }
 

@@ -15,9 +15,8 @@ namespace ConnServer
         /// <summary>Layer by layer, and row by row.</summary>
         readonly uint[] tiles;
 
-        public Chunk(Map reply)
+        public Chunk(List<object> masks, List<object> layers)
         {
-            List<object> masks = reply.GetList("solid"), layers = reply.GetList("layers");
             for (int row = 0; row < ChunkTiles; row++)
                 solid[row] = (uint)(double)masks[row];
             tiles = new uint[layers.Count * ChunkTiles * ChunkTiles];
@@ -32,6 +31,17 @@ namespace ConnServer
             }
         }
 
+        public void SetTile(int x, int y, List<object> masks, List<object> layers)
+        {
+            int column = x % ChunkTiles, row = y % ChunkTiles;
+            solid[row] = solid[row] & ~(1u << column) | (uint)(double)masks[0] << column;
+            for (int layer = 0; layer < layers.Count; layer++)
+            {
+                var runs = (List<object>)layers[layer];
+                tiles[(layer * ChunkTiles + row) * ChunkTiles + column] = (uint)(double)runs[0];
+            }
+        }
+
         public bool IsSolid(int x, int y) => (solid[y % ChunkTiles] >> (x % ChunkTiles) & 1) == 1;
 
         public uint Tile(int layer, int x, int y) =>
@@ -40,7 +50,7 @@ namespace ConnServer
 
     /// <summary>
     /// Loads the chunks around the avatar, and keeps the most recently needed ones; see "Chunks" in
-    /// <c>docs/reference/netcode.md</c>.
+    /// <c>docs/reference/netcode.md</c>. An editable map has an instance of its own, which frames fill.
     /// </summary>
     internal sealed class Chunks
     {
@@ -75,6 +85,27 @@ namespace ConnServer
 
         /// <summary>Forgets the requests of a connection that has ended.</summary>
         public void Restart() => loading.Clear();
+
+        /// <summary>Forgets the chunks of an editable map that are outside a frame's <c>window</c>.</summary>
+        public void KeepWindow(List<double> window)
+        {
+            foreach (long key in new List<long>(cached.Keys))
+            {
+                long column = key & 0xffff, row = key >> 16;
+                if (column < window[0] || row < window[1] || column > window[2] || row > window[3])
+                    cached.Remove(key);
+            }
+        }
+
+        /// <summary>Applies an item of a frame's <c>tiles</c>. False for a tile whose chunk is missing.</summary>
+        public bool ApplyPatch(TileArea area, List<object> masks, List<object> layers)
+        {
+            if (area.Size == Size)
+                cached[Key(0, area.X / Size, area.Y / Size)] = new Chunk(masks, layers);
+            else
+                At(0, area.X, area.Y)?.SetTile(area.X, area.Y, masks, layers);
+            return At(0, area.X, area.Y) != null;
+        }
 
         public void LoadAround(WorldMap map, Point center, double sight)
         {
@@ -130,7 +161,7 @@ namespace ConnServer
                 }
                 if (cached.Count == MaxChunks)
                     EvictOldest();
-                cached[key] = new Chunk(reply);
+                cached[key] = new Chunk(reply.GetList("solid"), reply.GetList("layers"));
                 loaded(map, new TileArea(column * Size, row * Size, Size));
             });
         }

@@ -187,7 +187,7 @@ namespace ConnServer
             bool wasMember = session.ByName.ContainsKey(world.Name) && session.ByName[world.Name].IsMember;
             try
             {
-                var room = await Join(world.Name);
+                var room = await world.JoinRoom();
                 if (world.Me != null)
                 {
                     world.Attach(room);

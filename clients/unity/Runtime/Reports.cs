@@ -97,6 +97,25 @@ namespace ConnServer
         }
     }
 
+    /// <summary>Where an entity is that the player's avatar tracks.</summary>
+    public sealed class TrackedEntity
+    {
+        public readonly string MapName;
+        /// <summary>The name of the instance; empty for the shared copy of the map.</summary>
+        public readonly string Instance;
+        /// <summary>In tiles, like <see cref="Y"/>.</summary>
+        public readonly double X;
+        public readonly double Y;
+
+        internal TrackedEntity(List<object> items)
+        {
+            MapName = (string)items[0];
+            Instance = (string)items[1];
+            X = (double)items[2] / 100;
+            Y = (double)items[3] / 100;
+        }
+    }
+
     /// <summary>A square of tiles, whose top left tile is at <see cref="X"/> and <see cref="Y"/>.</summary>
     public sealed class TileArea
     {

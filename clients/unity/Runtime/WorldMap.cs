@@ -9,8 +9,10 @@ namespace ConnServer
         public readonly string Name;
         /// <summary>The name of the instance; empty for the shared copy of the map.</summary>
         public readonly string Instance;
-        /// <summary>A string that changes whenever the tiles do.</summary>
+        /// <summary>A string that changes when a reload edits the map.</summary>
         public readonly string Digest;
+        /// <summary>Whether tiles can change. Only those near the avatar are then loaded.</summary>
+        public readonly bool IsEditable;
         /// <summary>In tiles, like <see cref="Height"/>.</summary>
         public readonly int Width;
         public readonly int Height;
@@ -41,7 +43,8 @@ namespace ConnServer
             TileHeight = (int)(double)description.GetList("tile_size")[1];
             Layers = description.GetList("layers").ConvertAll(layer => (string)layer);
             Tilesets = description.GetList("tilesets").ConvertAll(tileset => (Map)tileset);
-            Version = chunks.VersionOf(Digest);
+            IsEditable = description.GetFlag("editable");
+            Version = IsEditable ? 0 : chunks.VersionOf(Digest);
             this.chunks = chunks;
         }
 

@@ -9,6 +9,10 @@ namespace ConnServer
         readonly List<WorldEntity> changed = new List<WorldEntity>();
         /// <summary>The <c>world</c> of the last full snapshot.</summary>
         Map description;
+        /// <summary>The chunks of the current map.</summary>
+        Chunks mapChunks;
+        Map trackedRows = new Map();
+        readonly Dictionary<string, TrackedEntity> tracked = new Dictionary<string, TrackedEntity>();
         long epoch = -1;
         /// <summary>Whether the avatar has teleported since the last prediction.</summary>
         bool hasTeleported;
@@ -45,6 +49,8 @@ namespace ConnServer
                 epoch = frame.GetInteger("epoch");
                 inputs.Redirect(frame.GetText("room"));
             }
+            SetTiles(frame);
+            SetWorldWide(frame, isFull);
             AdvanceTime();
             string avatar = isFull ? frame.GetText("avatar") : Me.Id;
             double now = Shares.Clock();
@@ -69,17 +75,47 @@ namespace ConnServer
         /// <summary>Takes a full snapshot's description. Returns whether the map or instance is another.</summary>
         bool Describe(Map world)
         {
-            var map = new WorldMap(world.GetMap("map"), chunks);
+            Map map = world.GetMap("map"), former = description?.GetMap("map");
+            Func<string, bool> isSame = name => former != null && Map.IsSame(map.Get(name), former.Get(name));
             description = world;
-            bool isNewPlace = map.Name != CurrentMap?.Name || map.Instance != CurrentMap.Instance;
+            bool isNewPlace = !isSame("name") || !isSame("instance");
             if (isNewPlace)
             {
                 ShowDelayed(double.PositiveInfinity);
                 inputs.Teleported();
             }
-            if (isNewPlace || map.Digest != CurrentMap.Digest)
-                Notify(Notification.MapChanged, CurrentMap = map);
+            bool keepsTiles = !isNewPlace && isSame("editable") && isSame("layers");
+            if (!keepsTiles)
+                mapChunks = map.GetFlag("editable") ? new Chunks(client, Name, OnChunkLoaded) : chunks;
+            if (!keepsTiles || !isSame("digest"))
+                Notify(Notification.MapChanged, CurrentMap = new WorldMap(map, mapChunks));
             return isNewPlace;
+        }
+
+        void SetTiles(Map frame)
+        {
+            if (frame.Get("window") is List<object> window)
+                mapChunks.KeepWindow(window.ConvertAll(edge => (double)edge));
+            foreach (List<object> patch in frame.ReadList("tiles"))
+            {
+                var area = new TileArea((int)(double)patch[0], (int)(double)patch[1], (int)(double)patch[2]);
+                if (mapChunks.ApplyPatch(area, (List<object>)patch[3], (List<object>)patch[4]))
+                    Notify(Notification.ChunkLoaded, area);
+            }
+        }
+
+        /// <summary>Takes <c>state</c> and <c>tracked</c>, which are empty if a full snapshot lacks them.</summary>
+        void SetWorldWide(Map frame, bool isFull)
+        {
+            if ((isFull || frame.ContainsKey("state")) && !Map.IsSame(frame.GetMap("state"), State))
+                Notify(Notification.StateChanged, State = frame.GetMap("state"));
+            if (!(isFull || frame.ContainsKey("tracked")) || Map.IsSame(frame.GetMap("tracked"), trackedRows))
+                return;
+            trackedRows = frame.GetMap("tracked");
+            tracked.Clear();
+            foreach (var row in trackedRows)
+                tracked[row.Key] = new TrackedEntity((List<object>)row.Value);
+            Notify(Notification.TrackedChanged, null);
         }
 
         void RemoveGone(Map frame, string avatar, double dueAt)

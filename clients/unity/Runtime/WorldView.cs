@@ -14,12 +14,16 @@ namespace ConnServer
     public sealed partial class WorldView
     {
         /// <summary>
-        /// The avatar is on another map or instance, or the map's tiles have changed. Chunks that were loaded earlier
+        /// The avatar is on another map or instance, or a reload has edited the map. Chunks that were loaded earlier
         /// are not reported again; see <see cref="WorldMap.IsLoaded"/>.
         /// </summary>
         public event Action<WorldMap> MapChanged;
-        /// <summary>These tiles of the current map have loaded.</summary>
+        /// <summary>These tiles of the current map have loaded or changed: a chunk, or a single tile.</summary>
         public event Action<TileArea> ChunkLoaded;
+        /// <summary><see cref="State"/> has changed. After the join, it is raised unless that is empty.</summary>
+        public event Action<Map> StateChanged;
+        /// <summary><see cref="Tracked"/> has changed. After the join, it is raised unless that is empty.</summary>
+        public event Action<IReadOnlyDictionary<string, TrackedEntity>> TrackedChanged;
         /// <summary>An entity has come into view.</summary>
         public event Action<WorldEntity> EntityEntered;
         /// <summary>An entity has a new route or new field values.</summary>
@@ -67,6 +71,12 @@ namespace ConnServer
 
         /// <summary>The map that the avatar is on.</summary>
         public WorldMap CurrentMap { get; private set; }
+
+        /// <summary>The fields of the world-wide state, such as the time of day.</summary>
+        public Map State { get; private set; } = new Map();
+
+        /// <summary>The entities that the avatar tracks at any distance, by ID.</summary>
+        public IReadOnlyDictionary<string, TrackedEntity> Tracked => tracked;
 
         /// <summary>The server time at which other entities are drawn: about two ticks and a round trip ago.</summary>
         public double RenderTime => Time - delay;
@@ -117,6 +127,19 @@ namespace ConnServer
 
         // --- for the client ---
 
+        /// <summary>Joins the room that stands for the membership.</summary>
+        internal async Task<Room> JoinRoom()
+        {
+            try
+            {
+                return await client.Join(Name, new Map { ["chunks"] = loadsChunks });
+            }
+            catch (CallError error) when (error.Error == "bad_argument")
+            {
+                return await client.Join(Name);  // a server of an earlier release does not know `chunks`
+            }
+        }
+
         /// <summary>Takes over the room that stands for the membership.</summary>
         internal void Attach(Room joined)
         {
@@ -132,6 +155,10 @@ namespace ConnServer
                 return;
             }
             Notify(Notification.MapChanged, CurrentMap);
+            if (State.Count > 0)
+                Notify(Notification.StateChanged, State);
+            if (Tracked.Count > 0)
+                Notify(Notification.TrackedChanged, null);
             foreach (var entity in Entities)
                 Notify(Notification.EntityEntered, entity);
         }
@@ -180,7 +207,7 @@ namespace ConnServer
 
         void LoadChunks()
         {
-            if (loadsChunks && !HasEnded && client.State == ClientState.Ready)
+            if (loadsChunks && !CurrentMap.IsEditable && !HasEnded && client.State == ClientState.Ready)
                 chunks.LoadAround(CurrentMap, Me.Trajectory.Route.Position(Time), description.GetNumber("sight"));
         }
 
@@ -192,7 +219,11 @@ namespace ConnServer
             LoadChunks();
         }
 
-        enum Notification { MapChanged, ChunkLoaded, EntityEntered, EntityChanged, EntityLeft, EventReceived }
+        enum Notification
+        {
+            MapChanged, ChunkLoaded, StateChanged, TrackedChanged,
+            EntityEntered, EntityChanged, EntityLeft, EventReceived
+        }
 
         /// <summary>
         /// Raises an event once the whole frame has been applied. Before the join returns, there are no handlers.
@@ -209,6 +240,8 @@ namespace ConnServer
             {
                 case Notification.MapChanged: MapChanged?.Invoke((WorldMap)argument); break;
                 case Notification.ChunkLoaded: ChunkLoaded?.Invoke((TileArea)argument); break;
+                case Notification.StateChanged: StateChanged?.Invoke((Map)argument); break;
+                case Notification.TrackedChanged: TrackedChanged?.Invoke(Tracked); break;
                 case Notification.EntityEntered: EntityEntered?.Invoke((WorldEntity)argument); break;
                 case Notification.EntityChanged: EntityChanged?.Invoke((WorldEntity)argument); break;
                 case Notification.EntityLeft: EntityLeft?.Invoke((WorldEntity)argument); break;

@@ -18,6 +18,8 @@ from connserver.client.worlds.world import World
 from connserver.errors import ClientError
 from connserver.protocol.model import Message
 
+_Join = Callable[..., Awaitable[Room[Any]]]
+
 _HANDLED: Final[Message] = {"msg": "keepalive"}
 """Stands in for a message that a world has taken, so that it still shows that the gateway is alive."""
 
@@ -34,9 +36,7 @@ class Worlds:
         self._worlds: dict[str, World[Any]] = {}
         self._joining = asyncio.Lock()
 
-    async def join(
-        self, name: str, join: Callable[[str], Awaitable[Room[Any]]], *, chunks: bool
-    ) -> World[Any]:
+    async def join(self, name: str, join: _Join, *, chunks: bool) -> World[Any]:
         """Return the world with this name, joining it unless the client is in it."""
         async with self._joining:
             known, room = self._worlds.get(name), self._session.rooms.get(name)
@@ -46,7 +46,7 @@ class Worlds:
             was_member = room is not None and room._is_member
             world = self._worlds[name] = World[Any](name, self._link, chunks=chunks)
             try:
-                room = world._room = await join(name)
+                room = world._room = await _join_world(join, name, chunks=chunks)
             except BaseException:
                 world._end("lost")
                 raise
@@ -108,3 +108,12 @@ class Worlds:
             "seq": 0,
             "live": True,
         }
+
+
+async def _join_world(join: _Join, name: str, *, chunks: bool) -> Room[Any]:
+    try:
+        return await join(name, chunks=chunks)
+    except ClientError as error:
+        if error.error != "bad_argument":
+            raise
+    return await join(name)  # a server of an earlier release does not know `chunks`

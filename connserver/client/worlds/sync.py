@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
@@ -13,7 +13,7 @@ from connserver.client.worlds.tiles import WorldMap
 from connserver.client.worlds.world import World
 from connserver.limits import CLIENT_EVENTS
 from connserver.protocol.model import Message, Value
-from connserver.protocol.world_state import WorldEvent
+from connserver.protocol.world_state import TrackedEntity, WorldEvent
 
 T = TypeVar("T")
 
@@ -77,6 +77,16 @@ class SyncWorld:
     def map(self) -> WorldMap:
         """The map that the avatar is on."""
         return self._world.map
+
+    @property
+    def state(self) -> Mapping[str, Any]:
+        """As in `World`."""
+        return self._world.state
+
+    @property
+    def tracked(self) -> Mapping[str, TrackedEntity]:
+        """As in `World`."""
+        return self._world.tracked
 
     @property
     def gone(self) -> str:

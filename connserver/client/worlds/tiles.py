@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from array import array
 from collections import OrderedDict
 from collections.abc import Mapping
-from dataclasses import dataclass
 from itertools import product
 from math import dist
 from typing import Any
@@ -21,17 +19,7 @@ from connserver.client_constants import (
     MAX_CHUNKS,
 )
 from connserver.protocol.model import Message
-
-ChunkKey = tuple[str, int, int]
-"""The digest of a map, and the column and row of a chunk."""
-
-
-@dataclass(frozen=True, slots=True)
-class Chunk:
-    """`solid` has a bit mask for each row, and `layers` the tile IDs of each layer, row by row."""
-
-    solid: list[int]
-    layers: list[array[int]]
+from connserver.protocol.world_tiles import Chunk, ChunkKey
 
 
 class WorldMap:
@@ -39,6 +27,7 @@ class WorldMap:
 
     * `name`, `instance`: the names of the map and of its instance, which is "" for the shared copy.
     * `width`, `height`: the size in tiles.
+    * `editable`: whether tiles can change. Only those near the avatar are then known.
     * `tile_size`, `layers`, `tilesets`, `digest`: as in [Map data](protocol.md#map-data).
 
     Example:
@@ -56,6 +45,7 @@ class WorldMap:
         self.tile_size: list[int] = description["tile_size"]
         self.layers: list[str] = description["layers"]
         self.tilesets: list[Message] = description["tilesets"]
+        self.editable: bool = description.get("editable", False)
         self._chunks = chunks
 
     def is_free(self, x: float, y: float) -> bool | None:
@@ -85,7 +75,7 @@ class WorldMap:
 
     def _locate(self, x: float, y: float) -> tuple[Chunk | None, int, int]:
         (cx, column), (cy, row) = divmod(int(x), CHUNK_TILES), divmod(int(y), CHUNK_TILES)
-        return self._chunks.get((self.digest, cx, cy)), column, row
+        return self._chunks.get(("" if self.editable else self.digest, cx, cy)), column, row
 
 
 class ChunkLoader:
@@ -125,7 +115,7 @@ class ChunkLoader:
         if key is None or reply.get("digest") != key[0]:
             self._retry_at = local_time() + CHUNK_RETRY_S
             return None
-        self.chunks[key] = Chunk(reply["solid"], [_expand_runs(runs) for runs in reply["layers"]])
+        self.chunks[key] = Chunk.decode(reply["solid"], reply["layers"])
         if len(self.chunks) > MAX_CHUNKS:
             self.chunks.popitem(last=False)
         return key
@@ -135,10 +125,3 @@ def _span(center: float, reach: float, size: int) -> range:
     return range(
         int(max(0, center - reach)) // CHUNK_TILES, int(min(size - 1, center + reach)) // CHUNK_TILES + 1
     )
-
-
-def _expand_runs(runs: list[int]) -> array[int]:
-    ids = array("I")
-    for tile, count in zip(runs[::2], runs[1::2], strict=True):
-        ids.extend([tile] * min(count, CHUNK_TILES**2 - len(ids)))
-    return ids

@@ -22,9 +22,10 @@ from connserver.client.worlds.trajectory import is_teleport
 from connserver.client_constants import CHUNK_TILES, DELAY_TICKS, MAX_STEER_DELAY_S, UPKEEP_S
 from connserver.errors import SessionExpired, SessionKicked, SessionOver, SessionReplaced
 from connserver.protocol.model import Message, Value
-from connserver.protocol.world_state import WorldChanges, WorldEvent, WorldState
+from connserver.protocol.world_state import TrackedEntity, WorldChanges, WorldEvent, WorldState
 
-EVENT_TYPES: Final = ("map", "chunk", "enter", "change", "leave", "event", "left")
+EVENT_TYPES: Final = ("map", "chunk", "state", "tracked", "enter", "change", "leave", "event", "left")
+_MAP_IDENTITY: Final = ("name", "instance", "digest", "layers", "editable")
 _END_REASONS: Final = {SessionExpired: "expired", SessionKicked: "kicked", SessionReplaced: "replaced"}
 
 
@@ -70,10 +71,10 @@ class World(Generic[S]):
         self._inputs = AvatarInputs(link)
         self._rejections = Inputs(name)
         self._loader = ChunkLoader(name, link)
-        self._loads_chunks = chunks
+        self._wants_chunks = chunks
         self._upkeep: asyncio.TimerHandle | None = None
-        self._place = ("", "", "")
-        """The name, instance and digest of the map."""
+        self._place: list[object] = []
+        """The values of _MAP_IDENTITY."""
         self._delay = self._eased_at = 0.0
         self._delayed: deque[_DelayedFrame] = deque()
         self._delay_timer: asyncio.TimerHandle | None = None
@@ -84,6 +85,16 @@ class World(Generic[S]):
     def entities(self) -> Mapping[str, Entity[Any]]:
         """The entities in view, by ID. It changes whenever the task awaits something."""
         return self._entities
+
+    @property
+    def state(self) -> Mapping[str, Any]:
+        """The fields of the world-wide state, such as the time of day."""
+        return self._state.state
+
+    @property
+    def tracked(self) -> Mapping[str, TrackedEntity]:
+        """The entities that the avatar tracks at any distance, by ID."""
+        return self._state.tracked
 
     def of_kind(self, kind: str, /) -> list[Entity[Any]]:
         """Return the entities of one kind that are in view. With generated types, their fields are typed."""
@@ -104,8 +115,9 @@ class World(Generic[S]):
         * `enter`, `change`, `leave`: an `Entity` has come into view, has a new route or field values, or has
           left the view. A listener for `enter` is called at once for the current entities.
         * `event`: a `WorldEvent`.
-        * `map`: the `WorldMap`, at once and whenever the map, its instance or its tiles change.
-        * `chunk`: `(x, y, size)` of a square of the map that has loaded.
+        * `map`: the `WorldMap`, at once and whenever the map or its instance changes, or a reload edits it.
+        * `chunk`: `(x, y, size)` of a square of the map that has loaded or changed. One tile has size 1.
+        * `state`, `tracked`: the value of that attribute, at once and whenever it changes.
         * `left`: the value of `gone`. This is the last event.
 
         `leave` and `event` are delayed like the movement of their entity.
@@ -116,6 +128,8 @@ class World(Generic[S]):
         listeners.append(listener)
         current: dict[str, Iterable[object]] = {
             "map": [self.map],
+            "state": [self.state],
+            "tracked": [self.tracked],
             "enter": list(self._entities.values()),
             "left": [self.gone] if self.gone else [],
         }
@@ -206,6 +220,12 @@ class World(Generic[S]):
         if changes.is_full:
             inputs.redirect(state.zone)
         is_new_place = changes.is_full and self._set_map(state.description["map"])
+        if changes.squares:
+            self._notify("chunk", changes.squares)
+        if changes.has_new_state:
+            self._notify("state", [self.state])
+        if changes.has_new_tracked:
+            self._notify("tracked", [self.tracked])
         self._apply(changes, 0.0 if is_new_place else number(frame, "t"))
         if is_new_place or (avatar and before and is_teleport(before[0], avatar.route)):
             inputs.teleported()
@@ -219,13 +239,14 @@ class World(Generic[S]):
 
     def _set_map(self, description: Mapping[str, Any]) -> bool:
         """Return whether the avatar is on another map or instance now."""
-        place = description["name"], description["instance"], description["digest"]
+        place = [description.get(name) for name in _MAP_IDENTITY]
         if is_new_place := place[:2] != self._place[:2]:
             self._show_delayed(inf)
             for entity in self._entities.values():
                 entity._trajectory = None
         if place != self._place:
-            self._place, self.map = place, WorldMap(description, self._loader.chunks)
+            chunks = self._state.chunks if description.get("editable") else self._loader.chunks
+            self._place, self.map = place, WorldMap(description, chunks)
             self._notify("map", [self.map])
         return is_new_place
 
@@ -293,6 +314,10 @@ class World(Generic[S]):
         if key is not None and key[0] == self.map.digest:
             self._notify("chunk", [(key[1] * CHUNK_TILES, key[2] * CHUNK_TILES, CHUNK_TILES)])
         self._update()
+
+    @property
+    def _loads_chunks(self) -> bool:
+        return self._wants_chunks and not self.map.editable
 
     def _update(self) -> None:
         """Send the inputs that are due, and load the chunks around the avatar. An idle bot has no timer."""

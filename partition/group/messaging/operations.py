@@ -642,6 +642,7 @@ class Controller(Record):
     binding: Binding
     name: str
     roles: frozenset[str]
+    wants_tiles: bool = False
 
 
 class TimerInTransit(Record):

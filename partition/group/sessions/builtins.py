@@ -89,6 +89,13 @@ def _integer(fields: Message, name: str, default: int, largest: int) -> int:
     return value
 
 
+def _flag(fields: Message, name: str) -> bool | None:
+    try:
+        return bool(convert(fields[name], bool)) if name in fields else None
+    except ValueError:
+        raise ClientError("bad_argument", f"{name}: must be true or false") from None
+
+
 def hello(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message:
     """Return the protocol version, limits and time. `open` lists the ids of the client's unanswered
     requests.
@@ -157,7 +164,7 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
         why = UNDECLARED if group.plugins.room_kind(room) is PLAIN else ""
         raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")
     if group.plugins.room_kind(room) is PLAIN:
-        _refuse_unknown(fields, *(["claim"] if world is not None else []))
+        _refuse_unknown(fields, *(["claim", "chunks"] if world is not None else []))
     history = _integer(fields, "history", 0, ROOM_HISTORY)
     if not session.may_join(room):
         raise ClientError("conflict", f"this session is in {len(session.rooms)} rooms: leave one first")
@@ -169,7 +176,7 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
         # A world has no history, but every library asks for all of it when it rejoins its rooms.
         is_rejoin = "claim" in fields or history == ROOM_HISTORY
         rejoin = _integer(fields, "claim", 0, LARGEST_INTEGER) if is_rejoin else None
-        group.worlds.players.join(session, world, request, rejoin)
+        group.worlds.players.join(session, world, request, rejoin, _flag(fields, "chunks"))
         return None
     own = {name: value for name, value in fields.items() if name not in ("msg", "id", "room", "history")}
     group.session_services.memberships.join(session, room, request, own, history=history)

@@ -21,5 +21,6 @@ bodies.
 * `terrain`: changed and generated tiles.
 * `states`: the replicas of world-wide state.
 * `population`: spawn points.
+* `tile_stream`: the tiles in the frames of an editable world.
 * `interest`, `frames`, `crowds`: what players see, their updates, and the selection under the byte budget.
 """

@@ -25,6 +25,7 @@ from partition.group.worlds.crossings import Crossing
 
 if TYPE_CHECKING:
     from partition.group.worlds.ghosts import Link
+    from partition.group.worlds.tile_stream import ClientTiles
 
 MAX_OLDER_ROUTES: Final = 6
 """Enough for MAX_LAG_S at the highest rate of keys."""
@@ -153,7 +154,9 @@ class Player(Struct, eq=False):
     urgent_cursor: int = 0
     """The slots at which the round robins over `backlog` and `urgent` continue."""
     sent_own: bytes = b""
+    sent_tracked: bytes = b""
     sent_ack: int = 0
+    tiles: ClientTiles | None = None
     credit: int = maxsize
     """How many bytes the client may be sent now. Each tick caps it."""
     debt: int = 0

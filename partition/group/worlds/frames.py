@@ -23,6 +23,8 @@ from partition.group.turn import TurnBuilder
 from partition.group.worlds.crowds import Crowd
 from partition.group.worlds.entries import Player
 from partition.group.worlds.interest import VisibleEntities, VisibleEvents
+from partition.group.worlds.terrain.terrains import Terrains
+from partition.group.worlds.tile_stream import TileStream
 from partition.group.worlds.zone import Zone
 
 BURST_S: Final = 1.0
@@ -39,10 +41,13 @@ SNAPSHOT_OVERDRAFT_S: Final = 3.0
 """How much debt a full snapshot can cause. What it omits disappears from the screen until it is sent."""
 
 _HEADERS: Final = [map_header(size) for size in range(3, 16)]
-"""What opens a frame, by the number of its fields besides `msg`, `room` and `t`."""
+"""What opens a frame, by the number of its fields besides `msg`, `room` and `t`. Clients decode up to 15."""
 
 _SET: Final = b"", b"\xa3set\x81", b"\xa3set\x82", b"\xa3set\x83"
 """What opens a frame's `set`, by the number of its items."""
+
+_STATE: Final = b"\xa5state"
+_TRACKED: Final = b"\xa7tracked"
 
 _pack = reusable_packer()
 
@@ -60,10 +65,13 @@ class _Oversized(Struct, gc=False):
 class Publication:
     """The frames of one tick of one zone.
 
+    Without `terrains` they have no tiles, which is only for the first frames after a failover.
+
     In its methods, `fields` are packed items of the frame's map, and `values` are those of its `set`.
     """
 
-    def __init__(self, zone: Zone, turn: TurnBuilder) -> None:
+    def __init__(self, zone: Zone, turn: TurnBuilder, terrains: Terrains | None = None) -> None:
+        self._terrains = terrains
         self._zone = zone
         self._turn = turn
         self._now = now = turn.world_time
@@ -74,7 +82,11 @@ class Publication:
     def send(self) -> None:
         """Send the frames, and start collecting the changes for the next ones."""
         zone = self._zone
+        former, zone.tile_stream = zone.tile_stream, None
         if zone.by_binding:
+            if zone.world.declared.editable and self._terrains is not None:
+                terrain = self._terrains.get(zone.world, zone.region.place)
+                zone.tile_stream = TileStream(terrain, self._now, former)
             entities = zone.visible = zone.visible or VisibleEntities()
             entities.update(zone.unpublished if entities.changes else zone.entries)
             events = VisibleEvents(zone, entities)
@@ -84,7 +96,7 @@ class Publication:
                     self._add_selection(frame, crowd, events)
             for gateway, frames in self._frames.items():
                 self._turn.world_frames(gateway, frames)
-        zone.published_at = self._now
+        zone.published_at, zone.sent_state = self._now, zone.state
         zone.end_publication()
 
     def _add_frames(self, entities: VisibleEntities, events: VisibleEvents) -> list[_Oversized]:
@@ -96,6 +108,7 @@ class Publication:
         allowance, max_credit = int(budget * max(self._now - zone.published_at, 0.0)), int(budget * BURST_S)
         packed_rows, packed_events = {0: b""}, {0: b""}  # by mask, since neighbors get the same
         changed, oversized = entities.changes[-1], []
+        has_extras = zone.tile_stream is not None or zone.state != zone.sent_state
         for (gateway, connection), player in zone.by_binding.items():
             credit = player.credit + allowance
             if player.debt:
@@ -125,6 +138,9 @@ class Publication:
                 player.sent_own = player.own
             if player.ack != player.sent_ack or player.needs_snapshot:
                 fields += self._own_fields(player)
+            if has_extras or player.tracked is not player.sent_tracked:
+                fields += self._extra_fields(player)
+                credit = player.credit
 
             if not player.backlog:
                 if not (rows or heard or fields or values):
@@ -182,20 +198,41 @@ class Publication:
         player.sent_ack, player.lost = player.ack, None
         return fields
 
+    def _extra_fields(self, player: Player) -> tuple[bytes, ...]:
+        """Return the fields for tiles, and for changes of the world's state and of the tracked entities."""
+        zone = self._zone
+        fields = zone.tile_stream.fields(player) if zone.tile_stream is not None else ()
+        if not player.needs_snapshot:
+            if zone.state != zone.sent_state:
+                fields += (_STATE + (zone.state or map_header(0)),)
+            if player.tracked != player.sent_tracked:
+                fields += (_TRACKED + (player.tracked or map_header(0)),)
+        player.sent_tracked = player.tracked
+        return fields
+
     def _snapshot_fields(self, player: Player) -> tuple[bytes, ...]:
         epoch, avatar = _pack(player.entry.epoch), player.entry.packed_id
-        return b"\xa3all\xc3", b"\xa5epoch" + epoch, b"\xa6avatar" + avatar, self._world_field
+        extras = [
+            key + value for key, value in ((_STATE, self._zone.state), (_TRACKED, player.tracked)) if value
+        ]
+        return b"\xa3all\xc3", b"\xa5epoch" + epoch, b"\xa6avatar" + avatar, self._world_field, *extras
 
     @cached_property
     def _world_field(self) -> bytes:
         """The packed description of the world, which all players need at once after a failover."""
         world, (map_name, instance) = self._zone.world, split_place(self._zone.region.place)
+        editable = {"editable": True} if world.declared.editable else {}
         description = {
             "hz": world.declared.hz,
             "sight": world.declared.sight,
             "kinds": [{"name": kind.kind.name, "fields": kind.public} for kind in world.kinds],
             "own": world.avatar.private,
-            "map": {"name": map_name, "instance": instance, **world.declared.maps[map_name].describe()},
+            "map": {
+                "name": map_name,
+                "instance": instance,
+                **world.declared.maps[map_name].describe(),
+                **editable,
+            },
         }
         return _pack({"world": description})[1:]
 

@@ -40,6 +40,9 @@ from partition.objects.transaction import ObjectLent
 REPLACED = "replaced"
 """The `reason` in `room.left` when another session of the user has joined the world."""
 
+OUTDATED = "outdated"
+"""The `reason` in `room.left`, and the code of a refusal, if the world needs a newer client library."""
+
 CONFIRMATIONS_PER_TICK = 16
 
 
@@ -90,13 +93,26 @@ class Players:
 
     # --- clients' requests ---
 
-    def join(self, session: Session, world: WorldKind, request: PendingRequest, rejoin: int | None) -> None:
+    def join(
+        self,
+        session: Session,
+        world: WorldKind,
+        request: PendingRequest,
+        rejoin: int | None,
+        chunks: bool | None,
+    ) -> None:
         """Give a session control of its user's avatar. Raises ClientError if the game refuses.
 
-        `rejoin`: for a rejoin, the number of the client's claim, or 0 if it has none.
+        `rejoin`: for a rejoin, the number of the client's claim, or 0 if it has none. `chunks`: see `Claim`.
         """
         if self._dispatcher.level < FeatureLevel.INPUTS:
             raise Refused("upgrading", "worlds are available once the server's upgrade is finished")
+        if chunks is None and world.new_features:
+            raise Refused(
+                OUTDATED,
+                f"world {world.name} uses {', '.join(world.new_features)}, which this client does not "
+                "support; update its ConnServer library, and join with its method for worlds",
+            )
         avatar = avatar_id(world.name, session.user)
         claim = self._objects.get(claim_id(avatar), Claim)
         number = claim.number if claim is not None else 0
@@ -116,7 +132,7 @@ class Players:
         self._sessions.begin_join(session, world.name)
         reply["key"] = format_oid(avatar)
         if self._dispatcher.level >= FeatureLevel.CLUSTER_TIME:
-            self._objects.put(claim_id(avatar), Claim(session.oid, number))
+            self._objects.put(claim_id(avatar), Claim(session.oid, number, chunks))
             reply["claim"] = number
         self._outcomes.replies.reply(request, reply, durable=True)
         self._connect(world, session.user)
@@ -140,7 +156,21 @@ class Players:
             return REMOVED
         claim = self._objects.get(claim_id(avatar_id(room, session.user)), Claim)
         is_replaced = self._has_other_member(session, room) if claim is None else claim.session != session.oid
-        return REPLACED if is_replaced else REMOVED
+        return REPLACED if is_replaced else OUTDATED if self._is_outdated(session, room) else REMOVED
+
+    def remove_outdated(self, world: str) -> None:
+        """End the memberships of the clients that do not understand what a reload has added to a world."""
+        for session in self._sessions.all():
+            if world in session.rooms and self._is_outdated(session, world):
+                self._on_sync(SyncAvatar(session.user, world))
+
+    def _is_outdated(self, session: Session, world: str) -> bool:
+        features = self._dispatcher.plugins.worlds[world].new_features
+        return bool(features) and self._claimed_chunks(session, world) is None
+
+    def _claimed_chunks(self, session: Session, world: str) -> bool | None:
+        claim = self._objects.get(claim_id(avatar_id(world, session.user)), Claim)
+        return None if claim is None else claim.chunks
 
     def _is_played_elsewhere(self, session: Session, world: str) -> bool:
         """Whether another client is connected. A restore brings back sessions whose gateways are gone."""
@@ -159,8 +189,10 @@ class Players:
         session = self._member(world, user)
         if session is None or session.binding is None:
             return None
-        roles = caller_of_session(session).roles
-        return Controller(session.oid, session.rooms[world], session.binding, session.name, roles)
+        roles, wants_tiles = caller_of_session(session).roles, bool(self._claimed_chunks(session, world))
+        return Controller(
+            session.oid, session.rooms[world], session.binding, session.name, roles, wants_tiles
+        )
 
     def _on_avatar_home(self, world: str, user: int, is_removed: bool) -> None:
         if not is_removed:
@@ -175,7 +207,9 @@ class Players:
         world, session = self._dispatcher.plugins.worlds.get(sync.world), self._member(sync.world, sync.user)
         if world is None:
             return
-        if session is not None and session.binding is not None:
+        if session is not None and self._is_outdated(session, sync.world):
+            self._end_membership(session, sync.world, OUTDATED)
+        elif session is not None and session.binding is not None:
             error = self._router.quarantined or self._prepare(world, caller_of_session(session))
             if isinstance(error, ObjectLent):
                 self._outcomes.loans.wait(error.oid, sync)

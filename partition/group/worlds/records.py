@@ -40,6 +40,8 @@ class Claim(StoredRecord):
 
     session: int
     number: int
+    chunks: bool | None = None
+    """That argument of the join. Libraries that omit it do not understand a world's `new_features`."""
 
 
 class Vacancy(StoredRecord):

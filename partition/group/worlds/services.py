@@ -59,6 +59,8 @@ class WorldServices:
         """Rebuild the zones, and report the entities that the new plugins leave behind on removed maps."""
         self.load()
         for name, world in self._dispatcher.plugins.worlds.items():
+            if world.new_features:
+                self.players.remove_outdated(name)
             maps = former.worlds[name].declared.maps.keys() if name in former.worlds else ()
             for map_name in sorted(set(maps) - world.declared.maps.keys()):
                 if count := self._count_on_map(world, map_name):

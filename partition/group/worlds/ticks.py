@@ -220,7 +220,7 @@ class WorldTicks:
             yield zone
         for zone in zones:
             zone.placed_at = placed_at  # only now have its ghosts followed their originals
-            Publication(zone, self._turn).send()
+            Publication(zone, self._turn, self._zones.terrains).send()
             yield zone
         self._players.confirm_controllers()
         self._zones.terrains.replicas.request_missing()

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from partition.group.worlds.ghosts import Borders
     from partition.group.worlds.interest import VisibleEntities
     from partition.group.worlds.population import Population
+    from partition.group.worlds.tile_stream import TileStream
 
 COLUMN: Final = 1 << 16
 """A cell's number is `column * COLUMN + row`, so that the cells around it are at fixed offsets."""
@@ -108,6 +109,8 @@ class Zone:
         self.events: list[ZoneEvent] = []
         self.state = b""
         """The packed map of the world's state, or empty if it has none."""
+        self.sent_state = b""
+        self.tile_stream: TileStream | None = None
         self.published_at = now
         self.borders: Borders | None = None
         self.population: Population | None = None

@@ -114,6 +114,8 @@ func _join_world(name: String) -> void:
 	_world.event_received.connect(
 		func(event: String, _id: String, _at: Vector2, _fields: Dictionary) -> void: _tell("event", event)
 	)
+	_world.state_changed.connect(func(state: Dictionary) -> void: _tell("state", state))
+	_world.tracked_changed.connect(_tell_tracked)
 	_world.left.connect(func(why: String) -> void: _tell("left", why))
 	_world.chunk_loaded.connect(
 		func(area: Rect2i) -> void: _result.loaded.append([area.position.x, area.position.y])
@@ -124,8 +126,15 @@ func _report(outcome: RefCounted, type: String, name: String) -> void:
 	_tell("failed" if outcome.error else type, outcome.error if outcome.error else name)
 
 
-func _tell(type: String, name: String) -> void:
-	_result.told.append([type, name])
+func _tell_tracked(tracked: Dictionary) -> void:
+	var rows := {}
+	for id: String in tracked:
+		rows[id] = [tracked[id].map, tracked[id].instance, tracked[id].position.x, tracked[id].position.y]
+	_tell("tracked", rows)
+
+
+func _tell(type: String, value: Variant) -> void:
+	_result.told.append([type, value])
 
 
 func _draw() -> Dictionary:

@@ -62,6 +62,9 @@ const SCENARIOS = {
   "nothing is delayed onto another map": [first({ ...walker, imp: orc(99, 0, 6, 6) }), orcDies(100.5),
     receive(100.6, whole({ self: hero(100.6, 0, 2, 2) }, { t: OFFSET + 100.6, epoch: 2 }, { name: "cave" }))],
   "a frame from the future waits no longer than others": [first(walker), orcDies(100.5, 400), ...upkeeps(100.6, 2)],
+  "a wall is built ahead of a pending steer": [
+    receive(100, whole({ self }, { tiles: [[0, 0, 32, chunk(31).solid, chunk(31).layers]] }, { editable: true })), steer(100.1, 1, 0),
+    receive(100.25, frame({}, { tiles: [[12, 10, 1, [1], [[5, 1]]]] })), ...draws(100.2, 7)],
 };
 
 async function record([start, ...steps], rtt) {

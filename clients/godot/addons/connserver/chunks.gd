@@ -1,7 +1,7 @@
 extends RefCounted
 ## Loads the chunks around the avatar, and keeps the most recently needed ones; see
 ## docs/reference/netcode.md, "Chunks". A chunk's key is its position in chunks, with the version of
-## its map as z.
+## its map as z. An editable map has an instance of its own, which frames fill.
 
 signal loaded(digest: String, area: Rect2i)
 
@@ -38,6 +38,24 @@ func restart() -> void:
 	_loading.clear()
 
 
+## Forgets the chunks of an editable map that are outside a frame's `window`.
+func keep_window(window: Array) -> void:
+	for key: Vector3i in _cached.keys():
+		if key.x < window[0] or key.y < window[1] or key.x > window[2] or key.y > window[3]:
+			_cached.erase(key)
+
+
+## Applies an item of a frame's `tiles`. Returns false for a tile whose chunk has yet to arrive.
+func apply_patch(patch: Array) -> bool:
+	var cell := Vector2i(patch[0], patch[1])
+	var key := _key(0, cell)
+	if patch[2] == SIDE:
+		_cached[key] = Chunk.new(patch[3], patch[4])
+	elif key in _cached:
+		_cached[key].set_tile(cell, patch[3], patch[4])
+	return key in _cached
+
+
 func load_around(map: ConnServerWorldMap, center: Vector2, sight: float) -> void:
 	var radius := clampf(2 * sight, Constants.CHUNK_REACH_TILES, Constants.MAX_CHUNK_REACH_TILES)
 	var reach := Vector2.ONE * radius
@@ -67,7 +85,7 @@ func _answered(reply: Dictionary, key: Vector3i) -> void:
 	if reply.get("digest") != _digests[key.z]:
 		_retry_at = ConnServerShared.clock.call() + Constants.CHUNK_RETRY_S
 		return
-	_cached[key] = Chunk.new(reply)
+	_cached[key] = Chunk.new(reply.solid, reply.layers)
 	if _cached.size() > Constants.MAX_CHUNKS:
 		_cached.erase(_cached.keys()[0])
 	loaded.emit(reply.digest, _area(key))
@@ -92,14 +110,20 @@ class Chunk:
 	var _solid: PackedInt64Array  # a bit mask for each row
 	var _tiles := PackedInt64Array()  # layer by layer, and row by row
 
-	func _init(reply: Dictionary) -> void:
-		_solid = PackedInt64Array(reply.solid)
-		for runs: Array in reply.layers:
+	func _init(solid: Array, layers: Array) -> void:
+		_solid = PackedInt64Array(solid)
+		for runs: Array in layers:
 			for index in range(0, runs.size(), 2):
 				var run := PackedInt64Array()
 				run.resize(int(runs[index + 1]))
 				run.fill(int(runs[index]))
 				_tiles.append_array(run)
+
+	func set_tile(cell: Vector2i, solid: Array, layers: Array) -> void:
+		var inner := cell % SIDE
+		_solid[inner.y] = _solid[inner.y] & ~(1 << inner.x) | int(solid[0]) << inner.x
+		for layer in layers.size():
+			_tiles[(layer * SIDE + inner.y) * SIDE + inner.x] = int(layers[layer][0])
 
 	func is_solid(cell: Vector2i) -> bool:
 		return (_solid[cell.y % SIDE] >> (cell.x % SIDE)) & 1 == 1

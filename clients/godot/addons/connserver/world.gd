@@ -16,11 +16,15 @@ extends RefCounted
 ## Connect the signals before your next [code]await[/code]: [signal map_changed] and [signal
 ## entity_entered] then also report the map and the entities that are there already.
 
-## The avatar is on another map or instance, or the map's tiles have changed. Chunks that were loaded
+## The avatar is on another map or instance, or a reload has edited the map. Chunks that were loaded
 ## earlier are not reported again; see [method ConnServerWorldMap.is_loaded].
 signal map_changed(map: ConnServerWorldMap)
-## These tiles of the current map have loaded.
+## These tiles of the current map have loaded or changed: a chunk, or a single tile.
 signal chunk_loaded(area: Rect2i)
+## [member state] has changed. After the join, it is emitted unless that is empty.
+signal state_changed(state: Dictionary)
+## [member tracked] has changed. After the join, it is emitted unless that is empty.
+signal tracked_changed(tracked: Dictionary)
 ## An entity has come into view.
 signal entity_entered(entity: ConnServerEntity)
 ## An entity has a new route or new field values.
@@ -54,6 +58,11 @@ var me: ConnServerEntity
 ## The entities in view, by ID. Do not modify it.
 var entities: Dictionary[String, ConnServerEntity] = {}
 var map: ConnServerWorldMap
+## The fields of the world-wide state, such as the time of day.
+var state := {}
+## The entities that the avatar tracks at any distance, by ID: dictionaries with [code]map[/code],
+## [code]instance[/code] and [code]position[/code].
+var tracked := {}
 ## The server time at which other entities are drawn: about two ticks and a round trip ago.
 var render_time: float:
 	get:
@@ -122,7 +131,9 @@ func leave() -> ConnServerReply:
 
 func _join() -> void:
 	var was_member: bool = name in _client._session.rooms and _client._session.rooms[name]._is_member
-	var room := await _client.join(name)
+	var room := await _client.join(name, {chunks = _loads_chunks})
+	if room.error == "bad_argument":  # a server of an earlier release does not know `chunks`
+		room = await _client.join(name)
 	if not room.error and not me:
 		if room._end_reason:
 			room = ConnServerRoom._failed(name, _client, room._not_a_member("forbidden"))
@@ -143,6 +154,10 @@ func _join() -> void:
 		_delayed.clear()
 	else:
 		_notify(map_changed, [map])
+		if state:
+			_notify(state_changed, [state])
+		if tracked:
+			_notify(tracked_changed, [tracked])
 		for entity: ConnServerEntity in entities.values():
 			_notify(entity_entered, [entity])
 	_settled.emit()
@@ -189,6 +204,8 @@ func _receive(frame: Dictionary) -> bool:
 		_epoch = int(frame.epoch)
 		_inputs.redirect(frame.room)
 		is_new_place = _describe(frame.world)
+	_set_tiles(frame)
+	_set_world_wide(frame, is_full)
 	_clock.advance(_client)
 	var now: float = ConnServerShared.clock.call()
 	var due_at := now if is_new_place else now + (minf(frame.get("t", 0.0), _clock.time) - render_time)
@@ -215,10 +232,37 @@ func _describe(description: Dictionary) -> bool:
 	if is_new_place:
 		_show_delayed(INF)
 		_inputs.teleported()
-	if is_new_place or described.digest != map.digest:
-		map = ConnServerWorldMap.new(described, _chunks)
+	var editable: bool = described.get("editable", false)
+	var layers := PackedStringArray(described.layers)
+	var keeps_tiles := not is_new_place and editable == map.editable and layers == map.layers
+	if not keeps_tiles or described.digest != map.digest:
+		var chunks := map._chunks if keeps_tiles else Chunks.new(_client, name) if editable else _chunks
+		map = ConnServerWorldMap.new(described, chunks)
 		_notify(map_changed, [map])
 	return is_new_place
+
+
+func _set_tiles(frame: Dictionary) -> void:
+	if "window" in frame:
+		map._chunks.keep_window(frame.window)
+	for patch: Array in frame.get("tiles", []):
+		if map._chunks.apply_patch(patch):
+			_notify(chunk_loaded, [Rect2i(patch[0], patch[1], patch[2], patch[2])])
+
+
+## Takes a frame's `state` and `tracked`, which are empty if a full snapshot lacks them.
+func _set_world_wide(frame: Dictionary, is_full: bool) -> void:
+	if (is_full or "state" in frame) and frame.get("state", {}) != state:
+		state = frame.get("state", {})
+		_notify(state_changed, [state])
+	if is_full or "tracked" in frame:
+		var former := tracked
+		tracked = {}
+		for id: String in frame.get("tracked", {}):
+			var row: Array = frame.tracked[id]
+			tracked[id] = {map = row[0], instance = row[1], position = Vector2(row[2], row[3]) / 100}
+		if tracked != former:
+			_notify(tracked_changed, [tracked])
 
 
 func _remove_gone(frame: Dictionary, is_full: bool, due_at: float) -> void:
@@ -309,7 +353,7 @@ func _update(checks_chunks := true) -> void:
 	if _has_teleported or route.numbers != me._trajectory.route.numbers:
 		me._trajectory.add(route, _clock.time, _clock.time, _has_teleported)
 	_has_teleported = false
-	if checks_chunks and _loads_chunks and _client.state == ConnServerClient.State.READY:
+	if checks_chunks and _loads_chunks and not map.editable and _client.state == ConnServerClient.State.READY:
 		_chunks.load_around(map, route.position(_clock.time), _description.sight)
 
 

@@ -9,8 +9,10 @@ const NOT_LOADED := -1
 var name: String
 ## The name of the instance; empty for the shared copy of the map.
 var instance: String
-## A string that changes whenever the tiles do.
+## A string that changes when a reload edits the map.
 var digest: String
+## Whether tiles can change. Only those near the avatar are then loaded.
+var editable: bool
 ## The size in tiles.
 var size: Vector2i
 ## The size of a tile in pixels.
@@ -29,12 +31,13 @@ func _init(description: Dictionary, chunks: Chunks) -> void:
 	name = description.name
 	instance = description.instance
 	digest = description.digest
+	editable = description.get("editable", false)
 	size = Vector2i(description.width, description.height)
 	tile_size = Vector2i(description.tile_size[0], description.tile_size[1])
 	layers = description.layers
 	tilesets = description.tilesets
 	_chunks = chunks
-	_version = chunks.version_of(digest)
+	_version = 0 if editable else chunks.version_of(digest)
 
 
 ## Whether a tile is inside the map, and its chunk has loaded.

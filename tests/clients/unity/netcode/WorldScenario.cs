@@ -142,11 +142,19 @@ sealed class WorldScenario
         World.EntityChanged += entity => Tell("change", entity.Id);
         World.EntityLeft += entity => Tell("leave", entity.Id);
         World.EventReceived += emitted => Tell("event", emitted.Name);
+        World.StateChanged += state => Tell("state", state);
+        World.TrackedChanged += tracked =>
+        {
+            var rows = new Map();
+            foreach (var each in tracked)
+                rows[each.Key] = new object[] { each.Value.MapName, each.Value.Instance, each.Value.X, each.Value.Y };
+            Tell("tracked", rows);
+        };
         World.Left += why => Tell("left", why);
         World.ChunkLoaded += area => loaded.Add(new[] { area.X, area.Y });
     }
 
-    void Tell(string type, string name) => told.Add(new[] { type, name });
+    void Tell(string type, object value) => told.Add(new[] { type, value });
 
     Map Draw()
     {

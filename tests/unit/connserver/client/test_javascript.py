@@ -26,8 +26,8 @@ def test_the_minified_file_is_built_from_the_source() -> None:
 
 
 def test_the_minified_file_is_small() -> None:
-    assert len(gzip.compress(SHIPPED, mtime=0)) < 17 * 1024
-    assert len(SHIPPED) < 40 * 1024
+    assert len(gzip.compress(SHIPPED, mtime=0)) < 18 * 1024
+    assert len(SHIPPED) < 42 * 1024
 
 
 def test_the_npm_package_has_the_version_of_the_server() -> None:

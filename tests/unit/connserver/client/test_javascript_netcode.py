@@ -9,15 +9,17 @@ from pathlib import Path
 
 import pytest
 
+from tests.clients.world_scenarios import PUSHED, check_results
+
 CLIENTS = Path(__file__).parents[3] / "clients"
 NODE = shutil.which("node")
 
 pytestmark = pytest.mark.skipif(NODE is None, reason="no node in PATH")
 
 
-def run(script: str) -> str:
+def run(script: str, stdin: str = "") -> str:
     command = [str(NODE), str(CLIENTS / "javascript" / script)]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    result = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=120, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
     return result.stdout
 
@@ -35,3 +37,7 @@ def test_the_library_produces_the_test_vectors(script: str, vectors: str) -> Non
     expected = json.loads((CLIENTS / vectors).read_text(encoding="utf-8"))
     actual = json.loads(run(script), parse_float=lambda text: pytest.approx(float(text), abs=1e-5))
     assert actual == expected
+
+
+def test_frames_carry_tiles_state_and_tracked_entities() -> None:
+    check_results([json.loads(run("pushed_steps.mjs", json.dumps(PUSHED)))], {"pushed": PUSHED})

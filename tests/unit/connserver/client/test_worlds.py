@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import json
 from contextlib import asynccontextmanager
+from dataclasses import astuple
 from pathlib import Path
 from types import SimpleNamespace
 
 import msgpack
 import pytest
 
-from connserver.client import Client, ClientError, SyncClient, shares, shell
+from connserver.client import Client, ClientError, SyncClient, World, shares, shell
 from connserver.client.clock import Clock
 from connserver.client.compact import decode_world_frame
+from tests.clients.world_scenarios import PUSHED, check_results, whole
 
 VECTORS = json.loads((Path(__file__).parents[3] / "clients" / "world_vectors.json").read_text())
 FIRST = VECTORS["worlds"][0]["steps"][0]["receive"]
@@ -25,6 +27,7 @@ class Gateway:
 
     received_at = 0.0
     claim = 7
+    knows_chunks = True
 
     def __init__(self, monkeypatch, rtt=0.0):
         self.now, self.first, self.sent, self.is_expired = 100.0, FIRST, [], False
@@ -57,7 +60,9 @@ class Gateway:
         }
         if msg == "session.resume" and self.is_expired:
             reply |= {"status": 1, "error": "session_expired"}
-        if is_join and message.get("claim", self.claim) < self.claim:
+        if "chunks" in message and not self.knows_chunks:
+            reply |= {"status": 1, "error": "bad_argument"}
+        elif is_join and message.get("claim", self.claim) < self.claim:
             self.receive(reply)
             reply = {"msg": "room.left", "room": "realm", "reason": "replaced"}
         elif is_join and message["room"] == "realm":
@@ -107,6 +112,7 @@ def perform(step, gateway, world):
 def test_vectors(monkeypatch, scenario):
     gateway, (first, *steps) = Gateway(monkeypatch, scenario["rtt"]), scenario["steps"]
     gateway.first, told = first["receive"], []
+    monkeypatch.setattr(World, "_schedule_upkeep", lambda world: None)
     is_predicted = any("steer" in step for step in steps)
 
     def name_of(value):
@@ -114,7 +120,6 @@ def test_vectors(monkeypatch, scenario):
 
     async def run():
         async with entered() as (_, world):
-            world._upkeep.cancel()
             for kind in ("map", "enter", "change", "leave", "event"):
                 world.on(kind, lambda value, kind=kind: told.append([kind, name_of(value)]))
             for step in [{**first, "receive": {"msg": "keepalive"}}, *steps]:
@@ -287,3 +292,47 @@ def test_a_binary_frame_is_read_as_json_would_be():
     assert decode_world_frame(msgpack.packb({"set": [b"\xff", 0.1]})) == {"set": ["/w==", 0.1]}
     with pytest.raises(ClientError, match="invalid world frame"):
         decode_world_frame(b"\x81\xa1")
+
+
+def test_frames_carry_tiles_state_and_tracked_entities(monkeypatch):
+    gateway, results = Gateway(monkeypatch), [{"told": []}]
+    gateway.first = whole()
+    reports = {
+        "map": lambda tiles: tiles.name,
+        "change": lambda entity: entity.id,
+        "state": dict,
+        "tracked": lambda tracked: {key: list(astuple(each)) for key, each in tracked.items()},
+    }
+
+    async def run():
+        async with entered() as (_, world):
+            for kind in reports:
+                world.on(
+                    kind, lambda value, kind=kind: results[-1]["told"].append([kind, reports[kind](value)])
+                )
+            world.on("chunk", lambda square: results[-1]["loaded"].append(list(square[:2])))
+            for step in PUSHED:
+                results.append({"sent": [], "told": [], "loaded": []})
+                gateway.sent.clear()
+                perform(step, gateway, world)
+                await asyncio.sleep(0)
+                point = step.get("position", (0, 0))
+                tile = ["free" if world.map.is_free(*point) else "solid", world.map.tile(0, *point)]
+                results[-1] |= {
+                    "asked": gateway.requests("realm.chunk"),
+                    "tile": None if None in tile else tile,
+                }
+
+    asyncio.run(run())
+    check_results([results[1:]], {"pushed": PUSHED})
+
+
+def test_an_earlier_server_is_joined_without_chunks(monkeypatch):
+    gateway = Gateway(monkeypatch)
+    gateway.knows_chunks = False
+
+    async def run():
+        async with entered():
+            assert [join.get("chunks") for join in gateway.requests("room.join")] == [True, None]
+
+    asyncio.run(run())

@@ -77,6 +77,20 @@ def test_a_slow_client_gets_the_latest_events_of_a_world() -> None:
     assert [frame["events"] for frame in latest.take()] == [[["said", number] for number in range(44, 300)]]
 
 
+def test_a_slow_client_gets_only_the_patches_that_still_matter() -> None:
+    latest = LatestChanges()
+    frames: list[Message] = [
+        {"tiles": [[0, 0, 32, "left behind"], [33, 0, 1, "covered"]]},
+        {"tiles": [[32, 0, 32, "chunk"], [32, 0, 1, "replaced"]], "window": [1, 0, 2, 0]},
+        {"tiles": [[32, 0, 1, "tile"]]},
+        {},
+    ]
+    for fields in frames:
+        keep(latest, {"msg": "room.shared", "room": "realm:a", **fields})
+    (frame,) = latest.take()
+    assert frame["tiles"] == [[32, 0, 32, "chunk"], [32, 0, 1, "tile"]] and frame["window"] == [1, 0, 2, 0]
+
+
 def test_the_kept_values_are_not_shared_between_clients() -> None:
     broadcast = Broadcast(pack(state("a", 1.0, ("ann", "pos", 1))))
     first, second = LatestChanges(), LatestChanges()
