@@ -111,6 +111,7 @@ class ActivePrimary(Struct, frozen=True):
         """Execute and send nothing more."""
         self.primary.stop()
         self.background.stop()
+        self.primary.group.worlds.zones.terrains.generation.thread.cancel()
         self.delivery.close()
         if self.purger is not None:
             self.purger.stop()
@@ -297,6 +298,8 @@ def _group(
     config = services.config
     group.secrets.decrypt = lambda name, ciphertext: decrypt(key_file(config), name, ciphertext)
     use_secrets(group.secrets.source())
+    # Under a debugger, the thread's time limit would interrupt a function that is paused at a breakpoint.
+    group.worlds.zones.terrains.generation.uses_thread = not config.local.debug
     group.set_time(services.clock())
     gc.disable()  # what is loaded mostly stays, so a collection would only lengthen the pause
     try:

@@ -52,7 +52,7 @@ class SpawnPoint(Struct, frozen=True, eq=False):
     kind: EntityKind
     fields: Mapping[str, Any]
     is_buried: bool
-    """Whether it is deep inside a wall. It then keeps the entity that it has, but spawns no other."""
+    """Whether it is deep inside a wall, or lacks a field. It then keeps its entity, but spawns no other."""
 
 
 class StateKind(Struct, frozen=True, eq=False):

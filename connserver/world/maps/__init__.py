@@ -1,8 +1,8 @@
 """The geometry of a world: tiles, collision, pathfinding and areas. Start with `tile_map.py`.
 
 Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points down. This package can be
-imported without the `world` extra. Only `pathfinding`, `layers` and `tiled` import its libraries, and
-`TileMap` imports those modules when a map is created.
+imported without the `world` extra. Only `pathfinding`, `layers`, `generated` and `tiled` import its
+libraries, and `TileMap` imports those modules when a map is created.
 
 Invariant: these maps are immutable, and a route never enters a solid tile. Workers lay the changes of
 editable worlds over them.

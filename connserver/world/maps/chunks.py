@@ -76,11 +76,25 @@ class ChunkTiles(Struct, frozen=True, eq=False):
 
 
 def changed_flags(
-    flags: bytes, before: Iterable[Sequence[int]], after: Iterable[Sequence[int]], rule: TileFlags
+    flags: bytes, before: Sequence[Sequence[int]], after: Sequence[Sequence[int]], rule: TileFlags
 ) -> bytes:
-    """Return the flags of tiles whose IDs have changed. What a solid object has blocked stays blocked."""
+    """Return the flags of tiles whose IDs have changed.
+
+    Flags that the IDs do not explain come from hidden layers and solid objects. They belong to what the file
+    shows there, so they end when one of its tiles is replaced, but not when an empty layer gets one.
+    """
+    size, original = len(flags), int.from_bytes(flags)
     old, new = _flags_by_rule(before, rule), _flags_by_rule(after, rule)
-    return (int.from_bytes(flags) & ~(old & ~new) | new & ~old).to_bytes(len(flags))
+    kept = bytearray((original & ~old).to_bytes(size))
+    # A picture that is larger than the grid may be solid by the rule, and yet leave its own tile free.
+    spared = bytearray((old & ~original).to_bytes(size))
+    if original != old:
+        for layer, (old_ids, new_ids) in enumerate(zip(before, after, strict=True)):
+            for index in compress(count(), map(ne, old_ids, new_ids)) if old_ids != new_ids else ():
+                spared[index] &= ~rule(layer, new_ids[index])
+                if old_ids[index]:
+                    kept[index] = 0
+    return (int.from_bytes(kept) | new & ~int.from_bytes(spared)).to_bytes(size)
 
 
 def _flags_by_rule(layers: Iterable[Sequence[int]], rule: TileFlags) -> int:

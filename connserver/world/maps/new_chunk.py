@@ -9,9 +9,8 @@ from operator import index as as_integer
 from random import Random
 from typing import Any, Final
 
-from msgspec import msgpack
-
 from connserver.plugin.values import outgoing_fields
+from connserver.protocol.records import pack_record
 from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, MAX_TILE_ID, ChunkKey, Ground
 from connserver.world.maps.noise import noise_at, noise_of_chunk
 
@@ -79,7 +78,7 @@ class NewChunk:
         """Return smooth noise from 0 to 1, whose hills and valleys are about `scale` tiles wide.
 
         It is seamless, and the point may be outside the chunk. Each `scale` and `name` has its own pattern.
-        Half of all values are between 0.37 and 0.63.
+        About a quarter of all values are above 0.6, and a tenth above 0.7.
         """
         index, table = self._indexes.get((x, y)), self._noises.get((scale, name))
         if index is None or table is None:
@@ -109,7 +108,7 @@ class NewChunk:
             raise TypeError(f'spawn: name the kind as @world.entity does, such as "wolf", not {kind!r:.80}')
         self._index(x, y)
         point = str(kind), floor(x) + 0.5, floor(y) + 0.5, outgoing_fields(fields, "spawn")
-        self._spawn_bytes += len(msgpack.encode(point))
+        self._spawn_bytes += len(pack_record({0: point}))
         if self._spawn_bytes > MAX_SPAWN_BYTES:
             raise ValueError(
                 f"spawn: the spawn points of one chunk can take {MAX_SPAWN_BYTES // 1024} KiB; use fewer, or "

@@ -12,7 +12,7 @@ from typing import Any, Final
 from connserver.world.maps.contents import CHUNK_TILES
 
 CONTRAST: Final = 0.9
-"""Spreads the values over the whole range, at the price of clipping about one in a hundred."""
+"""Spreads the values over the whole range, at the price of clipping about one in a thousand."""
 
 _MASK: Final = 0xFFFFFFFF
 

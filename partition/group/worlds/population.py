@@ -5,23 +5,30 @@ that entity has a body or a locator there, and *vacant* while it has a `Vacancy`
 spawned, so a map can gain points in a reload. The entity of a point that the map no longer has is removed, or
 moving a point would duplicate it.
 
+The points of a generated map become known chunk by chunk, as avatars come near. Until then, the entities and
+vacancies of a chunk are left alone.
+
 Invariant: a spawn point has at most one entity, because a vacancy ends in the entry that spawns the next.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterable, Sequence
 from functools import partial
-from heapq import heapify, heappop, heappush
+from heapq import heappop, heappush
 from itertools import islice
 from math import dist, inf
 from typing import Final
 
 from connserver.protocol.ids import parse_oid, partition_of
+from connserver.world.declarations import VIEW_CELLS
 from connserver.world.entity import create_entity
+from connserver.world.maps.chunks import ChunkKey, Spawn
 from connserver.world.places import split_place
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, ClearInstance
+from partition.callbacks.spawn_points import chunk_of_point, generated_points
 from partition.callbacks.world_table import EntityKind, SpawnPoint
 from partition.group.core import Core
 from partition.group.messaging.operations import CallObject, ClearZone
@@ -29,6 +36,7 @@ from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.system_objects import StoredRecord
 from partition.group.worlds.layout import is_instance, region_named, world_of, zone_address
 from partition.group.worlds.records import Locator, StoredInstance, Vacancy, record_id
+from partition.group.worlds.terrain.terrain import Terrain
 from partition.group.worlds.zone import COLUMN, Zone
 from partition.group.worlds.zones import ZoneRegistry
 
@@ -39,7 +47,13 @@ MAX_RANKED_CELLS: Final = 256
 """How many cells that no player sees are compared per tick. A zone of the default size has no more."""
 
 RETRY_S: Final = 5.0
-"""The pause after a failed spawn, for example because the worker is out of memory."""
+"""The pause after a spawn has failed, for example for lack of memory, or has found its tile built over."""
+
+LOAD_RETRY_S: Final = 0.5
+"""The pause of a point whose chunk is being fetched or generated."""
+
+SURVEY_CELLS: Final = VIEW_CELLS + 1
+"""Generated chunks are populated this far from the middle of an avatar's cell, a little beyond its view."""
 
 
 class _Body(StoredRecord):
@@ -51,11 +65,35 @@ class _Body(StoredRecord):
 class Population:
     """A zone's spawn points by name, and a heap of (due time, name) of those without an entity."""
 
-    def __init__(self, points: dict[str, SpawnPoint]) -> None:
-        self.points = points
+    def __init__(self, *, is_generated: bool) -> None:
+        self.is_generated = is_generated
+        self.points: dict[str, SpawnPoint] = {}
+        self.surveyed: dict[ChunkKey, Sequence[Spawn]] = {}
+        """The generated chunks whose points are known."""
+        self.surveyed_cells: set[int] = set()
+        """The cells around which all chunks are surveyed."""
+        self.unmatched: dict[ChunkKey | None, dict[str, int | Vacancy]] = {}
+        """The entity or vacancy of each point that is not known yet, by its chunk if the map is generated."""
         self.due: list[tuple[float, str]] = []
         self._waiting: dict[int, set[str]] = {}
         """The points that are due and have not had their turn, by cell."""
+
+    def add_unmatched(self, name: str, record: int | Vacancy) -> None:
+        """Remember the entity or vacancy of a point until that is known."""
+        self.unmatched.setdefault(chunk_of_point(name) if self.is_generated else None, {})[name] = record
+
+    def is_unsurveyed(self, name: str) -> bool:
+        """Whether it is still unknown if the map has a point."""
+        return self.is_generated and chunk_of_point(name) not in self.surveyed
+
+    def matches(self, terrain: Terrain) -> bool:
+        """Whether the surveyed chunks still have their points. Storing or resetting one can change them."""
+        for key, spawns in self.surveyed.items():
+            if (chunk := terrain.loaded.get(key)) is not None and chunk.base.spawns is not spawns:
+                if chunk.base.spawns != spawns:
+                    return False
+                self.surveyed[key] = chunk.base.spawns
+        return True
 
     def schedule(self, vacancy: Vacancy, now: float) -> None:
         """Schedule the respawn of a vacant point, if its kind respawns."""
@@ -93,6 +131,19 @@ class Population:
                 del waiting[cell]
         return [name for _, name, _ in nearest]
 
+    def postpone_blocked(self, names: Iterable[str], terrain: Terrain, now: float) -> list[str]:
+        """Return the points that have room for their entities, and schedule the others again."""
+        free = []
+        for name in names:
+            point = self.points[name]
+            if not terrain.is_known(point.x, point.y):
+                heappush(self.due, (now + LOAD_RETRY_S, name))
+            elif _has_room(terrain, point.x, point.y):
+                free.append(name)
+            else:
+                heappush(self.due, (now + RETRY_S, name))
+        return free
+
 
 class Spawner:
     """Fills the spawn points of awake zones, and deletes the entities of abandoned instances."""
@@ -121,7 +172,15 @@ class Spawner:
         """Spawn the entities of an awake zone that are due."""
         population = zone.population = zone.population or self._take_census(zone)
         now = self._turn.world_time
-        names = population.take_due(zone, now)
+        if zone.world.declared.editable:
+            terrain = self._zones.terrains.get(zone.world, zone.region.place)
+            if not population.matches(terrain):
+                population = zone.population = self._take_census(zone)
+            if population.is_generated:
+                self._survey(zone, population, terrain)
+            names = population.postpone_blocked(population.take_due(zone, now), terrain, now)
+        else:
+            names = population.take_due(zone, now)
         if not names:
             return
         spawn = partial(_spawn, zone, [(name, population.points[name]) for name in names])
@@ -137,32 +196,53 @@ class Spawner:
         self._outcomes.apply(outcome, SYSTEM_CALLER)
 
     def _take_census(self, zone: Zone) -> Population:
-        region = zone.region
-        points = zone.world.spawn_points[split_place(region.place)[0]]
+        region, map_name = zone.region, split_place(zone.region.place)[0]
+        population = Population(is_generated=zone.world.declared.maps[map_name].contents.generate is not None)
+        for name, entity in self._occupants(zone).items():
+            population.add_unmatched(name, entity)
+        for _, vacancy in self._vacancies(zone.name):
+            population.add_unmatched(vacancy.spawn_point, vacancy)
+        points = zone.world.spawn_points[map_name]
         first, end = (bisect_left(points, x, key=lambda point: point.x) for x in (region.left, region.right))
-        population = Population(
-            {
-                f"{zone.name}#{point.name}": point
-                for point in points[first:end]
-                if region.top <= point.y < region.bottom
-            }
-        )
-        occupants = self._occupants(zone)
-        known = set(occupants)
-        for oid, vacancy in self._vacancies(zone.name):
-            if vacancy.spawn_point in population.points:
-                known.add(vacancy.spawn_point)
-                population.schedule(vacancy, self._turn.world_time)
-            else:
-                self._objects.delete(oid, Vacancy.KIND)
-        kinds = {kind.kind.name: kind for kind in zone.world.kinds}
-        for name in sorted(occupants.keys() - population.points.keys()):
-            # An entity whose kind is no longer declared stays stored, like any other object.
-            if (kind := kinds.get(name.rpartition("#")[2].partition("@")[0])) is not None:
-                self._remove(occupants[name], kind)
-        population.due += [(0.0, name) for name in population.points if name not in known]
-        heapify(population.due)
+        self._add_points(zone, population, points[first:end], None)
         return population
+
+    def _survey(self, zone: Zone, population: Population, terrain: Terrain) -> None:
+        """Add the points of the generated chunks that avatars have come near."""
+        region, reach = zone.region, SURVEY_CELLS * zone.cell_size
+        for cell in sorted(zone.avatar_cells() - population.surveyed_cells):
+            x, y = ((index + 0.5) * zone.cell_size for index in divmod(cell, COLUMN))
+            left, right = max(x - reach, region.left), min(x + reach, region.right - 1)
+            top, bottom = max(y - reach, region.top), min(y + reach, region.bottom - 1)
+            keys = [
+                key for key in terrain.keys_within(left, top, right, bottom) if key not in population.surveyed
+            ]
+            for key in keys:
+                if (chunk := terrain.chunk_at(key)) is not None:
+                    population.surveyed[key] = chunk.spawns
+                    self._add_points(zone, population, generated_points(zone.world, chunk.spawns), key)
+            if all(key in population.surveyed for key in keys):
+                population.surveyed_cells.add(cell)
+
+    def _add_points(
+        self, zone: Zone, population: Population, points: Iterable[SpawnPoint], key: ChunkKey | None
+    ) -> None:
+        """Add a zone's share of the points of a map or generated chunk, and clean up after former ones."""
+        region, records = zone.region, population.unmatched.pop(key, {})
+        for point in points:
+            if region.left <= point.x < region.right and region.top <= point.y < region.bottom:
+                population.points[name := f"{zone.name}#{point.name}"] = point
+                if (record := records.pop(name, None)) is None:
+                    heappush(population.due, (0.0, name))
+                elif isinstance(record, Vacancy):
+                    population.schedule(record, self._turn.world_time)
+        kinds = {kind.kind.name: kind for kind in zone.world.kinds}
+        for name, record in sorted(records.items()):
+            if isinstance(record, Vacancy):
+                self._objects.delete(_vacancy_id(name), Vacancy.KIND)
+            # An entity whose kind is no longer declared stays stored, like any other object.
+            elif (kind := kinds.get(name.rpartition("#")[2].partition("@")[0])) is not None:
+                self._remove(record, kind)
 
     def _remove(self, entity: int, kind: EntityKind) -> None:
         method = f"{kind.kind.plugin}.{kind.kind.name}._remove"
@@ -193,11 +273,15 @@ class Spawner:
         population = self._zones.loaded[name].population if name in self._zones.loaded else None
         if is_instance(name) and _instance_id(name) not in self._store:
             return
-        if population is None or spawn_point in population.points:
-            vacancy = Vacancy(spawn_point, self._turn.world_time)
-            self._objects.put(_vacancy_id(spawn_point), vacancy)
-            if population is not None:
+        vacancy = Vacancy(spawn_point, self._turn.world_time)
+        if population is not None:
+            if population.is_unsurveyed(spawn_point):
+                population.add_unmatched(spawn_point, vacancy)
+            elif spawn_point in population.points:
                 population.schedule(vacancy, self._turn.world_time)
+            else:
+                return
+        self._objects.put(_vacancy_id(spawn_point), vacancy)
 
     # --- instances ---
 
@@ -269,6 +353,15 @@ def _spawn(zone: Zone, points: list[tuple[str, SpawnPoint]], ctx: RunContext) ->
     for name, point in points:
         place, position = zone.region.place, (point.x, point.y)
         create_entity(point.kind.cls, place, position, dict(point.fields), zone=zone.name, spawn_point=name)
+
+
+def _has_room(terrain: Terrain, x: float, y: float) -> bool:
+    """Whether a point is free, or the map's author has put it into a wall, beside which it then spawns."""
+    if terrain.is_free(x, y):
+        return True
+    contents = terrain.contents
+    is_in_wall = contents.generate is None and contents.solid[int(y) * contents.width + int(x)]
+    return bool(is_in_wall) and terrain.nearest_free(x, y) is not None
 
 
 def _zone_of(spawn_point: str) -> str:

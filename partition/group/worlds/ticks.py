@@ -197,6 +197,7 @@ class WorldTicks:
             self._sweep_at = 0.0
         if self._inputs.backlog.queues:
             yield from self._inputs.run_deferred(self._inputs_until())
+        self._zones.terrains.generation.advance(self._zones.awake.values())
         due_worlds = self._take_due_worlds()
         zones = [zone for zone in self._zones.awake.values() if zone.world.name in due_worlds]
         self._settle()
@@ -224,6 +225,7 @@ class WorldTicks:
             yield zone
         self._players.confirm_controllers()
         self._zones.terrains.replicas.request_missing()
+        self._zones.terrains.generation.advance(self._zones.awake.values())
         if self._turn.now >= self._sweep_at:
             self._sweep_at = floor(self._turn.now / SWEEP_INTERVAL_S + 1) * SWEEP_INTERVAL_S
             yield from self._sweep()

@@ -443,6 +443,10 @@ class Zone:
                 copies.append(entry.read_only_copy(self.region.place, now))
         return copies
 
+    def avatar_cells(self) -> Set[int]:
+        """Return the cells that have an avatar, which may be a ghost."""
+        return self._avatars.keys()
+
     def avatar_positions(self, now: float) -> list[tuple[float, float]]:
         """Return the position of one avatar, which may be a ghost, in each cell that has any."""
         return [next(iter(entries.values())).route.position(now) for entries in self._avatars.values()]

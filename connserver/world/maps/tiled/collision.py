@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import pairwise
 from math import ceil, floor
 from typing import Final
@@ -9,6 +10,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from connserver.world.maps.chunks import OPAQUE, SOLID, TileFlags
 from connserver.world.maps.contents import MapError
 from connserver.world.maps.objects import MapObject, Point, Properties, row_crossings
 from connserver.world.maps.tiled.pictures import Picture
@@ -39,6 +41,17 @@ def flag(properties: Properties, *names: str) -> bool | None:
 def first_set(*flags: bool | None) -> bool | None:
     """Return the first flag that is not None."""
     return next((value for value in flags if value is not None), None)
+
+
+def _blocks(
+    solid: bool | None, opaque: bool | None, tile: tuple[bool | None, bool | None, bool] | None = None
+) -> tuple[bool, bool]:
+    """Return whether a tile is solid and opaque. Its flags override its layer's, unless `solid` is False."""
+    if solid is False and not opaque:
+        return False, False
+    tile_solid, tile_opaque, has_shapes = tile or (None, None, False)
+    is_solid = solid is not False and bool(first_set(tile_solid, solid, has_shapes))
+    return is_solid, bool(first_set(tile_opaque, opaque, is_solid))
 
 
 class Collision:
@@ -74,20 +87,27 @@ class Collision:
             properties, "opaque"
         )
 
+    def rule(self, layers: Sequence[tuple[bool | None, bool | None]]) -> TileFlags:
+        """Return the rule for the tiles that handlers set, given `solid` and `opaque` of each layer."""
+        tiles = self._tiles  # so that the rule does not keep the masks in memory
+
+        def tile_flags(layer: int, gid: int) -> int:
+            is_solid, is_opaque = _blocks(*layers[layer], tiles.get(gid & ID_MASK))
+            return is_solid * SOLID | is_opaque * OPAQUE if gid & ID_MASK else 0
+
+        return tile_flags
+
     def add_tiles(
         self, gids: NDArray[np.uint32], offset: Point, solid: bool | None, opaque: bool | None
     ) -> bool:
         """Add a tile layer with its own flags, and return whether any of it is solid.
 
-        A tile's flags override the layer's, unless `solid` is False. `offset` is in pixels.
+        `offset` is in pixels.
         """
-        if solid is False and not opaque:
-            return False
-        default = (bool(solid), bool(first_set(opaque, solid)))
+        default = _blocks(solid, opaque)
         exceptions: tuple[list[int], list[int]] = [], []
-        for gid, (tile_solid, tile_opaque, has_shapes) in self._tiles.items():
-            is_solid = solid is not False and bool(first_set(tile_solid, solid, has_shapes))
-            for index, value in enumerate((is_solid, first_set(tile_opaque, opaque, is_solid))):
+        for gid, tile in self._tiles.items():
+            for index, value in enumerate(_blocks(solid, opaque, tile)):
                 if value != default[index]:
                     exceptions[index].append(gid)
         has_solid = False

@@ -120,6 +120,7 @@ def _build(
         tilesets=tilesets.describe(),
         properties=source.values(),
         origin=(left, top),
+        tile_flags=collision.rule([(layer.solid, layer.opaque) for layer, _ in tile_layers if layer.visible]),
     )
     return contents, [*_doubt_layers(placed, is_solid), *_doubt_tilesets(tilesets)]
 

@@ -1,18 +1,180 @@
-"""Runs the functions that generate maps."""
+"""Generates the chunks that a group's terrains ask for: in a worker on a thread, and otherwise at once.
+
+A chunk whose function has failed stays unknown, so nothing is built on substitute ground, and its spawn
+points keep their entities. After a reload, a chunk keeps its former tiles until the thread has made new ones.
+"""
 
 from __future__ import annotations
 
-from connserver.world.maps.chunks import ChunkKey, Ground
+import traceback
+from collections import OrderedDict
+from collections.abc import Container, Iterable, Mapping
+from math import inf
+from typing import Final, NamedTuple, TypeAlias
+
+from connserver.errors import ClientError
+from connserver.limits import TRACEBACK_CHARS
+from connserver.plugin.source_lines import source_of
+from connserver.world.maps.chunks import CHUNK_TILES, ChunkKey, ChunkTiles
+from connserver.world.maps.contents import Contents
 from connserver.world.places import split_place
+from partition.callbacks.incidents import MESSAGE_CHARS
+from partition.callbacks.spawn_points import check_generated
 from partition.callbacks.world_table import WorldKind
+from partition.group.core import Core
+from partition.group.worlds.terrain.generator_thread import GeneratorThread
+from partition.group.worlds.terrain.terrain import Terrain
+from partition.group.worlds.zone import Zone
+
+CACHED_CHUNKS: Final = 1024
+"""Terrains hold the chunks near players themselves. These serve players who return, and distant queries."""
+
+UNRANKED_JOBS: Final = 8
+"""So few jobs are done in the order of their requests, because ranking them visits every avatar."""
+
+_Shape: TypeAlias = tuple[str, str, int, int, tuple[str, ...]]
+"""The world, place, size and layers of a terrain. Its chunks fit any terrain of the same shape."""
+
+
+class _Job(NamedTuple):
+    world: WorldKind
+    place: str
+    key: ChunkKey
+
+    @property
+    def contents(self) -> Contents:
+        return self.world.declared.maps[split_place(self.place)[0]].contents
+
+    def run(self) -> ChunkTiles:
+        contents = self.contents
+        assert contents.generate is not None
+        ground = contents.generate(split_place(self.place)[1], self.key)
+        check_generated(self.world, ground.spawns)
+        return ChunkTiles.of_ground(ground, list(ground.layers), contents.tile_flags)
 
 
 class Generation:
-    """Generates the chunks that a group needs."""
+    """The generated chunks of a group. Only `tiles` is called within handlers, and it takes no lock."""
 
-    def ground(self, world: WorldKind, place: str, key: ChunkKey, wait: bool) -> Ground | None:
-        """Return a generated chunk. Without `wait`, return None if it is not ready."""
-        map_name, instance = split_place(place)
-        generate = world.declared.maps[map_name].contents.generate
-        assert generate is not None
-        return generate(instance, key)
+    def __init__(self, core: Core) -> None:
+        self.uses_thread = False
+        """Set by a worker."""
+        self.thread = GeneratorThread(_Job.run)
+        self._core = core
+        self._cache: OrderedDict[_Job, ChunkTiles] = OrderedDict()
+        self._wanted: dict[_Job, Terrain] = {}
+        self._is_assigned = True
+        """Whether the thread knows the wanted jobs."""
+        self._former: dict[tuple[_Shape, ChunkKey], ChunkTiles] = {}
+        self._failed: dict[_Job, str] = {}
+        """The incidents of the jobs that are not tried again before the next `keep_only`."""
+        self._retried: set[_Job] = set()
+        self._incidents: dict[tuple[str, type[BaseException]], str] = {}
+        """By map and type of exception, so that a faulty function is reported once and not for each chunk."""
+
+    def tiles(self, terrain: Terrain, key: ChunkKey, *, wait: bool) -> ChunkTiles | None:
+        """Return a chunk, or None until it is ready. With `wait`, generate it now or raise ClientError."""
+        job = _Job(terrain.world, terrain.place, key)
+        if job in self._cache:
+            self._cache.move_to_end(job)
+            return self._cache[job]
+        if self.uses_thread:
+            # Also with `wait`: if the handler's time limit interrupts the function, the thread takes over.
+            if job not in self._wanted:
+                self._is_assigned, self._wanted[job] = False, terrain
+            if (former := self._former.get((_shape(terrain), key))) is not None or not wait:
+                return former
+        if job not in self._failed:
+            try:
+                self._finish(job, job.run())
+            except (Exception, SystemExit) as error:
+                self._finish(job, error)
+            self._is_assigned = False
+        if wait and job in self._failed:
+            reason = f"this part of the map could not be generated; incident {self._failed[job]}"
+            raise ClientError("plugin_error", reason, incident=self._failed[job])
+        return self._cache.get(job)
+
+    def advance(self, zones: Iterable[Zone]) -> None:
+        """Give the thread its new jobs, and take the finished ones."""
+        if not (self._wanted or self.thread.is_busy):
+            return
+        if not self._is_assigned:
+            self.thread.assign(self._by_urgency(zones))
+            self._is_assigned = True
+        for job, result in self.thread.poll().items():
+            terrain = self._wanted.get(job)
+            self._finish(job, result)
+            if terrain is not None and isinstance(result, ChunkTiles):
+                if self._former.pop((_shape(terrain), job.key), None) is not None:
+                    terrain.install(job.key, None)
+                terrain.chunk_at(job.key)
+
+    def _by_urgency(self, zones: Iterable[Zone]) -> list[_Job]:
+        """Order the jobs: missing chunks, outdated ones, failed ones, each by the distance to an avatar."""
+        terrains = {(job.world, job.place): terrain for job, terrain in self._wanted.items()}
+        distances: dict[tuple[WorldKind, str, ChunkKey], float] = dict.fromkeys(self._wanted, inf)
+        for zone in zones if len(distances) > UNRANKED_JOBS else ():
+            world, place, reach = zone.world, zone.region.place, zone.world.declared.sight
+            if (terrain := terrains.get((world, place))) is None:
+                continue
+            for x, y in zone.avatar_positions(self._core.turn.world_time):
+                for key in terrain.keys_within(x - reach, y - reach, x + reach, y + reach):
+                    if (known := distances.get((world, place, key))) is not None:
+                        dx, dy = x - (key[0] + 0.5) * CHUNK_TILES, y - (key[1] + 0.5) * CHUNK_TILES
+                        distances[world, place, key] = min(known, max(abs(dx), abs(dy)))
+        return sorted(
+            (job for job in self._wanted if job not in self._failed),
+            key=lambda job: (job in self._retried, job.key in self._wanted[job].loaded, distances[job]),
+        )
+
+    def _finish(self, job: _Job, result: ChunkTiles | BaseException) -> None:
+        if isinstance(result, BaseException):
+            self._failed[job] = self._report(job, result)
+            return
+        self._cache[job] = result
+        self._wanted.pop(job, None)
+        if len(self._cache) > CACHED_CHUNKS:
+            self._cache.popitem(last=False)
+
+    def _report(self, job: _Job, error: BaseException) -> str:
+        fault = f"{job.world.name}:{split_place(job.place)[0]}", type(error)
+        if fault not in self._incidents:
+            assert job.contents.generate is not None
+            source, (x, y) = source_of(job.contents.generate), job.key
+            trace = "".join(part[:MESSAGE_CHARS] for part in traceback.format_exception(error))
+            self._incidents[fault] = self._core.dispatcher.report(
+                f"{source.file}:{source.line}: world {job.world.name} could not generate the chunk at "
+                f"({x * CHUNK_TILES}, {y * CHUNK_TILES}) of {job.place!r}; fix the function and reload the "
+                f"plugin\n{trace[-TRACEBACK_CHARS:]}"
+            )
+        return self._incidents[fault]
+
+    def keep_only(self, needed: Mapping[Terrain, Container[ChunkKey]]) -> None:
+        """Forget the jobs of all other chunks, and try the failed ones again."""
+        shapes = {_shape(terrain): keys for terrain, keys in needed.items()}
+        self._former = {at: tiles for at, tiles in self._former.items() if at[1] in shapes.get(at[0], ())}
+        self._wanted = {
+            job: terrain for job, terrain in self._wanted.items() if job.key in needed.get(terrain, ())
+        }
+        self._retried = self._wanted.keys() & {*self._retried, *self._failed}
+        self._failed.clear()
+        self._is_assigned = False
+
+    def restart(self, terrains: Iterable[Terrain]) -> None:
+        """Forget the work of former plugins, except for the untouched chunks that their terrains hold."""
+        for collection in (self._cache, self._wanted, self._failed, self._retried, self._incidents):
+            collection.clear()
+        if self.uses_thread:
+            self.thread.cancel()
+            self._former |= {
+                (_shape(terrain), key): chunk.base
+                for terrain in terrains
+                if terrain.contents.generate is not None
+                for key, chunk in terrain.loaded.items()
+                if not chunk.data.ground
+            }
+
+
+def _shape(terrain: Terrain) -> _Shape:
+    return terrain.world.name, terrain.place, terrain.width, terrain.height, terrain.layers

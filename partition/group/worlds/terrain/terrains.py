@@ -35,7 +35,7 @@ class Terrains:
     def __init__(self, core: Core) -> None:
         self.loaded: dict[tuple[str, str], Terrain] = {}
         """By world and place."""
-        self.generation = Generation()
+        self.generation = Generation(core)
         self.replicas = Replicas(core, self._reload)
         self._core = core
         self._dispatcher = core.dispatcher
@@ -45,6 +45,7 @@ class Terrains:
 
     def clear(self) -> None:
         """Forget the maps of former plugins. The replicas do not depend on them."""
+        self.generation.restart(self.loaded.values())
         self.loaded.clear()
         self._chunks.clear()
         self._unload_at = self._core.turn.world_time + UNLOAD_INTERVAL_S
@@ -105,8 +106,7 @@ class Terrains:
         """Return a chunk as the map's file or generator has it."""
         if terrain.contents.generate is None:
             return terrain.contents.cut(key)
-        ground = self.generation.ground(terrain.world, terrain.place, key, wait)
-        return ground and ChunkTiles.of_ground(ground, terrain.layers, terrain.contents.tile_flags)
+        return self.generation.tiles(terrain, key, wait=wait)
 
     def _reload(self, oid: int) -> None:
         if oid in self._chunks:
@@ -130,6 +130,7 @@ class Terrains:
         for terrain, keys in needed.items():
             terrain.keep_only(keys)
         self._chunks = {oid: at for oid, at in self._chunks.items() if at[1] in needed.get(at[0], ())}
+        self.generation.keep_only(needed)
         self.replicas.keep_only(self._chunks)
 
     def reset(self, instance: Zone) -> None:

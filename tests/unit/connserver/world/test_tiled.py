@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from connserver.world.maps import MapError, TileMap
+from connserver.world.maps.chunks import CHUNK_AREA
 from connserver.world.maps.tiled.tile_data import zstd
 
 FLIPPED = 0xF000_0000
@@ -342,3 +343,36 @@ def test_all_problems_are_reported_together(tmp_path: Path) -> None:
     body += '<objectgroup><object template="e.tx"/><object template="e.tx"/></objectgroup>'
     with pytest.raises(MapError, match=r"7 problems.*isometric.*'rock'.*a.tsx.*b.tsx.*'c'.*'d'.*e.tx"):
         load(tmp_path, tmx(body, orientation="isometric"), "rock")
+
+
+def changed(tiles: TileMap, **rows: list[int]) -> str:
+    """Draw the first row like `picture`, after handlers have set its tiles in these layers."""
+    changes = {name: [*row, *[None] * (CHUNK_AREA - len(row))] for name, row in rows.items()}
+    chunk = tiles.contents.cut((0, 0)).with_changes(changes, tiles.layers, tiles.contents.tile_flags)
+    return "".join(".~%#"[flags] for flags in chunk.flags[: tiles.width])
+
+
+@pytest.mark.parametrize(
+    ("name", "collision"), [("ground", None), ("walls", None), ("cliffs", "cliffs"), ("walls", [])]
+)
+def test_a_set_tile_blocks_like_a_painted_one(tmp_path: Path, name: str, collision: str | None) -> None:
+    def painted(row: list[int]) -> TileMap:
+        hidden = layer("collision", "0,0,0,0,0,0,0", 'visible="0"')
+        return load(tmp_path, tmx(EMBEDDED + hidden + layer(name, str(row)[1:-1]), 7, 1), collision)
+
+    row = [0, 1, 2, 3, 4, 5, 3 | FLIPPED]
+    for former in (0, 2):
+        assert changed(painted([former] * 7), **{name: row}) == picture(painted(row))
+
+
+@pytest.mark.parametrize(
+    "unseen",
+    [
+        layer("collision", "1,1,1,1,1", 'visible="0"'),
+        '<objectgroup name="walls"><object x="0" y="0" width="80" height="8"/></objectgroup>',
+    ],
+    ids=["hidden layer", "object"],
+)
+def test_an_unseen_wall_ends_with_the_tile_that_the_file_shows_there(tmp_path: Path, unseen: str) -> None:
+    tiles = load(tmp_path, tmx(EMBEDDED + layer("trees", "1,1,1,0,1") + unseen, 5, 1))
+    assert changed(tiles, trees=[0, 6, 3, 6, 1]) == "..~##"
