@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Name, Text, operation
 from connserver.admin.roles import VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.cluster.admin_api.worlds import GetMapOutline, ListZones, MapOutline, MapRow, ZoneRow
+from connserver.cluster.admin_api.worlds import (
+    UNKNOWN_TILE,
+    GetMapOutline,
+    ListZones,
+    MapOutline,
+    MapRow,
+    ZoneRow,
+)
 from connserver.errors import ClusterError
 
 
@@ -48,4 +57,14 @@ def list_zones(admin: Admin, world: Text = "", map: Text = "") -> Zones:
 @operation("map.outline", VIEWER, Effect.READS)
 def get_map_outline(admin: Admin, world: Name, map: Name) -> MapOutline:
     """Return a small picture of a map's walls. Raises NotFound."""
-    return admin.call(GetMapOutline(group=0, world=world, map=map))
+    rows = admin.call(GetMapOutline(group=0, world=world, map=map)).rows
+    for group in admin.groups:
+        if group and any(UNKNOWN_TILE in row for row in rows):
+            with suppress(ClusterError):  # its part stays unknown
+                others = admin.call(GetMapOutline(group=group, world=world, map=map)).rows
+                rows = [_fill_unknown(*pair) for pair in zip(rows, others, strict=False)]
+    return MapOutline(rows)
+
+
+def _fill_unknown(row: str, other: str) -> str:
+    return "".join(theirs if ours == UNKNOWN_TILE else ours for ours, theirs in zip(row, other, strict=False))

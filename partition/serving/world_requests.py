@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
 from heapq import nlargest
 from itertools import islice
@@ -10,6 +11,7 @@ from typing import Final
 
 from connserver.cluster.admin_api.base import Handler
 from connserver.cluster.admin_api.worlds import (
+    UNKNOWN_TILE,
     GetMapOutline,
     ListZones,
     MapOutline,
@@ -21,6 +23,7 @@ from connserver.errors import ClientError
 from connserver.limits import ADMIN_ROWS
 from connserver.world import TileMap
 from connserver.world.declarations import WorldDeclaration
+from connserver.world.maps import CHUNK_TILES
 from connserver.world.places import split_place
 from partition.group.group import Group
 from partition.group.worlds.layout import zones_of_group
@@ -74,14 +77,31 @@ def _describe(zone: Zone, group: Group, now: float, max_positions: int) -> ZoneR
 
 
 def _get_outline(request: GetMapOutline, group: Group, now: float) -> MapOutline:
-    return _outline(_find(group, request.world, request.map).maps[request.map])
+    world = _find(group, request.world, request.map)
+    tiles = world.maps[request.map]
+    if not world.editable:
+        return _fixed_outline(tiles)
+    terrain = group.worlds.zones.terrains.loaded.get((world.name, request.map))
+
+    def symbol(x: int, y: int) -> str:
+        # Loading or generating the other chunks would stall the game.
+        if terrain is None or (x // CHUNK_TILES, y // CHUNK_TILES) not in terrain.loaded:
+            return UNKNOWN_TILE
+        return "." if terrain.is_free(x, y) else "#"
+
+    return _sample(tiles.contents.width, tiles.contents.height, symbol)
 
 
 @lru_cache(maxsize=16)
-def _outline(tiles: TileMap) -> MapOutline:
-    step = ceil(max(tiles.width, tiles.height) / OUTLINE_SAMPLES)
-    xs, ys = range(0, tiles.width, step), range(0, tiles.height, step)
-    return MapOutline(["".join(["." if tiles.is_free(x, y) else "#" for x in xs]) for y in ys])
+def _fixed_outline(tiles: TileMap) -> MapOutline:
+    return _sample(tiles.width, tiles.height, lambda x, y: "." if tiles.is_free(x, y) else "#")
+
+
+def _sample(width: int, height: int, symbol: Callable[[int, int], str]) -> MapOutline:
+    step = ceil(max(width, height) / OUTLINE_SAMPLES)
+    return MapOutline(
+        ["".join([symbol(x, y) for x in range(0, width, step)]) for y in range(0, height, step)]
+    )
 
 
 def _find(group: Group, name: str, map_name: str) -> WorldDeclaration:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from connserver.cluster.admin_api.base import AdminRecord, Command, Request, RunsOn, ShortText
+
+UNKNOWN_TILE: Final = "?"
 
 
 class MapRow(AdminRecord):
@@ -53,7 +57,7 @@ class ListZones(Request[ZoneList]):
 
 class MapOutline(AdminRecord):
     """A small picture of a map's walls: one string per row, with `#` for a solid tile and `.` for a free
-    one.
+    one. A tile of an editable world is UNKNOWN_TILE unless its chunk is in memory.
     """
 
     rows: list[str]

@@ -7,6 +7,7 @@ import { Table } from "./table.js";
 import { count, listed, number } from "./words.js";
 
 const POLL_MS = 1000;
+const WALLS_POLL_MS = 5000;
 const MAX_ROWS = 50;
 const MAX_LABELLED_COLUMNS = 8;
 /* A zone with this load has its group's full colour. */
@@ -21,14 +22,19 @@ const summary = (zone) => (zone.is_awake
   ? `${count(zone.players, "player")}, ${count(zone.entities, "entity", "entities")}, load ${percent(zone.load)}`
   : "asleep");
 
-/** One SVG path with a rectangle for each run of solid samples. */
-const wallPath = (rows) => rows.flatMap((row, y) =>
-  [...row.matchAll(/#+/g)].map(({ index, 0: { length } }) => `M${index} ${y}h${length}v1h-${length}z`)).join("");
+/** One SVG path with a rectangle for each run of samples that a pattern matches. */
+const runsPath = (rows, pattern) => rows.flatMap((row, y) =>
+  [...row.matchAll(pattern)].map(({ index, 0: { length } }) => `M${index} ${y}h${length}v1h-${length}z`)).join("");
 
 const Walls = ({ rows }) => html`
   <svg class="walls" viewBox=${`0 0 ${rows[0].length} ${rows.length}`} preserveAspectRatio="none" aria-hidden="true">
-    <path d=${wallPath(rows)} />
-  </svg>`;
+    <pattern id="hatching" width="2" height="2" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">
+      <path d="M0 0h0.3v2H0z" />
+    </pattern>
+    <path d=${runsPath(rows, /#+/g)} />
+    <path d=${runsPath(rows, /\?+/g)} fill="url(#hatching)" />
+  </svg>
+  ${rows.some((row) => row.includes("?")) && html`<p class="unloaded">Hatched areas are not loaded.</p>`}`;
 
 const Square = ({ zone, map, isLabelled }) => {
   const size = map.zone_size, x = zone.column * size, y = zone.row * size;
@@ -68,7 +74,7 @@ const WorldMap = ({ map }) => {
   return html`
     <${Answer} operation="zone.list" with=${names} every=${POLL_MS}>${({ zones }) => html`
       <div class="world-map" style=${{ aspectRatio: `${map.width} / ${map.height}`, maxWidth: `${70 * map.width / map.height}vh` }}>
-        <${Answer} operation="map.outline" with=${names}>${({ rows }) => html`<${Walls} rows=${rows} />`}<//>
+        <${Answer} operation="map.outline" with=${names} every=${WALLS_POLL_MS}>${({ rows }) => html`<${Walls} rows=${rows} />`}<//>
         <${Zones} map=${map} zones=${zones} />
       </div>
       <${Legend} zones=${zones} />`}<//>`;

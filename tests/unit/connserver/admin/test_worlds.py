@@ -7,6 +7,7 @@ from connserver.errors import NotFound
 from connserver.world import TileMap
 from partition.group.worlds.layout import region_at
 from partition.testing import TestWorld
+from tests.support import builders
 from tests.support.operator import operator
 from tests.support.realm import ZONE, enter, field, realm
 
@@ -48,3 +49,16 @@ def test_the_outline_of_a_map_has_its_walls():
     assert get_map_outline(admin, "realm", "land").rows == ["#..", "..#"]
     with pytest.raises(NotFound, match="map 'moon'"):
         get_map_outline(admin, "realm", "moon")
+
+
+def test_the_outline_of_an_editable_map_has_the_current_walls_near_the_players_of_all_groups():
+    def make(chunk):
+        chunk.set_tile("ground", chunk.left, chunk.top, builders.WALL)
+
+    tiles = TileMap.generated(make, 512, 32, layers=["ground"], solid={builders.WALL}, start=(10, 10))
+    world = TestWorld([builders.quarry(tiles).plugin], 2)
+    assert get_map_outline(operator(world), "quarry", "main").rows == ["?" * 128] * 8
+    builders.enter(world, "ann").call("quarry.build", x=8, y=0)
+    builders.enter(world, "bob", (500, 10)).call("quarry.build", x=508, y=0)
+    row = get_map_outline(operator(world), "quarry", "main").rows[0]
+    assert (row[:4], row[64], row[-8:]) == ("#.#.", "?", "#......#")
