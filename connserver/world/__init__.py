@@ -8,6 +8,7 @@ from connserver.world.checked_entity import CheckedEntity
 from connserver.world.entity import Entity
 from connserver.world.fields import nearby, own
 from connserver.world.maps import MapObject, NewChunk, TileMap
+from connserver.world.projectile import Projectile
 from connserver.world.state import WorldState
 from connserver.world.world import World
 
@@ -17,6 +18,7 @@ __all__ = [
     "Entity",
     "MapObject",
     "NewChunk",
+    "Projectile",
     "TileMap",
     "World",
     "WorldState",

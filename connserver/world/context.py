@@ -15,6 +15,7 @@ from connserver.plugin.context import Callback, Target
 if TYPE_CHECKING:
     from connserver.world.entity import Entity
     from connserver.world.maps import TileMap
+    from connserver.world.projectile import Projectile
     from connserver.world.state import WorldState
 
 E = TypeVar("E", bound="Entity")
@@ -23,7 +24,9 @@ E = TypeVar("E", bound="Entity")
 class EntityActions(Protocol):
     """The queries and effects of entities, in the running handler's transaction."""
 
-    def neighbors(self, entity: Entity, kind: type[E], radius: float, limit: int | None = None) -> list[E]:
+    def neighbors(
+        self, entity: Entity, kind: type[E] | tuple[type[E], ...], radius: float, limit: int | None = None
+    ) -> list[E]:
         """See `Entity.neighbors`. Returns at most `limit` of them."""
 
     def find(self, entity: Entity, target: Target) -> Entity | None:
@@ -40,6 +43,14 @@ class EntityActions(Protocol):
 
     def send(self, entity: Entity, target: Target, method: Callback, arguments: Mapping[str, Any]) -> None:
         """See `Entity.send`."""
+
+    def launch(
+        self, entity: Entity, kind: type[Entity], toward: tuple[float, float], fields: Mapping[str, Any]
+    ) -> None:
+        """See `Entity.launch`."""
+
+    def projectile(self, impact: bytes, zone: str, target: str) -> Projectile:
+        """Return the projectile that a message about its hit describes."""
 
     def wake(self, entity: Entity) -> None:
         """See `Entity.wake`."""

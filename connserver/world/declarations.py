@@ -67,6 +67,15 @@ class WorldDeclaration:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FlightDeclaration:
+    """The options of `World.projectile`, which describes them."""
+
+    speed: float
+    range: float
+    radius: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class EntityDeclaration:
     """A kind of entity: `World.entity` or `World.avatar`, which describe the options."""
 
@@ -75,6 +84,7 @@ class EntityDeclaration:
     respawn_s: float | None = None
     lasts_s: float | None = None
     linger_s: float = 0.0
+    flight: FlightDeclaration | None = None
     source: SourceLine
 
 

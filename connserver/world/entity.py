@@ -29,6 +29,9 @@ from connserver.world.places import (
 )
 from connserver.world.speed import CLASS_SPEED, speed_fields
 
+if TYPE_CHECKING:
+    from connserver.world.projectile import Projectile
+
 E = TypeVar("E", bound="Entity")
 P = ParamSpec("P")
 
@@ -191,19 +194,22 @@ class Entity(Object):
 
     # --- other entities ---
 
-    def neighbors(self, kind: type[E], radius: float) -> list[E]:
+    def neighbors(self, kind: type[E] | tuple[type[E], ...], radius: float) -> list[E]:
         """Return the other entities of a class or its subclasses within `radius`, nearest first.
 
-        They are read-only copies. `radius` can be at most the world's `sight`.
+        They are read-only copies. `kind` can be a tuple of classes, as for `isinstance`, and `radius`
+        can be at most the world's `sight`.
         """
         return running.get().entities.neighbors(self, kind, radius)
 
-    def nearest(self, kind: type[E], radius: float) -> E | None:
+    def nearest(self, kind: type[E] | tuple[type[E], ...], radius: float) -> E | None:
         """Return the first of `Entity.neighbors`, or None."""
         neighbors = running.get().entities.neighbors(self, kind, radius, 1)
         return neighbors[0] if neighbors else None
 
-    def find(self, target: Target | None, kind: type[E], within: float | None = None) -> E | None:
+    def find(
+        self, target: Target | None, kind: type[E] | tuple[type[E], ...], within: float | None = None
+    ) -> E | None:
         """Return another entity by its reference, if it is of this class and no farther away than `within`.
 
         The default distance is the world's `sight`. Use this to check a target that a client has named.
@@ -240,6 +246,15 @@ class Entity(Object):
         x, y = self.position if at is None else _point_of(at)
         # It starts in this zone, which hands it over at once if the position belongs to another.
         return create_entity(cast("type[E]", kind), self.place, (x, y), fields, zone=self.zone)
+
+    def launch(
+        self, kind: Callable[P, Projectile], /, toward: Position, *_: P.args, **fields: P.kwargs
+    ) -> None:
+        """Shoot a `Projectile` with these fields in the direction of a point or an entity.
+
+        Like `Entity.send`, this is not committed, and has no effect if the handler fails.
+        """
+        running.get().entities.launch(self, cast("type[Entity]", kind), _point_of(toward), fields)
 
     def remove(self) -> None:
         """Delete the entity with its timers. Later calls to it fail with `not_found`."""
@@ -365,6 +380,9 @@ class Entity(Object):
         handler.world_time = max(handler.world_time, min(read_route(self.route).end, handler.present))
         self.on_arrive(ctx)
 
+    def _cs_on_hit(self, ctx: Context, impact: bytes) -> None:
+        running.get().entities.projectile(impact, self.zone, str(self.entity_id)).on_hit(ctx, self)
+
     def _cross_areas(self, ctx: Context, time: float, key: str) -> None:
         """Enter the area with this key at a time, or leave it if the entity is inside."""
         handler, keys = running.get(), self.tiles.area_keys
@@ -413,6 +431,8 @@ def create_entity(
     """Create an entity in the running handler's partition. For `at`, see `Entity.teleport`."""
     if "DECLARATION" not in vars(kind):
         raise TypeError(f"{kind.__name__} cannot be spawned: declare it with @world.entity")
+    if kind.DECLARATION.flight is not None:
+        raise TypeError(f"{kind.__name__} is a projectile, which cannot be spawned; use `launch`")
     if hasattr(kind, "input_ack") and "user" not in server_fields:
         raise TypeError(f"{kind.__name__} is an avatar, which is created when its player joins the world")
     if reserved := SERVER_FIELDS.intersection(fields):

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import sys
 from inspect import get_annotations
-from typing import Final
+from typing import Any, Final
 
 from connserver.protocol.objects import NO_DEFAULT
 
 NEWER_MEMBERS: Final = frozenset({"launch", "on_arrive", "track", "tracked"})
 """A game's own definition replaces these, so the server must not rely on them."""
+
+_UNEVALUATED: Final[dict[str, Any]] = {"format": 3} if sys.version_info >= (3, 14) else {}
+"""`annotationlib.Format.FORWARDREF`, because annotations can name classes that do not exist yet."""
 
 
 def prefer_game_members(cls: type) -> None:
@@ -20,5 +24,5 @@ def prefer_game_members(cls: type) -> None:
             continue
         if definitions := [vars(base)[name] for base in owners if base in game_classes]:
             setattr(cls, name, definitions[0])
-        elif any(name in get_annotations(base) for base in game_classes):
+        elif any(name in get_annotations(base, **_UNEVALUATED) for base in game_classes):
             setattr(cls, name, NO_DEFAULT)

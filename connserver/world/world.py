@@ -24,11 +24,13 @@ from connserver.world.declarations import (
     EntityDeclaration,
     FixedWorld,
     FixedZoneGrid,
+    FlightDeclaration,
     WorldDeclaration,
 )
 from connserver.world.entity import Entity, create_entity
 from connserver.world.maps import CHUNK_TILES, TileMap
 from connserver.world.places import Point, checked_place
+from connserver.world.projectile import MAX_FLIGHT_SPEED, MAX_HIT_RADIUS, MIN_FLIGHT_SPEED, Projectile
 from connserver.world.state import WorldState
 from connserver.world.stored_chunk import StoredChunk, chunk_kind
 
@@ -42,6 +44,7 @@ else:
 P = ParamSpec("P")
 E = TypeVar("E", bound=Entity)
 A = TypeVar("A", bound=Avatar)
+F = TypeVar("F", bound=Projectile)
 
 MAX_ZONES: Final = 4_096
 """Per map. Finding the name of a zone takes as many hashes as the map has zones."""
@@ -170,6 +173,8 @@ class World(Generic[S]):
                 source.refuse(f"entity {name}: write class {getattr(cls, '__name__', 'X')}(Entity)")
             if issubclass(cls, Avatar):
                 source.refuse(f"entity {name}: declare a subclass of Avatar with @world.avatar")
+            if issubclass(cls, Projectile):
+                source.refuse(f"entity {name}: declare a subclass of Projectile with @world.projectile")
             self._register(cls, declared, schema)
             return cls
 
@@ -194,6 +199,31 @@ class World(Generic[S]):
             self._avatar = cls
             self._register(cls, declared, schema)
             self._add_handlers(cls)
+            return cls
+
+        return declare
+
+    def projectile(
+        self, name: str, *, speed: float, range: float, radius: float = 0.5
+    ) -> Callable[[type[F]], type[F]]:
+        """Register a subclass of `Projectile` as a kind.
+
+        * `speed`: in tiles per second, from 0.5 to 1,000.
+        * `range`: how far it flies unless it hits something, at most the world's `sight`.
+        * `radius`: how close to an entity's position it must come to hit it, at most 2.
+        """
+        source, label = caller(), f"projectile {name}"
+        _check_range(source, label, "speed", speed, MIN_FLIGHT_SPEED, MAX_FLIGHT_SPEED)
+        _check_range(source, label, "radius", radius, 0.05, MAX_HIT_RADIUS)
+        sight = self._declared.sight
+        _check_range(source, f"{label} in a world with sight={sight:g}", "range", range, 0.1, sight)
+        flight = FlightDeclaration(speed=speed, range=range, radius=radius)
+        declared = EntityDeclaration(world=self._declared, name=name, flight=flight, source=source)
+
+        def declare(cls: type[F]) -> type[F]:
+            if not (isinstance(cls, type) and issubclass(cls, Projectile)) or issubclass(cls, Avatar):
+                source.refuse(f"{label}: write class {getattr(cls, '__name__', 'X')}(Projectile)")
+            self._register(cls, declared, 1)
             return cls
 
         return declare

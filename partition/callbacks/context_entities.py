@@ -14,11 +14,12 @@ from connserver.protocol.objects import Object
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import to_units
-from connserver.world import Entity
+from connserver.world import Entity, Projectile
 from connserver.world.entity import SERVER_FIELDS
 from partition.callbacks.context_objects import with_references
 from partition.callbacks.effects import ClearInstance, EmitEvent, SendToEntity, WakeEntity
 from partition.callbacks.environment import Zones
+from partition.callbacks.projectiles import new_launch, read_impact
 from partition.callbacks.world_table import EntityKind
 from partition.objects.references import oid_of
 
@@ -43,7 +44,9 @@ class RunEntities(Struct, gc=False):
     _zones: Zones
     _kinds: Mapping[type[Object], EntityKind]
 
-    def neighbors(self, entity: Entity, kind: type[E], radius: float, limit: int | None = None) -> list[E]:
+    def neighbors(
+        self, entity: Entity, kind: type[E] | tuple[type[E], ...], radius: float, limit: int | None = None
+    ) -> list[E]:
         """See `Entity.neighbors`."""
         sight = entity.DECLARATION.world.sight
         if not 0 <= radius <= sight:
@@ -105,6 +108,17 @@ class RunEntities(Struct, gc=False):
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
         packed = context.checked_arguments(callee, None, arguments)
         context.add(SendToEntity(entity.zone, _id_of(target), callee.name, packed))
+
+    def launch(
+        self, entity: Entity, kind: type[Entity], toward: tuple[float, float], fields: Mapping[str, Any]
+    ) -> None:
+        """See `Entity.launch`."""
+        self.require_own(entity, "launch projectiles")
+        self._context.add(new_launch(entity, self._kinds.get(kind), toward, fields, self._context.world_time))
+
+    def projectile(self, impact: bytes, zone: str, target: str) -> Projectile:
+        """Return the projectile that a message about its hit describes."""
+        return read_impact(impact, self._context.plugins.kinds, zone, target)
 
     def wake(self, entity: Entity) -> None:
         """See `Entity.wake`."""

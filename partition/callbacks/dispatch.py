@@ -333,6 +333,21 @@ class Dispatcher:
             stale_reads=True,
         )
 
+    def on_zone(
+        self,
+        method: Method,
+        function: Callable[..., None],
+        address: int,
+        caller: Caller,
+        now: float,
+        arguments: Message,
+    ) -> Outcome:
+        """Like `on_entity`, for a function that runs under a method's name in a zone, without a `me`."""
+        method = replace(method, function=function)
+        return self._run(
+            method, partition_of(address), None, caller, now, (), arguments, on_entity=True, begun=True
+        )
+
     def run_for_world(
         self,
         world: WorldKind,

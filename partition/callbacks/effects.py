@@ -240,6 +240,23 @@ class EmitEvent(Struct, frozen=True):
     data: bytes
 
 
+class Launch(Struct, frozen=True, kw_only=True):
+    """`entity.launch(…)`: a projectile that may be lost. `zone` is the shooter's.
+
+    `course`: its route if it hits nothing. `values`: the rest of its row. `fields`: the packed map of the
+    game's fields. `spared`: the entity whose hit has launched it.
+    """
+
+    zone: str
+    place: str
+    kind: int
+    course: bytes
+    values: bytes
+    fields: bytes
+    shooter: str
+    spared: str
+
+
 class ClearInstance(Struct, frozen=True):
     """`world.clear_instance(…)`: deletes the entities of the instance that is this zone."""
 
@@ -273,6 +290,7 @@ CallEffect: TypeAlias = (
     | StartJob
     | SendToEntity
     | EmitEvent
+    | Launch
     | WakeEntity
     | ClearInstance
 )
@@ -300,7 +318,7 @@ def carried_bytes(effects: list[CallEffect]) -> int:
     return size
 
 
-VOLATILE = frozenset({RoomUpdate, BotUpdate, SetView, SendToEntity, EmitEvent, WakeEntity})
+VOLATILE = frozenset({RoomUpdate, BotUpdate, SetView, SendToEntity, Launch, EmitEvent, WakeEntity})
 """Effects that may be lost in a crash; a callback with no others has nothing to commit."""
 
 

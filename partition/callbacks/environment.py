@@ -19,6 +19,7 @@ from partition.callbacks.effects import (
     Caller,
 )
 from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.world_table import Classes
 
 if TYPE_CHECKING:
     from partition.callbacks.context import RunContext
@@ -79,7 +80,7 @@ class Zones(Protocol):
         """Load the zone of a callback's target, if that is an entity."""
 
     def neighbors(
-        self, entity: Entity, cls: type[Entity], radius: float, limit: int | None, now: float
+        self, entity: Entity, cls: Classes, radius: float, limit: int | None, now: float
     ) -> list[Entity]:
         """See `Entity.neighbors`."""
 

@@ -86,7 +86,7 @@ def chunk_of_point(name: str) -> ChunkKey:
 
 
 def _spawnable(kinds: Sequence[EntityKind]) -> dict[str, EntityKind]:
-    return {kind.kind.name: kind for kind in kinds if not kind.is_avatar}
+    return {kind.kind.name: kind for kind in kinds if not (kind.is_avatar or kind.flight)}
 
 
 def _name(kind: str, x: float, y: float, counts: Counter[str]) -> str:

@@ -17,7 +17,7 @@ from connserver.plugin.rooms import RoomMethod
 from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.objects import Object
 from connserver.protocol.packing import array_header
-from connserver.world import Avatar, Entity, WorldState
+from connserver.world import Avatar, Entity, Projectile, WorldState
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from connserver.world.newer_members import NEWER_MEMBERS
@@ -26,6 +26,7 @@ from partition.callbacks.entity_copies import read_only_class
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import Method, PluginTable
+from partition.callbacks.projectile_assembly import HIT_HOOKS, flight_kind
 from partition.callbacks.room_assembly import refuse_taken
 from partition.callbacks.spawn_points import read_spawn_points
 from partition.callbacks.state_assembly import state_kind
@@ -98,7 +99,7 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
 
 def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTable) -> EntityKind:
     kind = table.kinds.of_class(cls)
-    base = Avatar if issubclass(cls, Avatar) else Entity
+    base = next(base for base in (Avatar, Projectile, Entity) if issubclass(cls, base))
     _check_class(cls, base, kind)
     handlers = _add_internal_methods(cls, kind, plugin, table)
     hooks = {name: handlers[name] for name in HOOKS if _overrides(cls, base, name)}
@@ -106,6 +107,10 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
         hooks |= {"areas": handlers["_cross_areas"], "earlier areas": handlers["_crossed_earlier"]}
     if cls._has_on_arrive:
         hooks["arrival"] = handlers["_arrive"]
+    if base is Projectile and hooks:
+        cls.DECLARATION.source.refuse(
+            f"projectile {kind.name}: the server calls only {' and '.join(HIT_HOOKS)}; remove other handlers"
+        )
     public = visible_fields(cls, public=True)
     return EntityKind(
         declared=cls.DECLARATION,
@@ -119,6 +124,7 @@ def _entity_kind(cls: type[Entity], number: int, plugin: Plugin, table: PluginTa
         has_containers=any(kind.fields[name].type.container for name in public),
         read_only_class=read_only_class(kind),
         row_head=array_header(2 + len(public)) + msgpack.packb(number),
+        flight=flight_kind(cls, kind, handlers, table) if base is Projectile else None,
     )
 
 
@@ -146,7 +152,8 @@ def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
             if not inspect.isfunction(value):
                 continue
             if name.startswith("on_") and not hasattr(base, name) and declaration_of(cls, name) is None:
-                known = ", ".join(hook for hook in (*HOOKS, "on_arrive", *AREA_HOOKS) if hasattr(base, hook))
+                hooks = HIT_HOOKS if base is Projectile else (*HOOKS, "on_arrive", *AREA_HOOKS)
+                known = ", ".join(hook for hook in hooks if hasattr(base, hook))
                 source_of(value).refuse(f"{label}: the server never calls {name}; its handlers are {known}")
             declared = declaration_of(cls, name)
             if declared is not None and not (isinstance(declared, RoomMethod) and base is Avatar):

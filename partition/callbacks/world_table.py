@@ -3,17 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from types import UnionType
+from typing import TYPE_CHECKING, Any, TypeAlias, Union, get_args, get_origin
 
 from msgspec import Struct
 
 from connserver.protocol.objects import Object
-from connserver.world import Entity
-from connserver.world.declarations import EntityDeclaration, WorldDeclaration
+from connserver.world import Entity, Projectile
+from connserver.world.declarations import EntityDeclaration, FlightDeclaration, WorldDeclaration
 from partition.objects.kinds import Kind
 
 if TYPE_CHECKING:
     from partition.callbacks.plugin_table import Method
+
+Classes: TypeAlias = type | tuple[type, ...]
+
+
+def classes_in(classes: object) -> tuple[Any, ...]:
+    """Return the members of a tuple or union of classes, or else the value itself."""
+    if get_origin(classes) in (Union, UnionType):
+        return get_args(classes)
+    return sum(map(classes_in, classes), ()) if isinstance(classes, tuple) else (classes,)
+
+
+class FlightKind(Struct, frozen=True, kw_only=True, eq=False):
+    """A kind of projectile: the `fields` that a launch sets, the classes that it hits, and its handlers."""
+
+    declared: FlightDeclaration
+    fields: tuple[str, ...]
+    targets: tuple[type, ...]
+    on_hit: Method | None
+    on_hit_wall: Method | None
 
 
 class EntityKind(Struct, frozen=True, kw_only=True, eq=False):
@@ -25,6 +45,7 @@ class EntityKind(Struct, frozen=True, kw_only=True, eq=False):
     * `has_containers`: whether a public field can hold a list or map.
     * `read_only_class`: the class of the copies that other entities see.
     * `row_head`: the bytes with which its rows begin.
+    * `flight`: set for a projectile.
     """
 
     declared: EntityDeclaration
@@ -38,6 +59,7 @@ class EntityKind(Struct, frozen=True, kw_only=True, eq=False):
     has_containers: bool
     read_only_class: type[Entity]
     row_head: bytes
+    flight: FlightKind | None
 
 
 class SpawnPoint(Struct, frozen=True, eq=False):
@@ -86,6 +108,7 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
         """What it uses that release 537f38ed lacks."""
         features = {
             "editable or generated maps": self.declared.editable,
+            "projectiles": any(kind.flight for kind in self.kinds),
             "world-wide state": self.state is not None,
             "on_arrive": any("arrival" in kind.hooks for kind in self.kinds),
         }
@@ -95,3 +118,16 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
     def name(self) -> str:
         """The name by which clients join it."""
         return self.declared.name
+
+    def numbers_of(self, classes: Classes) -> set[int]:
+        """Return the kinds that a query for some classes finds. Raises TypeError if they are not classes."""
+        originals: dict[type, type] = {kind.read_only_class: kind.cls for kind in self.kinds}
+        wanted = {originals.get(cls, cls) for cls in classes_in(classes)}
+        if not all(isinstance(cls, type) and not issubclass(cls, Projectile) for cls in wanted):
+            raise TypeError(
+                f"cannot search for {classes!r:.80}; pass a class of entities other than projectiles, or a "
+                "tuple of such classes"
+            )
+        return {
+            kind.number for kind in self.kinds if wanted.intersection(kind.cls.__mro__) and not kind.flight
+        }

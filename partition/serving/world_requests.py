@@ -70,7 +70,7 @@ def _describe(zone: Zone, group: Group, now: float, max_positions: int) -> ZoneR
         is_awake=zone.name in group.worlds.zones.awake,
         players=len(zone.players),
         entities=own - len(zone.players),
-        ghosts=len(zone.entries) - own,
+        ghosts=len(zone.entries) - own - len(zone.flights),
         load=round(zone.load, 4),
         positions=[(round(x, 1), round(y, 1)) for x, y in positions],
     )

@@ -14,7 +14,7 @@ import msgspec
 from connserver.errors import ClientError, WireError
 from connserver.limits import BOT_ROLE
 from connserver.protocol.records import Record, Row, field, record_reader
-from partition.callbacks.effects import SYSTEM_CALLER, Caller
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, Launch
 from partition.callbacks.tile_access import Chunks, Rerun
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.reply_cache import RequestKey
@@ -779,6 +779,16 @@ class ChunkReplicas(Operation, tag="chunks.replicas"):
     chunks: list[tuple[int, bytes, bytes]]
 
 
+class StartFlight(Operation, tag="zone.flight"):
+    """Starts a projectile in a zone. It is volatile. Its hit is a message with this `allowance`."""
+
+    zone: str
+    row_format: int
+    launch: Launch
+    caller: Caller
+    allowance: int
+
+
 class StateReplica(Record):
     """The image of a world's `WorldState`. A later one has a higher `version`."""
 
@@ -808,7 +818,7 @@ class ReplicateState(Operation, tag="world.state"):
 class EntityMessage(Operation, tag="entity.message"):
     """An `entity.send` to an entity that `zone` knows. It is volatile.
 
-    `allowance` is how many further messages it may lead to.
+    `allowance` is how many further messages it may lead to. A projectile's hit of a wall has no `target`.
     """
 
     zone: str
@@ -827,6 +837,7 @@ Known: TypeAlias = (
     | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
     | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
+    | StartFlight
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
     | ChunksWanted | ChunkReplicas
     | StateWanted | ReplicateState

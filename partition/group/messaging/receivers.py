@@ -41,7 +41,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.user
         case op.SetController():
             return operation.body
-        case op.ClearZone() | op.Ghosts() | op.GhostsWanted() | op.EntityMessage():
+        case op.ClearZone() | op.Ghosts() | op.GhostsWanted() | op.EntityMessage() | op.StartFlight():
             return named_id("room", operation.zone)
         case op.ChunksWanted():
             return operation.checksums[0][0]

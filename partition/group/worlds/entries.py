@@ -54,7 +54,7 @@ class Entry(Struct, eq=False, gc=False):
     user: str = ""
     epoch: int = 0
     body: int = 0
-    """0 for a ghost."""
+    """0 for a ghost or a projectile."""
     ref: Ref[Entity] | None = None
     """Its ID for copies. An own entry shares it with the live object from which it was last updated."""
     source: str = ""

@@ -1,8 +1,8 @@
 """Copies the entities near a border to the zones on its other side.
 
 An awake zone sends each neighbor a numbered stream of volatile changes. A neighbor that is asleep ignores it
-unless it contains an avatar. A neighbor that misses a number, as after a failover of either side, asks for
-the whole set again. The ghosts of a stream that has gone silent expire.
+unless it contains an avatar or a projectile. A neighbor that misses a number, as after a failover of either
+side, asks for the whole set again. The ghosts of a stream that has gone silent expire.
 
 Within a group, the messages carry no rows. The ghosts share the rows and cells of their originals instead.
 """
@@ -19,7 +19,7 @@ from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW
 from partition.group.core import Core
 from partition.group.messaging.operations import GhostRow, Ghosts, GhostsWanted, ZoneEvent
 from partition.group.worlds.entries import NOWHERE, Entry
-from partition.group.worlds.layout import Region, neighbors_of, zone_address
+from partition.group.worlds.layout import Region, neighbors_of
 from partition.group.worlds.zone import COLUMN, Zone
 from partition.group.worlds.zones import ZoneRegistry
 
@@ -44,7 +44,7 @@ class Link(Struct, eq=False):
     number: int = 0
     sent_at: float = -inf
     avatars: int = 0
-    """How many of the zone's avatars are near enough to keep the neighbor awake."""
+    """How many of the zone's avatars and projectiles are near enough to keep the neighbor awake."""
     had_avatar: bool = False
 
     expected: tuple[int, int] = (0, 0)
@@ -93,7 +93,7 @@ class Borders:
     def collect(self, unshared: dict[str, Entry]) -> None:
         """Move changed entries to the links of the neighbors that see them."""
         for key, entry in unshared.items():
-            cell = entry.cell if entry.body else NOWHERE
+            cell = NOWHERE if entry.source else entry.cell
             if cell != entry.shared_cell:
                 self._relink(entry, cell)
             for link in entry.links:
@@ -101,7 +101,7 @@ class Borders:
         unshared.clear()
 
     def _relink(self, entry: Entry, cell: int) -> None:
-        if entry.kind.is_avatar:
+        if entry.kind.is_avatar or entry.kind.flight:
             for link in self._woken[entry.shared_cell]:
                 link.avatars -= 1
             for link in self._woken[cell]:
@@ -133,6 +133,10 @@ class GhostExchange:
             zone.borders = Borders(zone, 1 + self._dispatcher.random.getrandbits(40), self._router.is_local)
             zone.unshared |= {key: entry for key, entry in zone.entries.items() if entry.body}
         return zone.borders
+
+    def unheard_neighbors(self, zone: Zone) -> list[Region]:
+        """Return the neighbors whose ghosts an awake zone lacks."""
+        return [link.region for link in self._borders(zone).links.values() if link.heard_at == inf]
 
     # --- sending ---
 
@@ -238,9 +242,8 @@ class GhostExchange:
     def _receive(self, ghosts: Ghosts, now: float) -> Zone | None:
         """Apply all of a message but its rows, and return its zone. None if the zone ignores the message."""
         zone, source = self._zones.awake.get(ghosts.zone), ghosts.source
-        # Volatile messages are not rerouted after a split, so this one may be for a zone that has moved away.
-        if zone is None and ghosts.has_avatar and self._router.is_local(zone_address(ghosts.zone)):
-            zone = self._zones.get(ghosts.zone)
+        if zone is None and ghosts.has_avatar:
+            zone = self._zones.get_if_local(ghosts.zone)
         if zone is None or zone.world.row_format != ghosts.row_format:
             return None
         if ghosts.has_avatar and not zone.players:  # its own players keep it awake

@@ -43,6 +43,12 @@ class Region(Struct, frozen=True):
         margin = HANDOVER_MARGIN
         return self.left - margin <= x < self.right + margin and self.top - margin <= y < self.bottom + margin
 
+    def is_near(self, bounds: tuple[float, float, float, float], distance: float) -> bool:
+        """Whether the zone's entities can be within a distance of a rectangle."""
+        left, top, right, bottom = bounds
+        gap = max(self.left - right, left - self.right, self.top - bottom, top - self.bottom)
+        return gap <= HANDOVER_MARGIN + distance
+
 
 def zone_address(name: str) -> int:
     """Return the ID to which operations for a zone are sent."""

@@ -7,8 +7,17 @@ from typing import Final
 
 from connserver.errors import ClientError
 from connserver.protocol.records import replace
+from connserver.world.projectile import hit_wall, hit_wall_by_call
 from partition.callbacks.borrowing import cannot_borrow
-from partition.callbacks.effects import CallEffect, Caller, EmitEvent, Outcome, SendToEntity, WakeEntity
+from partition.callbacks.effects import (
+    CallEffect,
+    Caller,
+    EmitEvent,
+    Launch,
+    Outcome,
+    SendToEntity,
+    WakeEntity,
+)
 from partition.group.core import Core
 from partition.group.messaging.operations import EntityMessage, ZoneEvent
 from partition.group.sessions.pending_requests import PendingRequest
@@ -31,13 +40,15 @@ zone.
 
 MAX_EVENTS_PER_TICK: Final = 1_024
 
+_CHAINED: Final = frozenset({SendToEntity, Launch})
+
 
 class Messages:
     """Queues the messages between entities, which the ticks deliver."""
 
     def __init__(self, core: Core, zones: ZoneRegistry, ghosts: GhostExchange) -> None:
         self.queue: deque[EntityMessage] = deque()
-        self._allowance = MAX_CHAIN
+        self.allowance = MAX_CHAIN
         """The allowance of the messages that are being sent."""
         self._zones = zones
         self._ghosts = ghosts
@@ -52,9 +63,7 @@ class Messages:
 
     def _send(self, effect: SendToEntity, caller: Caller, request: PendingRequest | None) -> None:
         self._enqueue(
-            EntityMessage(
-                effect.zone, effect.target, effect.method, effect.arguments, caller, self._allowance
-            )
+            EntityMessage(effect.zone, effect.target, effect.method, effect.arguments, caller, self.allowance)
         )
 
     def _enqueue(self, message: EntityMessage) -> None:
@@ -66,6 +75,8 @@ class Messages:
         zone = self._zones.loaded.get(message.zone)
         entry = zone.entries.get(message.target) if zone is not None else None
         if entry is None:
+            if not message.target and may_run:
+                self._hit_wall(message)
             return
         if entry.source and message.hops < MAX_HOPS:
             onward = replace(message, zone=entry.source, hops=message.hops + 1)
@@ -91,10 +102,26 @@ class Messages:
             return
         if outcome.error is not None:
             outcome = dispatcher.rerun(outcome, method, body, message.arguments)
-        if SendToEntity in map(type, outcome.effects):
+        self._apply(message, outcome, body)
+
+    def _hit_wall(self, message: EntityMessage) -> None:
+        if (zone := self._zones.get_if_local(message.zone)) is None:
+            return
+        method, address = self._dispatcher.plugins.internals[message.method], zone.region.address
+        for function in (hit_wall, hit_wall_by_call):
+            outcome = self._dispatcher.on_zone(
+                method, function, address, message.caller, self._turn.now, message.arguments
+            )
+            if not (outcome.needs_chunks or outcome.waits_for):
+                break
+        self._apply(message, outcome, address)
+
+    def _apply(self, message: EntityMessage, outcome: Outcome, body: int) -> None:
+        dispatcher, caller = self._dispatcher, message.caller
+        if not _CHAINED.isdisjoint(map(type, outcome.effects)):
             self._share_allowance(message, outcome)
         self._outcomes.apply(outcome, caller)
-        self._allowance = MAX_CHAIN
+        self.allowance = MAX_CHAIN
         if outcome.error is not None:
             dispatcher.report_unheard(message.method, body, caller, outcome.error)
 
@@ -102,18 +129,17 @@ class Messages:
         """Divide a message's allowance among those that its handler has sent, or drop them if it is used
         up.
         """
-        others: list[CallEffect] = [
-            effect for effect in outcome.effects if not isinstance(effect, SendToEntity)
-        ]
+        others: list[CallEffect] = [effect for effect in outcome.effects if type(effect) not in _CHAINED]
         count = len(outcome.effects) - len(others)
         if count > message.allowance:
             outcome.effects = others
             self._dispatcher.report(
                 f"{message.method}: its messages were dropped, because one `send` can lead to at most "
-                f"{MAX_CHAIN} others; end the chain sooner, for example with a counter in its arguments"
+                f"{MAX_CHAIN} others, including projectiles; end the chain sooner, for example with a "
+                "counter in its arguments"
             )
         else:
-            self._allowance = (message.allowance - count) // count
+            self.allowance = (message.allowance - count) // count
 
     def _emit(self, effect: EmitEvent, caller: Caller, request: PendingRequest | None) -> None:
         zone = self._zones.awake.get(effect.zone)

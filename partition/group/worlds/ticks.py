@@ -23,6 +23,7 @@ from partition.group.core import Core
 from partition.group.faults.crash_guard import CrashGuard
 from partition.group.inputs.budgets import SLOWEST_TICK_S
 from partition.group.worlds.entries import Entry
+from partition.group.worlds.flights import Flights
 from partition.group.worlds.frames import Publication
 from partition.group.worlds.ghosts import GhostExchange
 from partition.group.worlds.handlers import TickHandlers
@@ -101,6 +102,7 @@ class WorldTicks:
         self._router = core.router
         self._turn = core.turn
         self._handlers = TickHandlers(core, zones, homes, messages)
+        self._flights = Flights(core, zones, ghosts, messages)
         self._work: Iterator[Zone | None] | None = None
         self._due: dict[str, float] = {}
         """The next tick of each world."""
@@ -214,6 +216,9 @@ class WorldTicks:
             self._simulate(zone)
             yield zone
         yield from self._run_thinks(self._turn.now + THINK_SHARE * self._period_s())
+        for zone in zones:
+            if zone.flights:
+                yield from self._flights.advance(zone)
         yield from self._deliver_messages()
         for zone in zones:
             if self._ghosts.send(zone) and zone.players:
@@ -315,7 +320,7 @@ class WorldTicks:
             zone.load, zone.busy_s = zone.busy_s / SWEEP_INTERVAL_S, 0.0
             if zone.players:
                 self._handlers.park_lingering(zone)
-            elif now >= zone.awake_until:
+            elif now >= zone.awake_until and not zone.flights:
                 self._zones.awake.pop(zone.name, None)
                 self._ghosts.stop(zone)
                 zone.advance(now)

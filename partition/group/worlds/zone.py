@@ -18,12 +18,13 @@ from connserver.protocol.routes import Route, read_route
 from connserver.world import Avatar, Entity
 from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
 from connserver.world.places import Point
-from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.callbacks.world_table import Classes, EntityKind, WorldKind
 from partition.group.messaging.operations import Binding, GhostRow, ZoneEvent
 from partition.group.worlds.entries import NO_BOUNDS, NOWHERE, Entry, Player
 from partition.group.worlds.layout import Region
 
 if TYPE_CHECKING:
+    from partition.group.worlds.flights import Flight
     from partition.group.worlds.ghosts import Borders
     from partition.group.worlds.interest import VisibleEntities
     from partition.group.worlds.population import Population
@@ -81,7 +82,7 @@ class Zone:
         """The fraction of one core that it has taken in the last second."""
 
         self.entries: dict[str, Entry] = {}
-        self._grid_of_class: dict[type[Entity], Grid] = {}
+        self._grid_of_class: dict[Classes, Grid] = {}
         """Only the classes that queries have named have a grid, because each one slows down every move."""
         self._grids_of_kind: list[list[Grid]] = [[] for _ in world.kinds]
         self._avatars = self._grid_of_class[Avatar] = self._grid_of(world.avatar.cls)
@@ -94,6 +95,8 @@ class Zone:
         self.expiring: dict[str, Entry] = {}
         self.leaving: dict[str, Entry] = {}
         """Own entities that have walked beyond the margin."""
+        self.flights: dict[str, Flight] = {}
+        """The projectiles that have started here. Their entries have neither a body nor a source."""
         self.think_queue: list[tuple[float, str]] = []
         """A heap of (`think_at`, ID), which also has outdated items."""
 
@@ -117,7 +120,7 @@ class Zone:
         self.placed_at = 0.0
         """When the last tick began that has put all entries, including ghosts, into their cells."""
         self._top_speed = 0.0
-        """The highest speed that an entry has had."""
+        """The highest speed that an entry in the grids has had."""
         self._max_drift = max(self.cell_size, 2.0)
         """Bounds the area of a query after a long pause between ticks."""
 
@@ -191,6 +194,14 @@ class Zone:
             if entry.links:
                 self.unshared[entry.id] = entry
 
+    def show_projectile(self, key: str, kind: EntityKind, route: Route, values: bytes, now: float) -> Entry:
+        """Add one of the zone's own projectiles, or change its route."""
+        entry = self.entries.get(key) or self._add(key, kind, route)
+        entry.set_row(route, values)
+        self.unpublished[key] = self.unshared[key] = entry
+        self.place(entry, now)
+        return entry
+
     def update_ghost(self, row: GhostRow, source: str, now: float) -> None:
         """Add an entity of a neighbor in another group, or note its changes."""
         route = read_route(row.route)
@@ -217,7 +228,7 @@ class Zone:
                 entry.route, entry.previous, entry.values = original.route, original.previous, original.values
                 entry.row, entry.item, entry.copy = original.row, original.item, None
                 unpublished[key] = entry
-                if is_faster:
+                if is_faster and not entry.kind.flight:
                     self._top_speed = max(self._top_speed, original.route.speed)
             if entry.cell != original.cell:
                 self._move(entry, original.cell)
@@ -286,13 +297,13 @@ class Zone:
 
     @property
     def cells(self) -> Grid:
-        """The grid of all entries."""
+        """The grid of all entries but projectiles, which are in none."""
         return self._grid_of(Entity)
 
-    def _grid_of(self, cls: type[Entity]) -> Grid:
+    def _grid_of(self, cls: Classes) -> Grid:
         if cls not in self._grid_of_class:
             grid: Grid = {}
-            numbers = {kind.number for kind in self.world.kinds if cls in kind.cls.__mro__}
+            numbers = self.world.numbers_of(cls)
             for key, entry in self.entries.items():
                 if entry.kind.number in numbers and entry.cell != NOWHERE:
                     grid.setdefault(entry.cell, {})[key] = entry
@@ -334,7 +345,7 @@ class Zone:
         self._schedule_check(entry, route.exit_time(left, top, right, bottom, now), route.speed)
 
     def _schedule_check(self, entry: Entry, exit_time: float, speed: float) -> None:
-        if speed > self._top_speed:
+        if speed > self._top_speed and not entry.kind.flight:
             self._top_speed = speed
         entry.check_at = exit_time
         if exit_time < inf:
@@ -412,7 +423,7 @@ class Zone:
         self,
         key: str,
         point: Point,
-        cls: type[Entity],
+        cls: Classes,
         radius: float,
         limit: int | None,
         now: float,
@@ -443,6 +454,19 @@ class Zone:
                 copies.append(entry.read_only_copy(self.region.place, now))
         return copies
 
+    def entries_around(self, cls: Classes, point: Point, radius: float, past_s: float) -> list[Entry]:
+        """Return at least those entries of a class that have recently been within `radius` of a point."""
+        grid, declared, size, (x, y) = self._grid_of(cls), self.world.declared, self.cell_size, point
+        drift = self._top_speed * (past_s + 1 / declared.hz)  # the cells of ghosts are a tick old
+        reach = radius + _CELL_SLACK + min(drift, declared.zone_size)
+        top, bottom = floor((y - reach) / size), floor((y + reach) / size) + 1
+        entries: list[Entry] = []
+        for column in range(floor((x - reach) / size), floor((x + reach) / size) + 1):
+            for cell in range(column * COLUMN + top, column * COLUMN + bottom):
+                if cell in grid:
+                    entries += grid[cell].values()
+        return entries
+
     def avatar_cells(self) -> Set[int]:
         """Return the cells that have an avatar, which may be a ghost."""
         return self._avatars.keys()
@@ -460,7 +484,9 @@ class Zone:
     def check_invariants(self) -> None:
         """Assert that the grids agree with the entries."""
         placed = {key: entry.cell for key, entry in self.entries.items() if entry.cell != NOWHERE}
-        assert placed == {key: cell for cell, entries in self.cells.items() for key in entries}
+        in_grid = {key: cell for key, cell in placed.items() if not self.entries[key].kind.flight}
+        assert self.flights.keys() <= placed.keys()
+        assert in_grid == {key: cell for cell, entries in self.cells.items() for key in entries}
         assert all(key in placed for key, entry in self.entries.items() if entry.body)
         asleep = {key: entry.cell for key, entry in self.entries.items() if entry.is_asleep}
         assert asleep == {key: cell for cell, entries in self._asleep.items() for key in entries}
@@ -470,7 +496,8 @@ class Zone:
         """Like `check_invariants`, for the avatars and the entries with these IDs."""
         for key in keys:
             entry = self.entries.get(key)
-            assert entry is None or entry.cell == NOWHERE or key in self.cells.get(entry.cell, ()), key
+            if entry is not None and entry.cell != NOWHERE and not entry.kind.flight:
+                assert key in self.cells.get(entry.cell, ()), key
         assert not self.watched(self._asleep)
         avatars = {key for entries in self._avatars.values() for key in entries if entries[key].body}
         assert avatars == self.players.keys()

@@ -18,12 +18,12 @@ from connserver.world import Entity, WorldState
 from connserver.world.intents import WALK
 from connserver.world.world import avatar_id
 from partition.callbacks.effects import Caller
-from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.callbacks.world_table import Classes, EntityKind, WorldKind
 from partition.group.core import Core
 from partition.group.worlds.arrivals import ZonesWithArrivals
 from partition.group.worlds.crossings import Crossing, find_crossings
 from partition.group.worlds.entries import NOWHERE, Entry, Player
-from partition.group.worlds.layout import region_named, world_of
+from partition.group.worlds.layout import region_named, world_of, zone_address
 from partition.group.worlds.records import StoredPlayer, locator_id, player_id
 from partition.group.worlds.states import WorldStates
 from partition.group.worlds.terrain.terrains import Terrains
@@ -51,6 +51,7 @@ class ZoneRegistry:
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._objects = core.objects
+        self._router = core.router
         self._turn = core.turn
         self._entity_kinds: set[str] = set()
 
@@ -74,6 +75,10 @@ class ZoneRegistry:
             self._load(zone)
         zone.used_at = self._turn.world_time
         return zone
+
+    def get_if_local(self, name: str) -> Zone | None:
+        """Like `get`, for a volatile message, which is not rerouted if a split has moved its zone away."""
+        return self.get(name) if name in self.loaded or self._router.is_local(zone_address(name)) else None
 
     def _load(self, zone: Zone) -> None:
         random = self._dispatcher.random
@@ -241,7 +246,7 @@ class ZoneRegistry:
                 zone.advance(self._turn.world_time)
 
     def neighbors(
-        self, entity: Entity, cls: type[Entity], radius: float, limit: int | None, now: float
+        self, entity: Entity, cls: Classes, radius: float, limit: int | None, now: float
     ) -> list[Entity]:
         """See `Entity.neighbors`. A parked entity, or one that has just left its map, has none."""
         zone = self.loaded.get(entity.zone)
@@ -254,7 +259,7 @@ class ZoneRegistry:
         """Return a read-only copy of an entity that this one's zone knows."""
         zone = self.loaded.get(entity.zone)
         entry = zone.entries.get(key) if zone is not None and entity.place == zone.region.place else None
-        if entry is None or entry.cell == NOWHERE or key == entity.entity_id:
+        if entry is None or entry.cell == NOWHERE or key == entity.entity_id or entry.kind.flight:
             return None
         return entry.read_only_copy(entity.place, now)
 

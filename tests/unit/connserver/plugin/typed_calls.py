@@ -4,7 +4,7 @@ from typing import Any
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result, RoomObject, sensitive
 from connserver.plugin.context import Callback
-from connserver.world import CheckedEntity, Entity, World, nearby
+from connserver.world import CheckedEntity, Entity, Projectile, World, nearby
 
 plugin = Plugin("game", "1.0")
 
@@ -87,6 +87,18 @@ class Loot(CheckedEntity):
     gold: int = nearby(0)
     label: str
     speed = 1.0
+
+
+class Arrow(Projectile):
+    damage: int
+
+    def on_hit(self, ctx: Context, target: Wolf) -> None:
+        target.launch(Arrow, toward=self.spawn_position, damage=1)
+        target.launch(Arrow, toward=self, damage="1")  # wrong
+        target.launch(Arrow, (1, 2), damage=1, dmg=1)  # wrong
+        target.launch(Arrow, (1, 2))  # wrong
+        target.launch(Wolf, (1, 2))  # wrong
+        self.neighbors((Dog, Loot), 2)
 
 
 def spawns(world: World, wolf: Wolf, kind: type[Entity]) -> Loot:

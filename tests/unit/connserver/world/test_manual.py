@@ -6,7 +6,7 @@ from connserver import Plugin
 from partition.testing import TestWorld
 from tests.support.docs import python_blocks
 
-FIRST, GARDEN, FOREST, MARKET, MOOR, INN, OFFICE = python_blocks("worlds.md")
+FIRST, GARDEN, FOREST, MARKET, RANGE, MOOR, INN, OFFICE = python_blocks("worlds.md")
 PREAMBLE = FIRST.partition("tiles =")[0]
 
 
@@ -49,6 +49,15 @@ def test_a_refused_gift_changes_nothing() -> None:
     world.advance(0.5)
     assert [reply.get("code") for reply in replies] == [None, "purse_full"]
     assert (ann.me["gold"], bob.me["gold"]) == (60, 140)
+
+
+def test_an_arrow_hurts_another_archer() -> None:
+    world = start(RANGE)
+    ann, bob = (world.login(name).world("range") for name in ("ann", "bob"))
+    ann.input("range.shoot", x=40, y=32)
+    world.advance(0.5)
+    assert (ann.me["hp"], bob.me["hp"]) == (100, 90)
+    assert [event.fields for event in bob.events()] == [{"by": ann.me["id"]}]
 
 
 def test_each_guest_has_a_cellar() -> None:

@@ -1,0 +1,45 @@
+"""Finds the first wall on a line."""
+
+from __future__ import annotations
+
+from math import floor, inf
+
+from connserver.world.maps.grid import TOUCH
+from connserver.world.maps.tile_map import TileMap
+
+
+def first_wall(
+    tiles: TileMap, x0: float, y0: float, x1: float, y1: float
+) -> tuple[float, tuple[float, float]] | None:
+    """Return the fraction of a line before its first opaque tile, and the center of that tile.
+
+    As for `TileMap.line_of_sight`, touching a corner counts, and everything outside the map is opaque.
+    """
+    if tiles.line_of_sight(x0, y0, x1, y1):
+        return None
+    column, step_x, next_x, per_column = _borders(x0, x1)
+    row, step_y, next_y, per_row = _borders(y0, y1)
+    fraction, touched = 0.0, [(column, row)]
+    while fraction <= 1.0:
+        for column, row in touched:
+            x, y = column + 0.5, row + 0.5
+            if not tiles.line_of_sight(x, y, x, y):
+                return fraction, (x, y)
+        fraction, touched = min(next_x, next_y), []
+        if next_x <= fraction + TOUCH:
+            touched.append((column + step_x, row))
+            next_x += per_column
+        if next_y <= fraction + TOUCH:
+            touched.append((column, row + step_y))
+            next_y += per_row
+        if len(touched) == 2:
+            touched.append((column + step_x, row + step_y))
+    return None
+
+
+def _borders(start: float, end: float) -> tuple[int, int, float, float]:
+    """For one axis: the first tile, the step, and the fractions up to the first border and between two."""
+    tile, length = floor(start), end - start
+    if not length:
+        return tile, 0, inf, inf
+    return tile, 1 if length > 0 else -1, (tile + (length > 0) - start) / length, 1 / abs(length)
