@@ -4,13 +4,16 @@ from collections import Counter
 from pathlib import Path
 
 from connserver.protocol.world_state import WorldState
+from connserver.world.maps.chunks import read_changes
 
 GAME = Path(__file__).with_name("border_game")
-PURSE, DROP, CORNER = 100, 5, 32
+PURSE, DROP, CORNER, WOOD = 100, 5, 32, 10
 RANGE = 9
 """How far from the corner the heroes go: well beyond the margin, so that most walks are crossings."""
 
-KINDS = ("hero", "loot", "monster", "mint", "cs.entity.locator", "cs.entity.player", "cs.call")
+KINDS = ("hero", "loot", "monster", "mint", "realm-chunk", "cs.entity.locator", "cs.entity.player", "cs.call")
+PLOTS = [[CORNER + dx, CORNER + dy] for dx in (-1, 0) for dy in (-6, -1, 0, 5)]
+"""The few tiles on which everybody builds, in all four zones."""
 
 
 class Carrier:
@@ -30,6 +33,8 @@ class Carrier:
     def next_action(self):
         """Return a method and its arguments."""
         random = self._random
+        if random.random() < 0.25:
+            return "realm.build", {"tiles": random.sample(PLOTS, random.randint(1, 3))}
         method = random.choice(
             ("avatar.walk", "avatar.walk", "realm.jump", "realm.hit", "realm.take", "realm.give")
         )
@@ -62,7 +67,7 @@ class Carrier:
 
 
 def audit(objects, users):
-    """Assert that every avatar, coin and item exists exactly once, and return the number of drops.
+    """Assert that every avatar, coin, item and piece of wood exists once, and return the number of drops.
 
     `objects` maps each of KINDS to a list of (id, fields). No call may be in flight.
     """
@@ -73,6 +78,9 @@ def audit(objects, users):
     items = Counter(item for holder in (*heroes, *loot) for item in holder["items"])
     assert items == Counter(dropped) == Counter(set(dropped))
     assert sum(holder["gold"] for holder in (*heroes, *loot)) == PURSE * len(users) + DROP * len(dropped)
+    layers = [read_changes(chunk["changes"]).get("ground", []) for _, chunk in objects["realm-chunk"]]
+    walls = sum(layer.count(ord("#")) for layer in layers)
+    assert walls + sum(hero["wood"] for hero in heroes) == WOOD * len(users)
 
     bodies = [(oid, fields) for kind in ("hero", "loot", "monster") for oid, fields in objects[kind]]
     away = {

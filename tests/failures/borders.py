@@ -1,4 +1,4 @@
-"""A crowd carries gold over borders between groups, while real nodes are killed and groups are split."""
+"""A crowd trades and builds across borders between groups, while nodes are killed and groups split."""
 
 import os
 import random
@@ -57,7 +57,7 @@ class Player(threading.Thread):
     def _play(self):
         self.carrier.joined_again()
         self._send({"msg": "login", "user": self.user})
-        self._send({"msg": "room.join", "room": "realm", "id": 1})
+        self._send({"msg": "room.join", "room": "realm", "chunks": True, "id": 1})
         splitter, served_at, act_at = MessageSplitter(JSON), time.monotonic(), 0.0
         self._socket.settimeout(ACTION_S)
         while not self.is_stopped and time.monotonic() - served_at < SILENCE_S:
@@ -103,11 +103,13 @@ def run(world: World, kills: int, seed: int) -> int:
         player.is_stopped = True
     for player in players:
         player.join()
-    drops = audit(wait_for("a world at rest", lambda: _at_rest(world), FULL_S), users)
+    objects = wait_for("a world at rest", lambda: _at_rest(world), FULL_S)
+    drops, changed = audit(objects, users), sum(hero["changed_tiles"] for _, hero in objects["hero"])
     bugs = world.bugs()
     print(
         *sorted(bugs),
         f"{len(users)} avatars, and the coins and items of {drops} drops, each exist once",
+        f"walls and wood add up after {changed} changes of tiles",
         sep="\n",
     )
     return int(bool(bugs))

@@ -70,6 +70,7 @@ class Frame(msgspec.Struct, gc=False):
     world: msgspec.Raw = msgspec.Raw()
     ack: int = 0
     gone: msgspec.Raw = msgspec.Raw()
+    tiles: msgspec.Raw = msgspec.Raw()
     set: Values | None = None
 
 
@@ -112,6 +113,7 @@ class Bot:
     route: list[int] = field(default_factory=list)
     own: list[Any] = field(default_factory=list)
     inputs: int = 0
+    turns: int = 0
     pending: deque[Input] = field(default_factory=deque)
     calls: dict[int, Call] = field(default_factory=dict)
     created_at: float = field(default_factory=clock)
@@ -150,14 +152,14 @@ class Game(Protocol):
     def act(self, bots: Bots, bot: Bot, due: float) -> float:
         """Send a bot's next inputs, and return the seconds until it acts again."""
 
-    def observe(self, frame: Frame) -> None:
+    def observe(self, bot: Bot, frame: Frame) -> None:
         """Take a frame of an observer."""
 
 
 class Bots:
     """All players. `gold_gained` and `gold_lost` add up the changes that they have seen in their bags."""
 
-    def __init__(self, ports: list[int], game: Game) -> None:
+    def __init__(self, ports: list[int], game: Game, **join_fields: Any) -> None:
         self.all: list[Bot] = []
         self.recording = Recording()
         self.errors = Counter[str]()
@@ -165,6 +167,7 @@ class Bots:
         self.random = Random(1)
         self._ports = ports
         self._game = game
+        self._join_fields = join_fields
         self._poller = system.Poller()
         self._connected: dict[int, Bot] = {}
         self._timers: list[tuple[float, int, Callable[[float], float | None]]] = []
@@ -382,7 +385,7 @@ class Bots:
         if bot.resume:
             self.recording.resumed += 1
         else:
-            self.call(bot, "room.join")
+            self.call(bot, "room.join", **self._join_fields)
         bot.resume = reply["resume"]
 
     def _on_frame(self, bot: Bot, frame: Frame, now: float) -> None:
@@ -415,7 +418,7 @@ class Bots:
                 if now - sent.due <= PENDING_S:
                     self._send_input(bot, sent)
         if bot.number < OBSERVERS:
-            self._game.observe(frame)
+            self._game.observe(bot, frame)
             if values is not None and values.near:
                 recording.seen.append((bot, now, values.near))
 

@@ -29,7 +29,8 @@ class Hunters:
 
     def act(self, bots: Bots, bot: Bot, due: float) -> float:
         """Send a bot's next input."""
-        if (bot.inputs + bot.number) % 2:
+        bot.turns += 1
+        if (bot.turns + bot.number) % 2:
             goal = self._choose_point(bots, position(bot.route, due), STEP_TILES)
             bots.move(bot, b'"avatar.walk",{"x":%.2f,"y":%.2f}' % goal, due)
         elif bot.zone in self.heavy_zones:
@@ -38,7 +39,7 @@ class Hunters:
             bots.input(bot, b'"realm.act",{}', due)
         return INPUT_PERIOD_S
 
-    def observe(self, frame: Frame) -> None:
+    def observe(self, bot: Bot, frame: Frame) -> None:
         """Do nothing, because the server chooses the targets."""
 
     def populate(self, bots: Bots) -> None:

@@ -51,7 +51,7 @@ class Islanders:
         """Return a guest's device key."""
         return {"token": f"key-{bot.number:043}"}
 
-    def observe(self, frame: Frame) -> None:
+    def observe(self, bot: Bot, frame: Frame) -> None:
         """Note where monsters and loot are."""
         decode = msgspec.msgpack.decode
         self._kinds = self._kinds or [kind["name"] for kind in decode(frame.world)["kinds"]]

@@ -8,9 +8,12 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from math import inf, nan
+from statistics import median
 from typing import Any, TypeVar
 
-from realm.bots import INPUT_PERIOD_S, TIMEOUT_S, Bots, Call, clock
+import psutil
+from realm.bots import INPUT_PERIOD_S, OBSERVERS, TIMEOUT_S, Bots, Call, clock
+from realm.builders import Builders
 from realm.hunters import Hunters
 from realm.latency import NEAREST, move_latencies
 from realm.results import Figures
@@ -72,8 +75,30 @@ class Scenarios:
         self._bots.play(INPUT_PERIOD_S)
         self._ask_workers("realm.forget")
         self._bots.play(WARM_UP_S - INPUT_PERIOD_S)
+        since = clock()
         figures, reports = self._measure()
-        return figures | self._monsters(reports)
+        figures |= self._monsters(reports)
+        return (
+            figures | self._building(self._hunters, since) if isinstance(self._hunters, Builders) else figures
+        )
+
+    def _building(self, builders: Builders, since: float) -> Figures:
+        bots, ratios, memory = self._bots, [], Counter[str]()
+        bots.play(1.0)
+        for bot in bots.all[:OBSERVERS]:
+            race = bots.call(bot, "realm.race")
+            bots.finish(lambda race=race: bool(race.reply))
+            ratios.append(race.reply["built"] / race.reply["fixed"])
+        for process in self._status().processes:
+            if process.pid and process.role in KINDS and process.role != "storage":
+                memory[process.node] += psutil.Process(process.pid).memory_info().rss
+        return {
+            **quantiles_ms(
+                "Changed tile visible", builders.latencies(since, since + self._seconds), p99=0.99
+            ),
+            "Cost of a path, relative to a fixed map": median(ratios),
+            "Memory of the largest node, MB": max(memory.values()) / 1e6,
+        }
 
     def _measure(self) -> tuple[Figures, list[Call]]:
         """Return the figures, and the workers' reports from before and after."""

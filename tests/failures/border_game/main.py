@@ -1,7 +1,8 @@
 """A world whose heroes carry gold and items around the corner at which four zones meet.
 
 Every monster drops coins and an item, and reports that to the mint. So at rest, the heroes and the loot have
-exactly what the heroes started with and what the mint has recorded.
+exactly what the heroes started with and what the mint has recorded. Heroes also build walls along the
+borders, each for one piece of wood.
 """
 
 # ruff: noqa: RUF012
@@ -12,12 +13,14 @@ from connserver.world import Avatar, Entity, TileMap, World, nearby, own
 PURSE = 100
 DROP = 5
 CORNER = 32
+WOOD = 10
+GRASS, WALL = b".#"
 LAIRS = {(CORNER + dx, CORNER + dy) for dx in (-3, 2) for dy in (-3, 2)}
 
 plugin = Plugin("border", "1.0.0")
 rows = ["".join("m" if (x, y) in LAIRS else "." for x in range(2 * CORNER)) for y in range(2 * CORNER)]
 tiles = TileMap.from_text("\n".join(rows), objects={"m": "monster"})
-world = World(plugin, "realm", tiles, zone_size=CORNER, sight=8)
+world = World(plugin, "realm", tiles, zone_size=CORNER, sight=8, editable=True)
 
 
 @plugin.kind("mint")
@@ -57,6 +60,8 @@ class Hero(Avatar):
     speed = 20.0
     name: str = nearby("")
     gold: int = own(PURSE)
+    wood: int = WOOD
+    changed_tiles: int = 0
     items: list[str] = []
 
     def on_spawn(self, ctx: Context) -> None:
@@ -92,6 +97,16 @@ class Hero(Avatar):
     def settle(self, ctx: Context, gold: int, items: list[str], result: Result) -> None:
         if not result.ok:
             self.receive(ctx, gold, items)
+
+    @method("realm.build", fast=True)
+    def build(self, ctx: Context, tiles: list[list[int]]) -> None:
+        """Demolish the walls on these tiles, and build on the others."""
+        for x, y in tiles:
+            is_wall = self.tiles.tile("ground", x, y) == WALL
+            if is_wall or self.wood:
+                self.tiles.set_tile("ground", x, y, GRASS if is_wall else WALL)
+                self.wood += 1 if is_wall else -1
+                self.changed_tiles += 1
 
     @method("realm.jump", fast=True)
     def jump(self, ctx: Context, x: float, y: float) -> None:

@@ -1,4 +1,4 @@
-"""A crowd carries gold over the borders between two groups, with the real workers and gateways.
+"""A crowd trades and builds across the borders between two groups, with the real workers and gateways.
 
 A run either has random faults, with or without a split, or kills a worker before one numbered effect.
 """
@@ -37,7 +37,7 @@ class Hero(Bot):
     def _entered(self, reply):
         super()._entered(reply)
         if self.online and not self.number:
-            self._ask({"msg": "room.join", "room": "realm"})
+            self._ask({"msg": "room.join", "room": "realm", "chunks": True})
 
     def _dial(self):
         self.carrier.state.restart()
@@ -120,7 +120,7 @@ class Crowd:
 
 def run_with_faults(seed):
     """Run a crowd with random faults. With an even seed, the world starts as one group, which is split."""
-    return Crowd(seed, splits=seed % 2 == 0).run(30, faults=True)
+    return Crowd(seed, splits=seed % 2 == 0).run(40, faults=True)
 
 
 SHORT_RUN = {"seed": 3, "players": 3}

@@ -6,6 +6,7 @@ The game also runs on 537f38ed, so that it can be compared with that release. On
 import os
 import time
 from collections import Counter
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -18,11 +19,15 @@ PLAYED_TILES = 512
 REACH = 4
 THINK_S = 1.0
 HAS_TRANSACTIONS = hasattr(FeatureLevel, "CLUSTER_TIME")
+IS_EDITABLE = Path(__file__).with_name("editable").exists()
+WALL, FLOORS = ord("W"), b"abcdefgh"
 ITEMS = ("jelly", "pelt", "potion", "gem")
 
 plugin = Plugin("realm", "1.0.0")
-tiles = TileMap.from_text(Path(__file__).with_name("map.txt").read_text(), objects={"m": "monster"})
-realm = World(plugin, "realm", tiles)
+tiles = TileMap.from_text(
+    Path(__file__).with_name("map.txt").read_text(), solid="#W", objects={"m": "monster"}
+)
+realm = World(plugin, "realm", tiles, **({"editable": True} if IS_EDITABLE else {}))
 in_this_worker: Counter[str] = Counter()
 lateness: Counter[int] = Counter()
 """How many `think` calls were late by each number of ticks."""
@@ -100,6 +105,31 @@ class Hero(Avatar):
         def receive(self, ctx: Context) -> None:
             """Accept a coin."""
             self.purse += 1
+
+    @method("realm.build", fast=True, rate_hz=5)
+    def build(self, ctx: Context, x: int, y: int) -> None:
+        """Build a wall, or demolish it, and count the wood."""
+        is_wall = self.tiles.tile("ground", x, y) == WALL
+        self.tiles.set_tile("ground", x, y, FLOORS[0] if is_wall else WALL)
+        self.bag["wood"] = self.bag.get("wood", 0) + (1 if is_wall else -1)
+
+    @method("realm.pave")
+    def pave(self, ctx: Context, left: int, top: int) -> None:
+        """Replace a chunk's rocks with walls, and the rest with random floors, which compress badly."""
+        for x, y in product(range(left, left + 32), range(top, top + 32)):
+            self.tiles.set_tile("ground", x, y, ctx.random.choice(FLOORS) if tiles.is_free(x, y) else WALL)
+
+    @method("realm.race")
+    def race(self, ctx: Context) -> dict[str, float]:
+        """Return the time of the same paths on the changed map and on the fixed one."""
+        (x, y), uniform, seconds = self.position, ctx.random.uniform, Counter[str]()
+        for _ in range(50):
+            goal = x + uniform(-8, 8), y + uniform(-8, 8)
+            for name, each in ctx.random.sample([("built", self.tiles), ("fixed", tiles)], 2):
+                began = time.perf_counter()
+                each.find_path(x, y, *goal)
+                seconds[name] += time.perf_counter() - began
+        return dict(seconds)
 
     @method("realm.toil", fast=True, rate_hz=5)
     def toil(self, ctx: Context, seconds: float) -> None:
