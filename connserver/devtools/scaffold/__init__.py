@@ -64,9 +64,9 @@ GAMES: Final = {
         "world/game.js": "web/game.js",
         "world/panels.js": "web/panels.js",
         "world/scene.js": "web/scene.js",
-        "world/terrain.js": "web/terrain.js",
-        "world/sprites.js": "web/sprites.js",
-        "world/style.css": "web/style.css",
+        "topdown/terrain.js": "web/terrain.js",
+        "topdown/sprites.js": "web/sprites.js",
+        "topdown/style.css": "web/style.css",
     },
 }
 """The games that `--template` offers, each with its own templates. The first is the default."""
