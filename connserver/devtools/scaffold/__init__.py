@@ -22,6 +22,17 @@ COMMON: Final = {
 }
 """The templates that all games share, with their paths in the new folder."""
 
+TOP_DOWN: Final = {
+    "topdown/connection.js": "web/connection.js",
+    "topdown/controls.js": "web/controls.js",
+    "topdown/hud.js": "web/hud.js",
+    "topdown/stage.js": "web/stage.js",
+    "topdown/terrain.js": "web/terrain.js",
+    "topdown/sprites.js": "web/sprites.js",
+    "topdown/style.css": "web/style.css",
+}
+"""The client code that the games with a world share."""
+
 GAMES: Final = {
     "gems": {
         "gems/main.py": "plugin/main.py",
@@ -64,9 +75,8 @@ GAMES: Final = {
         "world/game.js": "web/game.js",
         "world/panels.js": "web/panels.js",
         "world/scene.js": "web/scene.js",
-        "topdown/terrain.js": "web/terrain.js",
-        "topdown/sprites.js": "web/sprites.js",
-        "topdown/style.css": "web/style.css",
+        "world/tiles.js": "web/tiles.js",
+        **TOP_DOWN,
     },
 }
 """The games that `--template` offers, each with its own templates. The first is the default."""
