@@ -203,6 +203,8 @@ NEARBY_BYTES = 2_048
 """The packed size of the fields of an entity that nearby players see."""
 WORLD_STATE_BYTES = 4_096
 """The packed size of the values of a `WorldState`."""
+TRACKED_ENTITIES = 32
+"""Entities that one avatar can track."""
 MAX_REWIND_S = 2.0
 """Largest `rewind_s` of a fast field, and largest age of `ctx.render_time`."""
 SNAPSHOT_BYTES = 8 << 20

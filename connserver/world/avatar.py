@@ -11,10 +11,11 @@ only a guess. Two rules keep a client from exploiting that:
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from math import ceil, dist
 from typing import Annotated, Any, Final
 
-from connserver.plugin.context import Context
+from connserver.plugin.context import Context, Target
 from connserver.plugin.rooms import method
 from connserver.protocol.annotations import Bounds
 from connserver.protocol.objects import Object, transient
@@ -133,6 +134,14 @@ class Avatar(Entity):
         """Like `Entity.teleport`. Clicks that the player made before seeing it are ignored."""
         super().teleport(to, map=map, instance=instance)
         self.teleported_at = running.get().now
+
+    def track(self, targets: Iterable[Target]) -> None:
+        """Send the player the positions of up to 32 entities once a second, at any distance and on any map.
+
+        `targets` are entities or their references, and replace the former ones; `[]` stops. The set is
+        stored, so call this only when it changes. Clients read `world.tracked`.
+        """
+        running.get().entities.track(self, targets)
 
     def _slow_down(self, former_speed: float) -> None:
         """Apply a lowered `speed` to the rest of the route, or a client could keep a boost by waiting."""

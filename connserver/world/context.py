@@ -5,7 +5,7 @@ Entities reach the handler through a context variable, so that `self.x` and `sel
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from connserver.plugin.context import Callback, Target
 
 if TYPE_CHECKING:
+    from connserver.world.avatar import Avatar
     from connserver.world.entity import Entity
     from connserver.world.maps import TileMap
     from connserver.world.projectile import Projectile
@@ -54,6 +55,9 @@ class EntityActions(Protocol):
 
     def wake(self, entity: Entity) -> None:
         """See `Entity.wake`."""
+
+    def track(self, avatar: Avatar, targets: Iterable[Target]) -> None:
+        """See `Avatar.track`."""
 
     def require_own(self, entity: Entity, what: str) -> None:
         """Raise TypeError unless the entity is the handler's own, or one that it has spawned."""

@@ -378,9 +378,10 @@ class RunContext(Context):
     def _require_user(self, user: Object, what: str) -> None:
         if not isinstance(user, Object) or not is_user(user):
             raise TypeError(f"{what} needs a user object, such as `me` in a client method")
-        self._require_level(FeatureLevel.PRIVACY)
+        self.require_level(FeatureLevel.PRIVACY)
 
-    def _require_level(self, level: FeatureLevel) -> None:
+    def require_level(self, level: FeatureLevel) -> None:
+        """Raise Refused until an upgrade to this feature level is finished."""
         if self.level < level:
             raise Refused("upgrading", "this is not possible until the server's upgrade is finished")
 
@@ -490,7 +491,7 @@ class RunContext(Context):
         return reply
 
     def _start_job(self, function: DurableFunction, then: Method | None, arguments: dict[str, Any]) -> Reply:
-        self._require_level(FeatureLevel.CLUSTER_TIME)
+        self.require_level(FeatureLevel.CLUSTER_TIME)
         # The hash does not reveal the state of ctx.random, and is unique even if the game has seeded that.
         unique = f"{self.now} {self.me} {len(self.effects)} {self.random.getrandbits(128)}"
         job_id = arguments.pop(JOB_ID, str(uuid5(NAMESPACE_OID, unique)))
@@ -629,7 +630,7 @@ class RunContext(Context):
             name = self.method.name
             if name not in self.plugins.internals and name not in self.plugins.methods:
                 raise ValueError(f"{name} cannot wait for ctx.background; do not return its Reply")
-            self._require_level(FeatureLevel.CLUSTER_TIME)
+            self.require_level(FeatureLevel.CLUSTER_TIME)
         if len(self.effects) > 1:
             raise ValueError(f"{NOTHING_ELSE}: this one also sends or calls something")
         self.transaction.refuse_changes(f"{NOTHING_ELSE}: this one also changes objects")

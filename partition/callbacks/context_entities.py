@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from msgspec import Struct
 
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.limits import TRACKED_ENTITIES
 from connserver.plugin.context import Callback, Target
 from connserver.plugin.values import outgoing_fields
 from connserver.protocol.model import is_name
@@ -14,10 +16,10 @@ from connserver.protocol.objects import Object
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import to_units
-from connserver.world import Entity, Projectile
+from connserver.world import Avatar, Entity, Projectile
 from connserver.world.entity import SERVER_FIELDS
 from partition.callbacks.context_objects import with_references
-from partition.callbacks.effects import ClearInstance, EmitEvent, SendToEntity, WakeEntity
+from partition.callbacks.effects import ClearInstance, EmitEvent, SendToEntity, Track, WakeEntity
 from partition.callbacks.environment import Zones
 from partition.callbacks.projectiles import new_launch, read_impact
 from partition.callbacks.world_table import EntityKind
@@ -124,6 +126,19 @@ class RunEntities(Struct, gc=False):
         """See `Entity.wake`."""
         self.require_own(entity, "be woken")
         self._context.add(WakeEntity(entity.zone, str(entity.entity_id)))
+
+    def track(self, avatar: Avatar, targets: Iterable[Target]) -> None:
+        """See `Avatar.track`."""
+        self.require_own(avatar, "track entities")
+        self._context.require_level(FeatureLevel.CLUSTER_TIME)
+        if isinstance(targets, str | Object):
+            raise TypeError("track takes a list that replaces the former one; write self.track([target])")
+        entities = set(map(oid_of, targets)) - {avatar.oid}
+        if len(entities) > TRACKED_ENTITIES:
+            raise ValueError(
+                f"an avatar can track at most {TRACKED_ENTITIES} entities, not {len(entities)}; pass fewer"
+            )
+        self._context.add(Track(avatar.user.oid, avatar.DECLARATION.world.name, tuple(sorted(entities))))
 
     def clear_instance(self, world: str, place: str) -> None:
         """See `World.clear_instance`."""

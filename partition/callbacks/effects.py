@@ -263,6 +263,14 @@ class ClearInstance(Struct, frozen=True):
     zone: str
 
 
+class Track(Struct, frozen=True):
+    """`avatar.track(…)`: replaces the entities that a user tracks in a world."""
+
+    user: int
+    world: str
+    entities: tuple[int, ...]
+
+
 class WakeEntity(Struct, frozen=True):
     """`entity.wake()`: runs the entity's AI update at the next tick."""
 
@@ -291,6 +299,7 @@ CallEffect: TypeAlias = (
     | SendToEntity
     | EmitEvent
     | Launch
+    | Track
     | WakeEntity
     | ClearInstance
 )

@@ -634,7 +634,7 @@ class TransactionEnded(Operation, tag="session.proceed"):
 # --- worlds ---------------------------------------------------------------------------------------------
 
 
-class Controller(Record):
+class Controller(Record, omit_defaults=True):
     """The connected session that controls an avatar. `join` is the number of its join to the world."""
 
     session: int
@@ -643,6 +643,7 @@ class Controller(Record):
     name: str
     roles: frozenset[str]
     wants_tiles: bool = False
+    tracked: tuple[int, ...] = ()
 
 
 class TimerInTransit(Record):
@@ -658,7 +659,8 @@ class Handover(Operation, tag="entity.handover", kw_only=True):
     """An entity on its way from a zone to its home or, if `body` is set, from its home to `zone`.
 
     `kind`, `schema` and `data` are its image. Without `data`, it was removed; without `zone`, it is parked.
-    `transients` is the packed map of its transient fields. `user` and `controller` are for avatars.
+    `transients` is the packed map of its transient fields. `user` and `controller` are for avatars, and so
+    is `tracked`, the positions that the player was last sent.
     """
 
     entity: int
@@ -675,6 +677,7 @@ class Handover(Operation, tag="entity.handover", kw_only=True):
     spawn_point: str = ""
     user: int = 0
     controller: Controller | None = None
+    tracked: bytes = b""
     loan: Loan | None = None
 
 
@@ -710,6 +713,38 @@ class SetController(Operation, tag="avatar.controller"):
 
     body: int
     controller: Controller | None
+
+
+class SetTracked(Operation, tag="avatar.track"):
+    """Tells an avatar's home which entities its player tracks."""
+
+    user: int
+    world: str
+    entities: tuple[int, ...]
+
+
+class LocateEntities(Operation, tag="entity.locate"):
+    """The group of the ID `by` asks for `entities`: their IDs and probable bodies. It is volatile."""
+
+    by: int
+    entities: list[tuple[int, int]]
+    hops: int
+
+
+class Sighting(Row, gc=False):
+    """Where an entity is. `item` is packed for clients. One that is offline or removed has no `world`."""
+
+    entity: int
+    body: int
+    world: str = ""
+    item: bytes = b""
+
+
+class Sightings(Operation, tag="entity.sightings"):
+    """Answers `LocateEntities`. It is volatile."""
+
+    to: int
+    sightings: list[Sighting]
 
 
 class ClearZone(Operation, tag="zone.clear"):
@@ -840,7 +875,7 @@ Known: TypeAlias = (
     | StartFlight
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
     | ChunksWanted | ChunkReplicas
-    | StateWanted | ReplicateState
+    | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
 )  # fmt: skip
 
 

@@ -37,7 +37,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.body or operation.entity
         case op.CallEntity():
             return operation.body or operation.call.target
-        case op.SyncAvatar() | op.DeleteGuest():
+        case op.SyncAvatar() | op.SetTracked() | op.DeleteGuest():
             return operation.user
         case op.SetController():
             return operation.body
@@ -45,7 +45,9 @@ def receiver_of(operation: op.Operation) -> int | None:
             return named_id("room", operation.zone)
         case op.ChunksWanted():
             return operation.checksums[0][0]
-        case op.ChunkReplicas():
+        case op.LocateEntities():
+            return operation.entities[0][1]
+        case op.ChunkReplicas() | op.Sightings():
             return operation.to
         case op.StateWanted():
             return operation.oid

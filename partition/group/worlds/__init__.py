@@ -20,7 +20,7 @@ bodies.
 * `flights`, `collisions`: projectiles, and what they hit.
 * `ticks`, `handlers`: when timed work runs, and the handlers that it calls.
 * `terrain`: changed and generated tiles.
-* `states`: the replicas of world-wide state.
+* `states`, `tracking`: the replicas of world-wide state, and the positions of distant entities.
 * `population`: spawn points.
 * `tile_stream`: the tiles in the frames of an editable world.
 * `interest`, `frames`, `crowds`: what players see, their updates, and the selection under the byte budget.

@@ -133,7 +133,7 @@ class Player(Struct, eq=False):
     own: bytes = b""
     """The packed list of its private fields."""
     tracked: bytes = b""
-    """The packed map of the entities that it tracks, or empty if it never has."""
+    """The packed map of the entities that it tracks, or empty."""
     ack: int = 0
     """The number of its last input that ran or was rejected."""
     waiting_move: tuple[InputFrame, bool] | None = None

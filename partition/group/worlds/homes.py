@@ -135,6 +135,8 @@ class Homes:
             timers=[TimerInTransit(t.name, t.method, t.due, t.arguments) for t in self._timers.take(body)],
         )
         if (known := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:
+            if (player := known[0].players.get(entity.entity_id)) is not None and player.tracked:
+                handover = replace(handover, tracked=player.tracked)
             self._leave_index(entity, *known, destination)
         self._store.changed_entities.pop(body, None)
         self._objects.place(Image(body, image.kind, image.schema, None))
@@ -232,7 +234,7 @@ class Homes:
                     body, handover.user, handover.zone, handover.controller, self._turn.world_time
                 )
                 self._objects.put(player_id(body), player)
-            self._index_arrival(body)
+            self._index_arrival(body, handover.tracked)
         self._record_cause()
 
     def _restart_in_new_instance(self, handover: Handover, parked_at: float) -> dict[str, Any]:
@@ -260,13 +262,16 @@ class Homes:
             "area_ids": area_ids(tiles, x, y),
         }
 
-    def _index_arrival(self, body: int) -> None:
+    def _index_arrival(self, body: int, tracked: bytes) -> None:
         entity = self._zones.read(body)
         zone = self._zones.get(entity.zone) if entity is not None else None
         if entity is not None and zone is not None:
             # If it has walked on meanwhile, the next tick hands it over. Doing that now could loop forever
             # while two groups run different maps.
             self._zones.index(entity, zone)
+            if tracked:  # or the positions would be missing until this group has polled them
+                zone.players[entity.entity_id].tracked = tracked
+                self._zones.on_tracker(zone, zone.players[entity.entity_id])
             if zone.leaving:
                 self._zones.wake(zone)
 

@@ -23,17 +23,33 @@ from connserver.protocol.references import Ref
 from connserver.world.entity import create_entity
 from connserver.world.world import avatar_id
 from partition.callbacks.context import RunContext
-from partition.callbacks.effects import Caller
+from partition.callbacks.effects import Caller, Track
 from partition.callbacks.plugin_table import Method
 from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
-from partition.group.messaging.operations import CallEntity, CallObject, Controller, SetController, SyncAvatar
+from partition.group.messaging.operations import (
+    CallEntity,
+    CallObject,
+    Controller,
+    SetController,
+    SetTracked,
+    SyncAvatar,
+)
 from partition.group.rooms.members import REMOVED
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.session import Session, caller_of_session
 from partition.group.worlds.homes import Homes
 from partition.group.worlds.layout import world_of
-from partition.group.worlds.records import Claim, Locator, StoredPlayer, claim_id, locator_id, player_id
+from partition.group.worlds.records import (
+    Claim,
+    Locator,
+    StoredPlayer,
+    StoredTracking,
+    claim_id,
+    locator_id,
+    player_id,
+    tracking_id,
+)
 from partition.group.worlds.zones import ZoneRegistry
 from partition.objects.transaction import ObjectLent
 
@@ -65,6 +81,8 @@ class Players:
         self._turn = core.turn
         homes.controller_of, homes.on_avatar_home = self._controller_of, self._on_avatar_home
         core.router.handle(SyncAvatar, self._on_sync)
+        core.outcomes.handle(Track, self._send_tracked_home)
+        core.router.handle(SetTracked, self._on_set_tracked)
         core.router.handle(SetController, self._on_set_controller)
 
     def load(self) -> None:
@@ -190,14 +208,33 @@ class Players:
         if session is None or session.binding is None:
             return None
         roles, wants_tiles = caller_of_session(session).roles, bool(self._claimed_chunks(session, world))
+        tracked = self._tracked(world, user)
         return Controller(
-            session.oid, session.rooms[world], session.binding, session.name, roles, wants_tiles
+            session.oid, session.rooms[world], session.binding, session.name, roles, wants_tiles, tracked
         )
+
+    def _tracked(self, world: str, user: int) -> tuple[int, ...]:
+        stored = self._objects.get(tracking_id(world, user), StoredTracking)
+        return stored.entities if stored is not None else ()
+
+    def _on_set_tracked(self, change: SetTracked) -> None:
+        world, user = change.world, change.user
+        if self._zones.avatar_of(world, user) and change.entities != self._tracked(world, user):
+            self._store_tracked(world, user, change.entities)
+            self._router.send(user, SyncAvatar(user, world))
+
+    def _store_tracked(self, world: str, user: int, entities: tuple[int, ...]) -> None:
+        oid = tracking_id(world, user)
+        if entities:
+            self._objects.put(oid, StoredTracking(entities))
+        elif oid in self._store:
+            self._objects.delete(oid, StoredTracking.KIND)
 
     def _on_avatar_home(self, world: str, user: int, is_removed: bool) -> None:
         if not is_removed:
             self._router.send(user, SyncAvatar(user, world))  # its player may have returned meanwhile
             return
+        self._store_tracked(world, user, ())
         if (claim := claim_id(avatar_id(world, user))) in self._store:
             self._objects.delete(claim, Claim.KIND)
         if (session := self._member(world, user)) is not None:
@@ -253,6 +290,9 @@ class Players:
 
     # --- in the zone ---
 
+    def _send_tracked_home(self, track: Track, caller: Caller, request: PendingRequest | None) -> None:
+        self._router.send(track.user, SetTracked(track.user, track.world, track.entities))
+
     def _on_set_controller(self, change: SetController) -> None:
         stored = self._objects.get(player_id(change.body), StoredPlayer)
         if stored is None or stored.controller == change.controller:
@@ -261,8 +301,18 @@ class Players:
         self._objects.put(player_id(change.body), changed)
         avatar = self._zones.read(change.body)
         known = self._zones.own_entry(stored.zone, avatar.entity_id) if avatar is not None else None
-        if known is not None:
-            self._zones.attach(known[0], known[0].players[known[1].id])
+        if known is None:
+            return
+        player, controller = known[0].players[known[1].id], change.controller
+        if (
+            controller
+            and player.controller
+            and replace(player.controller, tracked=controller.tracked) == controller
+        ):
+            player.controller = controller  # the same client, which needs no snapshot
+            self._zones.on_tracker(known[0], player)
+        else:
+            self._zones.attach(known[0], player)
 
 
 def _create_avatar(world: WorldKind, oid: int, user: int, ctx: RunContext) -> None:

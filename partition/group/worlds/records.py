@@ -44,6 +44,14 @@ class Claim(StoredRecord):
     """That argument of the join. Libraries that omit it do not understand a world's `new_features`."""
 
 
+class StoredTracking(StoredRecord):
+    """At the home of an avatar that tracks any entities: their IDs."""
+
+    KIND: ClassVar[str] = "cs.entity.tracking"
+
+    entities: tuple[int, ...]
+
+
 class Vacancy(StoredRecord):
     """A spawn point whose entity was removed at the time `since`."""
 
@@ -83,6 +91,11 @@ def locator_id(entity: int) -> int:
 def claim_id(avatar: int) -> int:
     """Return the ID of an avatar's `Claim`."""
     return record_id(Claim.KIND, avatar, avatar)
+
+
+def tracking_id(world: str, user: int) -> int:
+    """Return the ID of the `StoredTracking` of a user's avatar."""
+    return record_id(StoredTracking.KIND, f"{world}:{user}", user)
 
 
 def player_id(body: int) -> int:

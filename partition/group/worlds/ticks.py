@@ -33,6 +33,7 @@ from partition.group.worlds.messages import Messages
 from partition.group.worlds.players import Players
 from partition.group.worlds.population import Spawner
 from partition.group.worlds.time_floor import TimeFloor
+from partition.group.worlds.tracking import Tracking
 from partition.group.worlds.zone import Zone
 from partition.group.worlds.zones import ZoneRegistry
 
@@ -103,6 +104,7 @@ class WorldTicks:
         self._turn = core.turn
         self._handlers = TickHandlers(core, zones, homes, messages)
         self._flights = Flights(core, zones, ghosts, messages)
+        self._tracking = Tracking(core, zones)
         self._work: Iterator[Zone | None] | None = None
         self._due: dict[str, float] = {}
         """The next tick of each world."""
@@ -121,6 +123,7 @@ class WorldTicks:
         """Abandon the current tick, because the plugins have changed."""
         self._work, self._inputs.is_tick_late = None, False
         self._due_thinks.clear()
+        self._tracking.clear()
         self._handlers.clear()
 
     def next_due(self) -> float:
@@ -224,6 +227,8 @@ class WorldTicks:
             if self._ghosts.send(zone) and zone.players:
                 self._early_ghosts_at = self._next_tick() - EARLY_GHOSTS * self._period_s()
             yield zone
+        if self._tracking.trackers and zones:
+            self._tracking.update()
         for zone in zones:
             zone.placed_at = placed_at  # only now have its ghosts followed their originals
             Publication(zone, self._turn, self._zones.terrains).send()

@@ -47,6 +47,8 @@ class ZoneRegistry:
         self.cross_areas: Callable[[Zone, Entry, float], None] = lambda zone, entry, at_least: None
         """Runs an entity's due area handlers before a request, which could otherwise act behind a guard."""
         self.terrains = Terrains(core)
+        self.on_tracker: Callable[[Zone, Player], None] = lambda zone, player: None
+        """Called when a player who tracks entities arrives or connects, and when the set changes."""
         self.states = WorldStates(core, self.loaded)
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
@@ -205,6 +207,8 @@ class ZoneRegistry:
         player.alone_since, player.needs_snapshot = min(stored.alone_since, self._turn.world_time), True
         if controller is not None:
             zone.by_binding[controller.binding] = player
+            if controller.tracked or player.tracked:
+                self.on_tracker(zone, player)
             player.caller = Caller(
                 user=stored.user, session=controller.session, name=controller.name, roles=controller.roles
             )

@@ -114,6 +114,15 @@ def test_it_starts_by_itself_and_only_once():
     world.check()
 
 
+def test_clients_get_the_shared_fields_and_no_others():
+    game, world, views = play()
+    assert [view.state for view in views] == [{"night": False, "lives": 20}] * 4
+    world.put(game.sky, lives=7, plan=["north"])
+    world.place(views[0], instance="keep")
+    world.advance(0.1)
+    assert [view.state for view in views] == [{"night": False, "lives": 7}] * 4
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_a_change_arrives_before_the_handlers_spawns_and_result(seed):
     world = TestWorld([siege().plugin], 4, delay_s=0.2, seed=seed)
