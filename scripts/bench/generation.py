@@ -102,13 +102,20 @@ def measure(title: str, bots: Bots, game: Strollers, event: Callable[[], object]
 
 def main() -> None:
     """Measure, and print a table as Markdown."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--players", type=int, default=300)
     parser.add_argument("--chunk-ms", type=float, default=5, help="the generator's CPU time per chunk")
     options, game = parser.parse_args(), Strollers()
     with (
         tempfile.TemporaryDirectory() as folder,
-        new_cluster(groups=1, plugins=[Path(folder)], more="[limits]\nconnections_per_address = 20_000", database=False) as cluster,
+        new_cluster(
+            groups=1,
+            plugins=[Path(folder)],
+            more="[limits]\nconnections_per_address = 20_000",
+            database=False,
+        ) as cluster,
         closing(Bots(cluster.ports, game)) as bots,
         ThreadPoolExecutor() as pool,
     ):

@@ -70,8 +70,9 @@ class Population:
         self.points: dict[str, SpawnPoint] = {}
         self.surveyed: dict[ChunkKey, Sequence[Spawn]] = {}
         """The generated chunks whose points are known."""
-        self.surveyed_cells: set[int] = set()
-        """The cells around which all chunks are surveyed."""
+        self.awaited: set[ChunkKey] = set()
+        self.visited_cells: set[int] = set()
+        """The cells around which all chunks are surveyed or awaited."""
         self.unmatched: dict[ChunkKey | None, dict[str, int | Vacancy]] = {}
         """The entity or vacancy of each point that is not known yet, by its chunk if the map is generated."""
         self.due: list[tuple[float, str]] = []
@@ -210,19 +211,18 @@ class Spawner:
     def _survey(self, zone: Zone, population: Population, terrain: Terrain) -> None:
         """Add the points of the generated chunks that avatars have come near."""
         region, reach = zone.region, SURVEY_CELLS * zone.cell_size
-        for cell in sorted(zone.avatar_cells() - population.surveyed_cells):
+        for cell in zone.avatar_cells() - population.visited_cells:
             x, y = ((index + 0.5) * zone.cell_size for index in divmod(cell, COLUMN))
             left, right = max(x - reach, region.left), min(x + reach, region.right - 1)
             top, bottom = max(y - reach, region.top), min(y + reach, region.bottom - 1)
-            keys = [
-                key for key in terrain.keys_within(left, top, right, bottom) if key not in population.surveyed
-            ]
-            for key in keys:
-                if (chunk := terrain.chunk_at(key)) is not None:
-                    population.surveyed[key] = chunk.spawns
-                    self._add_points(zone, population, generated_points(zone.world, chunk.spawns), key)
-            if all(key in population.surveyed for key in keys):
-                population.surveyed_cells.add(cell)
+            keys = terrain.keys_within(left, top, right, bottom)
+            population.awaited.update(key for key in keys if key not in population.surveyed)
+            population.visited_cells.add(cell)
+        for key in sorted(population.awaited):
+            if (chunk := terrain.chunk_at(key)) is not None:
+                population.awaited.remove(key)
+                population.surveyed[key] = chunk.spawns
+                self._add_points(zone, population, generated_points(zone.world, chunk.spawns), key)
 
     def _add_points(
         self, zone: Zone, population: Population, points: Iterable[SpawnPoint], key: ChunkKey | None

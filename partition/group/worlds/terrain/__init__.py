@@ -10,5 +10,5 @@ them.
 * `terrain`, `terrains`: the map of one place as handlers see it, and all those of a group.
 * `draft`: the reads and changes of the running handler.
 * `replicas`: copies of other groups' chunks.
-* `generation`: runs the generators of maps.
+* `generation`, `generator_thread`: run the functions of generated maps.
 """

@@ -30,7 +30,8 @@ CACHED_CHUNKS: Final = 1024
 """Terrains hold the chunks near players themselves. These serve players who return, and distant queries."""
 
 UNRANKED_JOBS: Final = 8
-"""So few jobs are done in the order of their requests, because ranking them visits every avatar."""
+RANKING_INTERVAL_S: Final = 0.25
+"""Ranking visits every avatar. It is therefore skipped for a few jobs, and done only this often for more."""
 
 _Shape: TypeAlias = tuple[str, str, int, int, tuple[str, ...]]
 """The world, place, size and layers of a terrain. Its chunks fit any terrain of the same shape."""
@@ -65,6 +66,7 @@ class Generation:
         self._wanted: dict[_Job, Terrain] = {}
         self._is_assigned = True
         """Whether the thread knows the wanted jobs."""
+        self._ranked_at = -inf
         self._former: dict[tuple[_Shape, ChunkKey], ChunkTiles] = {}
         self._failed: dict[_Job, str] = {}
         """The incidents of the jobs that are not tried again before the next `keep_only`."""
@@ -82,8 +84,11 @@ class Generation:
             # Also with `wait`: if the handler's time limit interrupts the function, the thread takes over.
             if job not in self._wanted:
                 self._is_assigned, self._wanted[job] = False, terrain
-            if (former := self._former.get((_shape(terrain), key))) is not None or not wait:
+            if (former := self._former.get((_shape(terrain), key))) is not None:
                 return former
+            if not wait:
+                terrain.generating.add(key)
+                return None
         if job not in self._failed:
             try:
                 self._finish(job, job.run())
@@ -99,9 +104,10 @@ class Generation:
         """Give the thread its new jobs, and take the finished ones."""
         if not (self._wanted or self.thread.is_busy):
             return
-        if not self._is_assigned:
-            self.thread.assign(self._by_urgency(zones))
-            self._is_assigned = True
+        now, is_short = self._core.turn.world_time, len(self._wanted) <= UNRANKED_JOBS
+        if not self._is_assigned and (is_short or now >= self._ranked_at + RANKING_INTERVAL_S):
+            self.thread.assign(self._by_urgency(() if is_short else zones))
+            self._is_assigned, self._ranked_at = True, self._ranked_at if is_short else now
         for job, result in self.thread.poll().items():
             terrain = self._wanted.get(job)
             self._finish(job, result)
@@ -114,7 +120,7 @@ class Generation:
         """Order the jobs: missing chunks, outdated ones, failed ones, each by the distance to an avatar."""
         terrains = {(job.world, job.place): terrain for job, terrain in self._wanted.items()}
         distances: dict[tuple[WorldKind, str, ChunkKey], float] = dict.fromkeys(self._wanted, inf)
-        for zone in zones if len(distances) > UNRANKED_JOBS else ():
+        for zone in zones:
             world, place, reach = zone.world, zone.region.place, zone.world.declared.sight
             if (terrain := terrains.get((world, place))) is None:
                 continue
@@ -133,7 +139,9 @@ class Generation:
             self._failed[job] = self._report(job, result)
             return
         self._cache[job] = result
-        self._wanted.pop(job, None)
+        if job in self._wanted:
+            self._wanted[job].generating.discard(job.key)
+            del self._wanted[job]
         if len(self._cache) > CACHED_CHUNKS:
             self._cache.popitem(last=False)
 
@@ -152,6 +160,8 @@ class Generation:
 
     def keep_only(self, needed: Mapping[Terrain, Container[ChunkKey]]) -> None:
         """Forget the jobs of all other chunks, and try the failed ones again."""
+        for terrain in needed:
+            terrain.generating.clear()
         shapes = {_shape(terrain): keys for terrain, keys in needed.items()}
         self._former = {at: tiles for at, tiles in self._former.items() if at[1] in shapes.get(at[0], ())}
         self._wanted = {

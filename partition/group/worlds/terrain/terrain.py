@@ -62,6 +62,8 @@ class Terrain(TileMap):
         self.place = place
         self.draft: TileDraft | None = None
         """That of the running handler, once it has asked for this map."""
+        self.generating: set[ChunkKey] = set()
+        """The chunks that `Generation` installs when they are ready, so asking for them again is futile."""
         self.version = 0
         """Rises with each new snapshot of a chunk."""
         self.changed: set[ChunkKey] = set()
@@ -77,7 +79,7 @@ class Terrain(TileMap):
 
     def chunk_at(self, key: ChunkKey, *, wait: bool = False) -> ChunkTiles | None:
         """Return the snapshot of a chunk inside the map, or None while it is being generated or fetched."""
-        if key not in self._snapshots:
+        if key not in self._snapshots and (wait or key not in self.generating):
             self.install(key, self._terrains.load(self, key, wait=wait))
         return self._snapshots.get(key)
 
