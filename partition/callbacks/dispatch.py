@@ -471,9 +471,13 @@ class Dispatcher:
             what = f"a call of {method} at {format_oid(me)}{user} had no effect: {error.reason}"
             self._incidents.report_unheard(f"{what}\nThe caller has no `then` that could receive the error.")
 
-    def report(self, text: str) -> str:
-        """Report a problem with a plugin as an incident that no caller receives, and return its number."""
-        return self._incidents.report_unheard(text)
+    def report(self, text: str) -> None:
+        """Report a problem with a plugin as an incident that no caller receives."""
+        self._incidents.report_unheard(text)
+
+    def report_failure(self, method: Method, error: BaseException) -> str:
+        """Report an exception of plugin code that has run outside a callback, and return the incident."""
+        return self._incidents.report(method, error).incident
 
     def hook(
         self,

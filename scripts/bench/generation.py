@@ -116,7 +116,7 @@ def main() -> None:
             more="[limits]\nconnections_per_address = 20_000",
             database=False,
         ) as cluster,
-        closing(Bots(cluster.ports, game)) as bots,
+        closing(Bots(cluster.ports, game, chunks=True)) as bots,
         ThreadPoolExecutor() as pool,
     ):
 

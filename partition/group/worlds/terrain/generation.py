@@ -6,19 +6,18 @@ points keep their entities. After a reload, a chunk keeps its former tiles until
 
 from __future__ import annotations
 
-import traceback
 from collections import OrderedDict
 from collections.abc import Container, Iterable, Mapping
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
+from msgspec.structs import replace
+
 from connserver.errors import ClientError
-from connserver.limits import TRACEBACK_CHARS
 from connserver.plugin.source_lines import source_of
 from connserver.world.maps.chunks import CHUNK_TILES, ChunkKey, ChunkTiles
 from connserver.world.maps.contents import Contents
 from connserver.world.places import split_place
-from partition.callbacks.incidents import MESSAGE_CHARS
 from partition.callbacks.spawn_points import check_generated
 from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
@@ -69,8 +68,9 @@ class Generation:
         self._ranked_at = -inf
         self._former: dict[tuple[_Shape, ChunkKey], ChunkTiles] = {}
         self._failed: dict[_Job, str] = {}
-        """The incidents of the jobs that are not tried again before the next `keep_only`."""
-        self._retried: set[_Job] = set()
+        """The incidents of the jobs that have failed. Only the thread tries them again."""
+        self._paused: set[_Job] = set()
+        """The jobs that have failed since the last `keep_only`."""
         self._incidents: dict[tuple[str, type[BaseException]], str] = {}
         """By map and type of exception, so that a faulty function is reported once and not for each chunk."""
 
@@ -130,15 +130,17 @@ class Generation:
                         dx, dy = x - (key[0] + 0.5) * CHUNK_TILES, y - (key[1] + 0.5) * CHUNK_TILES
                         distances[world, place, key] = min(known, max(abs(dx), abs(dy)))
         return sorted(
-            (job for job in self._wanted if job not in self._failed),
-            key=lambda job: (job in self._retried, job.key in self._wanted[job].loaded, distances[job]),
+            (job for job in self._wanted if job not in self._paused),
+            key=lambda job: (job in self._failed, job.key in self._wanted[job].loaded, distances[job]),
         )
 
     def _finish(self, job: _Job, result: ChunkTiles | BaseException) -> None:
         if isinstance(result, BaseException):
             self._failed[job] = self._report(job, result)
+            self._paused.add(job)
             return
         self._cache[job] = result
+        self._failed.pop(job, None)
         if job in self._wanted:
             self._wanted[job].generating.discard(job.key)
             del self._wanted[job]
@@ -149,13 +151,15 @@ class Generation:
         fault = f"{job.world.name}:{split_place(job.place)[0]}", type(error)
         if fault not in self._incidents:
             assert job.contents.generate is not None
-            source, (x, y) = source_of(job.contents.generate), job.key
-            trace = "".join(part[:MESSAGE_CHARS] for part in traceback.format_exception(error))
-            self._incidents[fault] = self._core.dispatcher.report(
-                f"{source.file}:{source.line}: world {job.world.name} could not generate the chunk at "
-                f"({x * CHUNK_TILES}, {y * CHUNK_TILES}) of {job.place!r}; fix the function and reload the "
-                f"plugin\n{trace[-TRACEBACK_CHARS:]}"
+            dispatcher, avatar, (x, y) = self._core.dispatcher, job.world.avatar, job.key
+            method = replace(
+                dispatcher.plugins.internal_of(avatar.cls._remove),
+                name=f"{job.world.name}.generate",
+                plugin=avatar.kind.plugin,
+                source=source_of(job.contents.generate),
             )
+            error.add_note(f"in the chunk at ({x * CHUNK_TILES}, {y * CHUNK_TILES}) of {job.place!r}")
+            self._incidents[fault] = dispatcher.report_failure(method, error)
         return self._incidents[fault]
 
     def keep_only(self, needed: Mapping[Terrain, Container[ChunkKey]]) -> None:
@@ -167,13 +171,13 @@ class Generation:
         self._wanted = {
             job: terrain for job, terrain in self._wanted.items() if job.key in needed.get(terrain, ())
         }
-        self._retried = self._wanted.keys() & {*self._retried, *self._failed}
-        self._failed.clear()
+        self._failed = {job: incident for job, incident in self._failed.items() if job in self._wanted}
+        self._paused.clear()
         self._is_assigned = False
 
     def restart(self, terrains: Iterable[Terrain]) -> None:
         """Forget the work of former plugins, except for the untouched chunks that their terrains hold."""
-        for collection in (self._cache, self._wanted, self._failed, self._retried, self._incidents):
+        for collection in (self._cache, self._wanted, self._failed, self._paused, self._incidents):
             collection.clear()
         if self.uses_thread:
             self.thread.cancel()

@@ -33,7 +33,7 @@ class GeneratorThread(Generic[Job, Result]):
         self._function = function
         self._lock = Lock()
         self._thread: Thread | None = None
-        self._stuck: list[Thread] = []
+        self._stuck: dict[Job, Thread] = {}
         self._queue: deque[Job] = deque()
         self._running: tuple[Job, float] | None = None
         self._results: dict[Job, Result | BaseException] = {}
@@ -46,7 +46,7 @@ class GeneratorThread(Generic[Job, Result]):
     def assign(self, jobs: Iterable[Job]) -> None:
         """Replace the waiting jobs, except those that are running or whose results have not been taken."""
         with self._lock:
-            begun = {*self._results, *(self._running or ())[:1]}
+            begun = {*self._results, *self._stuck, *(self._running or ())[:1]}
             self._queue = deque(job for job in jobs if job not in begun)
 
     def poll(self) -> dict[Job, Result | BaseException]:
@@ -56,7 +56,7 @@ class GeneratorThread(Generic[Job, Result]):
                 job, error = self._running[0], TimeoutError(f"it was interrupted after {TIME_LIMIT_S:g} s")
                 self._results[job] = error.with_traceback(self._abandon())
         with self._lock:
-            self._stuck = [thread for thread in self._stuck if thread.is_alive()]
+            self._stuck = {job: thread for job, thread in self._stuck.items() if thread.is_alive()}
             if self._queue and self._thread is None and len(self._stuck) < MAX_STUCK_THREADS:
                 thread = Thread(target=self._run, args=[self._lock], name="generator", daemon=True)
                 with suppress(RuntimeError):  # its stack does not fit in memory; the next poll tries again
@@ -70,7 +70,7 @@ class GeneratorThread(Generic[Job, Result]):
         """Drop all jobs and results, and give the next jobs a new thread."""
         with self._lock:
             self._abandon()
-            self._queue, self._results, self._stuck = deque(), {}, []
+            self._queue, self._results, self._stuck = deque(), {}, {}
 
     def _abandon(self) -> TracebackType | None:
         """Raise SystemExit in the running function, and return where it was."""
@@ -81,7 +81,7 @@ class GeneratorThread(Generic[Job, Result]):
             ctypes.pythonapi.PyThreadState_SetAsyncExc(
                 ctypes.c_ulong(thread.ident), ctypes.py_object(SystemExit)
             )
-            self._stuck.append(thread)
+            self._stuck[self._running[0]] = thread
             self._lock = Lock()  # the exception may arrive just as the thread has acquired the former one
         self._retire()
         return stack

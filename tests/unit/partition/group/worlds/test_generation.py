@@ -3,6 +3,7 @@
 import sys
 import threading
 from math import inf
+from unittest.mock import patch
 
 import pytest
 
@@ -137,7 +138,7 @@ def test_a_faulty_generator_is_reported_once_and_loses_nothing(make, message):
     ((incident, text),) = world.incidents.items()
     assert (reply["error"], reply["incident"]) == ("plugin_error", incident)
     assert message in text
-    assert f"{__file__}:{make.__code__.co_firstlineno}:" in text
+    assert f'"{__file__}", line {make.__code__.co_firstlineno},' in text
     world.use([game.plugin])
     world.advance(1)
     assert bushes(world) == before
@@ -192,6 +193,8 @@ def test_ticks_and_calls_go_on_while_the_thread_works(gate):
     game, world, ann = start(gated(gate, meadow(200)))
     terrains_of(world).generation.uses_thread = True
     visit(world, ann, 205)
+    with patch.object(terrains_of(world), "load", side_effect=AssertionError("it asks at every tick")):
+        world.advance(1)
     assert game.ask(ann, lambda me, ctx: me.tiles.tile(0, 288, 0)) == GRASS
     assert not bushes(world)
     gate.set()
@@ -244,8 +247,8 @@ def test_an_endless_loop_is_interrupted_and_its_chunk_is_tried_again(gate, monke
     terrains.generation.uses_thread = True
     visit(world, ann, 222)
     assert looping.wait(30)
-    with monkeypatch.context() as patch:
-        patch.setattr(generator_thread, "TIME_LIMIT_S", -1)
+    with monkeypatch.context() as briefly:
+        briefly.setattr(generator_thread, "TIME_LIMIT_S", -1)
         terrains.generation.advance([])
     finish(world)
     (text,) = world.incidents.values()
