@@ -477,7 +477,7 @@ class Dispatcher:
 
     def report_failure(self, method: Method, error: BaseException) -> str:
         """Report an exception of plugin code that has run outside a callback, and return the incident."""
-        return self._incidents.report(method, error).incident
+        return self._incidents.report(method, error).incident or ""
 
     def hook(
         self,

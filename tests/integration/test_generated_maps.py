@@ -5,6 +5,8 @@ import pytest
 from connserver.client import SyncClient
 from tests.support.cluster import new_cluster, wait_for
 
+pytestmark = pytest.mark.integration
+
 STUCK_GAME = """
 import time
 from connserver import Plugin
@@ -22,7 +24,6 @@ world.avatar("walker")(type("Walker", (Avatar,), {}))
 """
 
 
-@pytest.mark.slow
 def test_a_real_worker_outlives_a_function_that_never_returns(tmp_path):
     (tmp_path / "plugin.toml").write_text(
         'name = "game"\nversion = "1"\nlanguage = "python"\nentry = "main.py"'

@@ -53,7 +53,7 @@ def declare_generated(
         problems.add(f"`seed` must be an integer or a string, not {seed!r:.80}")
     objects = []
     match (width // 2, height // 2) if start is None else start:
-        case (int(x) | float(x), int(y) | float(y)) if 0 <= x < width and 0 <= y < height:
+        case (int() | float() as x, int() | float() as y) if 0 <= x < width and 0 <= y < height:
             objects.append(
                 MapObject(1, "", "start", "objects", x // 1 + 0.5, y // 1 + 0.5, 0, 0, shape="point")
             )
