@@ -40,7 +40,7 @@ MIN_TICKS: Final = 2
 """A projectile is shown for this many ticks, or another group could learn of its start and end at once."""
 
 MAX_WAIT_S: Final = 0.5
-"""How long after a launch its hits can wait for chunks, and for the ghosts of a zone that was asleep."""
+"""How long hits can wait for chunks, and for the ghosts of a zone that was asleep."""
 
 
 class Flight(Struct, eq=False, gc=False):
@@ -131,7 +131,7 @@ class Flights:
             is_unknown = any(
                 region.is_near(course.bounds(), flight.kind.declared.radius) for region in unheard
             )
-        if not is_unknown or now >= course.start + MAX_WAIT_S:
+        if not is_unknown or now >= flight.checked_until + MAX_WAIT_S:
             time, target = _first_target(zone, flight, tiles, now)
             flight.checked_until = max(now, course.start)
             if target is not None or now >= flight.end:
