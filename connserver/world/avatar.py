@@ -170,7 +170,7 @@ class Avatar(Entity):
     def _departure(self, tiles: TileMap, time: float) -> tuple[float, float, float]:
         route = read_route(self.route)
         x, y = exact = route.position(time)
-        if not tiles.is_free(x, y):
+        if not tiles.is_free(x, y) and not self.DECLARATION.world.editable:
             x, y = exact = out_of_wall(tiles, x, y)
         if time < route.start:
             time = min(route.start, time + STEER_S)

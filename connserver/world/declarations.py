@@ -85,6 +85,8 @@ class EntityDeclaration:
     lasts_s: float | None = None
     linger_s: float = 0.0
     flight: FlightDeclaration | None = None
+    blocks: bool | str = False
+    opaque: bool = True
     source: SourceLine
 
 

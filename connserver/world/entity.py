@@ -12,6 +12,7 @@ from connserver.protocol.ids import ObjectId
 from connserver.protocol.objects import Object, transient
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import PRECISION, pack_route, read_route
+from connserver.world.blocking import center_of, edge_toward, sides_of
 from connserver.world.context import running
 from connserver.world.declarations import EntityDeclaration
 from connserver.world.fields import own, resolve_markers
@@ -23,6 +24,7 @@ from connserver.world.places import (
     Position,
     area_ids,
     checked_place,
+    destination,
     landing_point,
     out_of_wall,
     split_place,
@@ -190,6 +192,13 @@ class Entity(Object):
     def can_see(self, other: Position) -> bool:
         """Whether no wall blocks the line of sight to an entity or a point."""
         (x, y), (other_x, other_y) = self.position, _point_of(other)
+        if self._has_intent:  # which all kinds in an editable world have
+            if self._is_blocking():
+                x, y = edge_toward((x, y), (other_x, other_y))
+            if isinstance(other, Entity) and other._is_blocking():
+                if center_of((x, y)) == (other_x, other_y):
+                    return True
+                other_x, other_y = edge_toward((other_x, other_y), (x, y))
         return self.tiles.line_of_sight(x, y, other_x, other_y)
 
     # --- other entities ---
@@ -289,13 +298,17 @@ class Entity(Object):
         """
         x, y = goal = _point_of(target)
         route, time = read_route(self.route), running.get().world_time
-        if dist(route.position(time), goal) <= distance and self.can_see(goal):
+        if dist(route.position(time), goal) <= distance and self.can_see(
+            target if self._has_intent else goal
+        ):
             arrives = self._has_on_arrive and self.cs_intent.startswith((WALK, DETOUR))
             self.stop()
             if arrives:
                 self.cs_intent = WALK
             return True
         checked_speed = self._checked_speed(speed)
+        if self._has_intent and isinstance(target, Entity) and target._is_blocking():
+            return self._approach(goal, checked_speed)
         is_on_course = time < route.end and dist(route.destination, goal) <= distance / 2
         if is_on_course and route.speed == round(checked_speed * PRECISION) / PRECISION:
             return True
@@ -318,9 +331,9 @@ class Entity(Object):
         if self.is_moving:
             start, x, y = self._departure(self.tiles, running.get().world_time)
             self.route = pack_route(start, 0, (x, y))
-            if self._has_intent:
-                self.cs_intent = ""
-        elif self._has_intent and self.cs_intent not in (WALK, LAND):
+        elif self.cs_intent == WALK:
+            return  # it has arrived
+        if self.cs_intent and self.cs_intent != LAND:
             self.cs_intent = ""
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:
@@ -338,12 +351,28 @@ class Entity(Object):
         handler = running.get()
         self._exit_areas(cast(Context, handler), ())
         if self._has_intent:
-            self._set_intent("")
+            self._set_intent(_landing_intent(tiles, x, y))
         self.place, self.route = place, pack_route(handler.world_time, 0, (x, y))
         self.area_ids = area_ids(tiles, x, y)
 
+    def _approach(self, blocker: Point, speed: float) -> bool:
+        """Walk to the nearest side of a blocking entity that can be reached."""
+        route, sides = read_route(self.route), sorted(sides_of(blocker), key=self.distance_to)
+        has_speed = not self.is_moving or route.speed == round(speed * PRECISION) / PRECISION
+        return (route.destination in sides and has_speed) or any(
+            self.walk_to(*side, speed=speed) for side in sides
+        )
+
+    def _is_blocking(self) -> bool:
+        blocks = self.DECLARATION.blocks
+        return bool(getattr(self, blocks)) if isinstance(blocks, str) else blocks
+
     def _set_intent(self, intent: str) -> None:
         """Prepare for a new route. If the entity has arrived since the last tick, it is still told."""
+        if self.DECLARATION.blocks:
+            raise TypeError(
+                f"a {self.DECLARATION.name} has `blocks`, so it cannot move; remove it and spawn another"
+            )
         if self._has_on_arrive and self.cs_intent == WALK and not self.is_moving:
             cast(Context, running.get()).call(self, self.on_arrive)
         self.cs_intent = intent
@@ -357,9 +386,12 @@ class Entity(Object):
         return min(read_route(self.route).start, present)
 
     def _departure(self, tiles: TileMap, time: float) -> tuple[float, float, float]:
-        """Return the start time, x and y of a route that replaces the current one at a time."""
+        """Return the start time, x and y of a route that replaces the current one at a time.
+
+        In an editable world, the zone moves entities out of walls: the nearest tile may be in another's base.
+        """
         x, y = read_route(self.route).position(time)
-        if not tiles.is_free(x, y):
+        if not tiles.is_free(x, y) and not self.DECLARATION.world.editable:
             x, y = out_of_wall(tiles, x, y)
         return time, x, y
 
@@ -439,11 +471,20 @@ def create_entity(
         raise TypeError(f"spawn: the server sets the field {min(reserved)!r}; omit it")
     handler = running.get()
     tiles = kind.DECLARATION.world.tiles(place)
-    x, y = landing_point(tiles, at)
+    if kind.DECLARATION.blocks:
+        x, y = center_of(destination(tiles, at))
+    else:
+        x, y = landing_point(tiles, at)
+        if kind._has_intent:
+            server_fields[INTENT] = _landing_intent(tiles, x, y)
     route = pack_route(handler.world_time, 0, (x, y))
     located = {"place": place, "route": route, "spawn_x": x, "spawn_y": y, "area_ids": area_ids(tiles, x, y)}
     speed = speed_fields(kind, is_own="speed" in fields)
     return handler.entities.create(kind, {**fields, **speed, **located, **server_fields})
+
+
+def _landing_intent(tiles: TileMap, x: float, y: float) -> str:
+    return "" if tiles.is_known(x, y) and tiles.is_free(x, y) else LAND
 
 
 def _point_of(position: Position) -> Point:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from math import isfinite
+from itertools import product, starmap
+from math import ceil, dist, isfinite
 from typing import Final, Protocol, TypeAlias
 from weakref import WeakKeyDictionary
 
 from connserver.protocol.names import composed
 from connserver.world.context import running
 from connserver.world.declarations import START, WorldDeclaration
-from connserver.world.maps import MapObject, TileMap
+from connserver.world.maps import CHUNK_TILES, MapObject, TileMap
 
 Point: TypeAlias = tuple[float, float]
 
@@ -52,8 +53,8 @@ def checked_place(world: WorldDeclaration, map_name: str, instance: str) -> str:
     return f"{map_name}/{composed(instance)}" if instance else map_name
 
 
-def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
-    """Return the free point nearest to a point, to the map object with this name, or to a start object."""
+def destination(tiles: TileMap, to: Point | str | None) -> Point:
+    """Return a point of the map, the center of the map object with this name, or that of a start object."""
     if isinstance(to, (tuple, list)):
         x, y = to
         if not (isfinite(x + y) and 0 <= x < tiles.width and 0 <= y < tiles.height):
@@ -63,10 +64,17 @@ def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
         if to is not None and not objects:
             raise ValueError(f"the map has no object with the name {to!r:.80}")
         x, y = running.get().random.choice(objects).center if objects else (tiles.width / 2, tiles.height / 2)
-    # If an unknown tile turns out to be solid, the entity is moved like any other that stands in a wall.
-    point = (
-        (x, y) if not tiles.is_known(x, y) or tiles.is_free(x, y) else tiles.nearest_free(x, y, LANDING_RANGE)
-    )
+    return float(x), float(y)
+
+
+def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
+    """Return the free point nearest to a `destination`, or the latter if that depends on unknown tiles."""
+    x, y = goal = destination(tiles, to)
+    if not tiles.is_known(x, y) or tiles.is_free(x, y):
+        return goal
+    point = tiles.nearest_free(x, y, LANDING_RANGE)
+    if not is_known_around(tiles, x, y, LANDING_RANGE if point is None else dist(goal, point)):
+        return goal
     if point is None:
         raise ValueError(f"the map has no free tile within {LANDING_RANGE} tiles of ({x:g}, {y:g})")
     return float(point[0]), float(point[1])
@@ -75,6 +83,21 @@ def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
 def out_of_wall(tiles: TileMap, x: float, y: float) -> Point:
     """Return where an entity continues if a new version of the map has put a wall at its position."""
     return tiles.way_out(x, y) or landing_point(tiles, None)
+
+
+def is_known_around(tiles: TileMap, x: float, y: float, reach: float) -> bool:
+    """Whether all tiles within a distance along each axis are known."""
+    steps = ceil(2 * reach / CHUNK_TILES) or 1
+    offsets = [reach * (2 * step / steps - 1) for step in range(steps + 1)]
+    columns = {min(max(x + offset, 0), tiles.width - 0.01) for offset in offsets}
+    rows = {min(max(y + offset, 0), tiles.height - 0.01) for offset in offsets}
+    return all(starmap(tiles.is_known, product(columns, rows)))
+
+
+def first_start(tiles: TileMap) -> Point:
+    """Return the center of the first object at which avatars start, or else that of the map."""
+    starts = start_objects(tiles)
+    return starts[0].center if starts else (tiles.width / 2, tiles.height / 2)
 
 
 def start_objects(tiles: TileMap) -> list[MapObject]:

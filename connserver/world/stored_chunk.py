@@ -9,7 +9,8 @@ class StoredChunk(Object):
     """The chunk in column `x` and row `y` of a place. `connserver.world.maps.chunks` has the formats.
 
     `ground` is the generated chunk as it was at its first change, and is empty for other maps. `changes` lie
-    over that, or over the map's file. An object with neither is equivalent to none.
+    over that, or over the map's file. `blockers` lists the entities that block its tiles, and is derived from
+    them. An object without all three is equivalent to none.
     """
 
     place: str
@@ -17,6 +18,7 @@ class StoredChunk(Object):
     y: int
     ground: bytes = b""
     changes: bytes = b""
+    blockers: bytes = b""
 
 
 def chunk_kind(world: str) -> str:

@@ -148,6 +148,8 @@ class World(Generic[S]):
         *,
         respawn_s: float | None = None,
         lasts_s: float | None = None,
+        blocks: bool | str = False,
+        opaque: bool = True,
         schema: int = 1,
     ) -> Callable[[type[E]], type[E]]:
         """Register a subclass of `Entity` as a kind.
@@ -158,14 +160,27 @@ class World(Generic[S]):
         * `respawn_s`: how long after the removal of its entity a spawn point gets a new one. By default
           never.
         * `lasts_s`: each entity is removed this long after it was spawned.
+        * `blocks`: each entity [makes its tile solid](../building.md#doors-and-other-blocking-entities),
+          always or while the `nearby` field of this name is true. It cannot move.
+        * `opaque`: whether it then also blocks the line of sight.
         * `schema`: as in `@plugin.kind`.
         """
         source = caller()
         for option, seconds in (("respawn_s", respawn_s), ("lasts_s", lasts_s)):
             if seconds is not None:
                 _check_range(source, f"entity {name}", option, seconds, 0, 1e9)
+        if not (isinstance(blocks, (bool, str)) and isinstance(opaque, bool)):
+            source.refuse(f"entity {name}: `blocks` must be a bool or the name of a field, `opaque` a bool")
+        if blocks and not self._declared.editable:
+            source.refuse(f"entity {name}: `blocks` changes the map; write World(…, editable=True)")
         declared = EntityDeclaration(
-            world=self._declared, name=name, respawn_s=respawn_s, lasts_s=lasts_s, source=source
+            world=self._declared,
+            name=name,
+            respawn_s=respawn_s,
+            lasts_s=lasts_s,
+            blocks=blocks,
+            opaque=opaque,
+            source=source,
         )
 
         def declare(cls: type[E]) -> type[E]:
@@ -261,7 +276,7 @@ class World(Generic[S]):
         # A released game can have a field or a client method of this name.
         is_handler = callable(cls.on_arrive) and declaration_of(cls, "on_arrive") is None
         cls._has_on_arrive = is_handler and cls.on_arrive is not Entity.on_arrive
-        cls._has_intent = cls._has_on_arrive
+        cls._has_intent = cls._has_on_arrive or self._declared.editable
         fixed: dict[str, object] = {"world": FixedWorld(self.name)}
         if issubclass(cls, Avatar):
             fixed[AVATAR_OF] = self.name

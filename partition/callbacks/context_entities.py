@@ -69,6 +69,8 @@ class RunEntities(Struct, gc=False):
         values = {"entity_id": _NO_ID, **with_references(fields)}
         entity = cast(E, context.transaction.create(declared.kind, values, known_id and known_id.oid))
         entity.entity_id = Ref(entity._oid)
+        if declared.declared.blocks:
+            self._set_blocking(entity, True)
         if declared.declared.lasts_s is not None:
             context.timer(EXPIRY_TIMER, entity).set(Entity._remove, after_s=declared.declared.lasts_s)
         if "on_spawn" in declared.hooks and not declared.is_avatar:
@@ -83,6 +85,16 @@ class RunEntities(Struct, gc=False):
         else:
             self.require_own(entity, "be removed")
             transaction.delete(entity._oid)
+        if entity.DECLARATION.blocks:
+            self._set_blocking(entity, False)
+
+    def _set_blocking(self, entity: Entity, is_blocking: bool) -> None:
+        """Change a blocker's tile in this transaction if the handler can. Otherwise its zone reports it."""
+        context, world = self._context, entity.DECLARATION.world
+        if context.can_restart and entity.map in world.maps and (not is_blocking or entity._is_blocking()):
+            context.terrain(world.name, entity.place)
+            assert context.tiles is not None
+            context.tiles.set_blocking(entity, is_blocking)
 
     def emit(self, entity: Entity, event: str, radius: float, fields: Mapping[str, Any]) -> None:
         """See `Entity.emit`."""

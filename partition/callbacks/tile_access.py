@@ -7,6 +7,7 @@ from typing import Any, Protocol, TypeAlias
 from connserver.errors import ClientError
 from connserver.protocol.model import Message
 from connserver.protocol.records import Row
+from connserver.world import Entity
 
 
 class ChunkName(Row):
@@ -56,6 +57,9 @@ class TileUse(Protocol):
 
     needed: ChunksNeeded | None
     """The error that was raised in the handler, which may have caught it."""
+
+    def set_blocking(self, entity: Entity, is_blocking: bool) -> None:
+        """Let an entity that the handler has spawned block its tile, or free that of one that it removes."""
 
     def write(self) -> None:
         """Add the changed chunks to the handler's transaction, or raise ChunksNeeded."""

@@ -141,6 +141,12 @@ def _check_class(cls: type[Entity], base: type[Entity], kind: Kind) -> None:
             source.refuse(
                 f"{label}, field {name!r}: its type is missing; write, for example, {name}: int = …"
             )
+    blocks = cls.DECLARATION.blocks
+    if isinstance(blocks, str) and not (blocks in kind.public and blocks in kind.stored):
+        source.refuse(
+            f"{label}: `blocks` must name a `nearby` field that is not fast; "
+            f"declare {blocks}: bool = nearby(True)"
+        )
     inherited = set(base.__mro__)
     for owner in (owner for owner in cls.__mro__ if owner not in inherited):
         for name in inspect.get_annotations(owner):

@@ -11,6 +11,7 @@ from msgspec import Struct
 from connserver.protocol.objects import Object
 from connserver.world import Entity, Projectile
 from connserver.world.declarations import EntityDeclaration, FlightDeclaration, WorldDeclaration
+from connserver.world.maps.chunks import OPAQUE, SOLID
 from partition.objects.kinds import Kind
 
 if TYPE_CHECKING:
@@ -102,6 +103,12 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
     spawn_points: Mapping[str, tuple[SpawnPoint, ...]]
     row_format: int
     state: StateKind | None = None
+
+    @property
+    def blocking_flags(self) -> dict[str, int]:
+        """What its kinds with `blocks` add to the flags of their tiles, by name."""
+        declared = (kind.declared for kind in self.kinds)
+        return {each.name: SOLID | OPAQUE if each.opaque else SOLID for each in declared if each.blocks}
 
     @property
     def new_features(self) -> list[str]:

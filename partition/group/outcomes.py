@@ -195,5 +195,5 @@ class Outcomes:
             self._handlers[type(effect)](effect, caller, request)
         if self.dispatcher.store.previous_images and self.dispatcher.causes is not None:
             self.dispatcher.causes.add(caller, "ctx.timer")
-        if self.dispatcher.store.changed_entities:
+        if self.dispatcher.store.changed_entities or self.image_listeners:  # new tiles can move entities
             self._entities()

@@ -9,7 +9,7 @@ from itertools import compress, count
 from operator import ne
 from typing import Any, Final, TypeAlias
 
-from msgspec import Struct, msgpack
+from msgspec import DecodeError, Struct, msgpack
 
 from connserver.protocol.records import pack_record
 
@@ -32,6 +32,9 @@ Spawn: TypeAlias = tuple[str, float, float, dict[str, Any]]
 
 Changes: TypeAlias = dict[str, list[int | None]]
 """The IDs that handlers have set, by the name of the layer. An unchanged tile has None."""
+
+Blocker: TypeAlias = tuple[str, list[int]]
+"""The kind of a blocking entity, and the indexes of its tiles."""
 
 
 class Ground(Struct, array_like=True):
@@ -137,3 +140,16 @@ def read_changes(data: bytes) -> Changes:
     """Reverse `pack_changes`."""
     changes: Changes = msgpack.decode(zlib.decompress(data)) if data else {}
     return changes
+
+
+def pack_blockers(blockers: dict[int, Blocker]) -> bytes:
+    """Return the stored form of blocking entities by ID, which is empty if there are none."""
+    return zlib.compress(pack_record(blockers), level=1) if blockers else b""
+
+
+def read_blockers(data: bytes) -> dict[int, Blocker]:
+    """Reverse `pack_blockers`. A damaged value has none, until their zones report them again."""
+    try:
+        return msgpack.decode(zlib.decompress(data), type=dict[int, Blocker]) if data else {}
+    except (zlib.error, DecodeError):
+        return {}

@@ -86,13 +86,13 @@ class Grid:
         column = min(max(column, 0), width - 1)
         nearest, shortest = None, max_distance + TOUCH
         for row in range(max(0, own_row - radius), min(self.height, own_row + radius + 1)):
-            free_y, start = _clamp_into(y, row), row * width
+            free_y, start = clamp_into(y, row), row * width
             if free_y - y >= shortest:
                 break
             to_the_left = cells.rfind(b"\0", start + left, start + column + 1)
             for index in (to_the_left, cells.find(b"\0", start + column, start + right)):
                 if index >= 0:
-                    free_x = _clamp_into(x, index - start)
+                    free_x = clamp_into(x, index - start)
                     if (distance := hypot(free_x - x, free_y - y)) < shortest:
                         nearest, shortest = (free_x, free_y), distance
         return nearest
@@ -121,7 +121,8 @@ class Grid:
         return nearest
 
 
-def _clamp_into(coordinate: float, tile: int) -> float:
+def clamp_into(coordinate: float, tile: int) -> float:
+    """Return the nearest coordinate that is well inside a column or row."""
     low, high = tile + WALL_DISTANCE, tile + 1 - WALL_DISTANCE
     return low if coordinate < low else high if coordinate > high else coordinate
 

@@ -14,8 +14,9 @@ import msgspec
 from connserver.errors import ClientError, WireError
 from connserver.limits import BOT_ROLE
 from connserver.protocol.records import Record, Row, field, record_reader
+from connserver.world.maps.chunks import Blocker
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Launch
-from partition.callbacks.tile_access import Chunks, Rerun
+from partition.callbacks.tile_access import ChunkName, Chunks, Rerun
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.reply_cache import RequestKey
 from partition.group.sync.grid import Point, View
@@ -808,10 +809,18 @@ class ChunksWanted(Operation, tag="chunks.wanted"):
 
 
 class ChunkReplicas(Operation, tag="chunks.replicas"):
-    """The ID, ground and changes of chunks, for the subscriber `to`. It is volatile."""
+    """The ID, ground, changes and blockers of chunks, for the subscriber `to`. It is volatile."""
 
     to: int
-    chunks: list[tuple[int, bytes, bytes]]
+    chunks: list[tuple[int, bytes, bytes, bytes]]
+
+
+class SetBlockers(Operation, tag="chunk.blockers"):
+    """Lists entities as the blockers of a chunk's tiles, or with None removes them. The last item wins."""
+
+    chunk: int
+    name: ChunkName
+    blockers: list[tuple[int, Blocker | None]]
 
 
 class StartFlight(Operation, tag="zone.flight"):
@@ -874,7 +883,7 @@ Known: TypeAlias = (
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
     | StartFlight
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
-    | ChunksWanted | ChunkReplicas
+    | ChunksWanted | ChunkReplicas | SetBlockers
     | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
 )  # fmt: skip
 

@@ -53,6 +53,8 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.oid
         case op.ReplicateState():
             return object_id(operation.first, 0)
+        case op.SetBlockers():
+            return operation.chunk
         case op.Sweep():
             return object_id(operation.partition, 0)
         case op.Undo():

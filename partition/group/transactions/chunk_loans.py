@@ -35,7 +35,10 @@ class ChunkLoans:
         for oid, name in borrow.chunks.items():
             if self._router.is_local(oid) and oid not in self._dispatcher.store:
                 image = Image(
-                    oid, chunk_kind(name.world), 1, pack({**name.fields, "ground": b"", "changes": b""})
+                    oid,
+                    chunk_kind(name.world),
+                    1,
+                    pack({**name.fields, "ground": b"", "changes": b"", "blockers": b""}),
                 )
                 self._dispatcher.store.put(image)
                 outcome = self._dispatcher.record_cause(Outcome(images=[image]), SYSTEM_CALLER, "world.chunk")
@@ -46,7 +49,8 @@ class ChunkLoans:
         for copy in borrow.copies:
             if copy.oid in borrow.chunks and not self._router.is_local(copy.oid):
                 fields = read_fields(edited_image(copy.image, edits.get(copy.oid) or {}))
-                self._replicas.update(copy.oid, ChunkData(fields["ground"], fields["changes"]))
+                data = ChunkData(fields["ground"], fields["changes"], fields["blockers"])
+                self._replicas.update(copy.oid, data)
 
 
 def with_chunks(borrow: Borrow, needed: Chunks) -> Borrow:

@@ -25,7 +25,7 @@ from connserver.protocol.routes import pack_route, read_route
 from connserver.world import Avatar, Entity
 from connserver.world.declarations import HANDOVER_MARGIN, WorldDeclaration
 from connserver.world.intents import INTENT, LAND
-from connserver.world.places import area_ids, split_place, start_objects
+from connserver.world.places import area_ids, first_start, split_place
 from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
 from partition.group.core import Core
 from partition.group.messaging.operations import Controller, Handover, TimerInTransit
@@ -65,9 +65,10 @@ class Homes:
         self._turn = core.turn
         core.router.handle(Handover, self._on_handover)
         core.outcomes.on_entities_changed(self.settle)
+        zones.terrains.replicas.on_received = self.settle
 
     def settle(self) -> None:
-        """Index the entities that have changed, and hand over those that have left their zones."""
+        """Index the entities that have changed, hand over those that have left, and repair routes."""
         changed = self._store.changed_entities
         while changed:
             body = next(iter(changed))
@@ -79,6 +80,10 @@ class Homes:
             elif (current := self._zones.read(body)) is not None:
                 self._settle(current)
         self._store.changed_visible.clear()
+        if (terrains := self._zones.terrains).loaded:
+            if terrains.changes:
+                self._zones.obstacles.apply_changes()
+            terrains.blockers.send()
 
     def _settle(self, entity: Entity) -> None:
         zone = self._zones.get(entity.zone) if entity.zone else None
@@ -155,6 +160,8 @@ class Homes:
     def _on_removed(self, entity: Entity) -> None:
         if (known := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:
             known[0].remove(known[1])
+        if entity.DECLARATION.blocks:
+            self._zones.terrains.blockers.report(entity, is_removed=True)
         self._timers.take(entity._oid)
         self._send_home(entity._oid, self._describe(entity))
 
@@ -254,12 +261,12 @@ class Homes:
     def _at_start(self, world: WorldDeclaration, place: str) -> dict[str, Any]:
         """Return the transient fields that put an entity at the start of a place."""
         tiles = world.maps[split_place(place)[0]]
-        starts = start_objects(tiles)
-        x, y = starts[0].center if starts else (tiles.width / 2, tiles.height / 2)
+        x, y = first_start(tiles)
         return {
             "place": place,
             "route": pack_route(self._turn.world_time, 0, (x, y)),
             "area_ids": area_ids(tiles, x, y),
+            **({INTENT: LAND} if world.editable else {}),
         }
 
     def _index_arrival(self, body: int, tracked: bytes) -> None:

@@ -61,6 +61,8 @@ class WorldServices:
         for name, world in self._dispatcher.plugins.worlds.items():
             if world.new_features:
                 self.players.remove_outdated(name)
+            if name in former.worlds:
+                self.zones.terrains.blockers.drop_former_kinds(former.worlds[name], world)
             maps = former.worlds[name].declared.maps.keys() if name in former.worlds else ()
             for map_name in sorted(set(maps) - world.declared.maps.keys()):
                 if count := self._count_on_map(world, map_name):

@@ -55,7 +55,7 @@ is therefore also sent to those this part of a period ahead.
 """
 
 THINK_SHARE: Final = 0.2
-"""The part of a tick for which frames wait for AI updates."""
+"""The part of a tick for which frames wait for AI updates, and again for detours around new walls."""
 
 MAX_STRETCH: Final = 3
 """Deferred inputs stretch the interval of a fast world to at most this many periods."""
@@ -132,6 +132,8 @@ class WorldTicks:
         if not (zones.loaded or self._spawner.instances or zones.terrains.loaded or zones.terrains.replicas):
             return inf
         if self._work is not None or self._store.changed_entities or self._inputs.backlog.queues:
+            return 0.0
+        if zones.terrains.loaded and (zones.terrains.changes or zones.terrains.blockers.unsent):
             return 0.0
         if not zones.awake:
             return 0.0 if self._messages.queue else self._sweep_at
@@ -212,6 +214,8 @@ class WorldTicks:
                 self._ghosts.send_to_other_groups()
         if not self._due_thinks:
             self._thinks_since = self._turn.world_time
+        if zones and self._zones.obstacles.waiting:
+            yield from self._zones.obstacles.run_waiting(self._turn.now + THINK_SHARE * self._period_s())
         placed_at = self._turn.world_time
         for zone in zones:
             if zone.has_waiting_moves:
@@ -335,7 +339,8 @@ class WorldTicks:
                     self._zones.loaded.pop(zone.name, None)
                     self._handlers.clear()
             yield zone
-        self._zones.terrains.sweep(self._zones.loaded.values())
+        self._zones.obstacles.sweep()
+        self._zones.terrains.sweep(self._zones.loaded.values(), self._zones.obstacles.by_chunk)
         while self._spawner.expire_instance():
             self._router.deliver_local()
             yield None

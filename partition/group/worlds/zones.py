@@ -13,7 +13,7 @@ from typing import Final
 from connserver.cluster.messages.clocks import STEP_S
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import partition_of
-from connserver.protocol.routes import read_route
+from connserver.protocol.routes import Route, read_route
 from connserver.world import Entity, WorldState
 from connserver.world.intents import WALK
 from connserver.world.world import avatar_id
@@ -26,6 +26,7 @@ from partition.group.worlds.entries import NOWHERE, Entry, Player
 from partition.group.worlds.layout import region_named, world_of, zone_address
 from partition.group.worlds.records import StoredPlayer, locator_id, player_id
 from partition.group.worlds.states import WorldStates
+from partition.group.worlds.terrain.obstacles import Obstacles
 from partition.group.worlds.terrain.terrains import Terrains
 from partition.group.worlds.zone import ROUNDING_TILES, Zone
 from partition.objects.stored_form import DamagedObject
@@ -50,6 +51,7 @@ class ZoneRegistry:
         self.on_tracker: Callable[[Zone, Player], None] = lambda zone, player: None
         """Called when a player who tracks entities arrives or connects, and when the set changes."""
         self.states = WorldStates(core, self.loaded)
+        self.obstacles = Obstacles(core, self)
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._objects = core.objects
@@ -62,6 +64,7 @@ class ZoneRegistry:
         self.loaded.clear()
         self.awake.clear()
         self.terrains.clear()
+        self.obstacles.clear()
         self._entity_kinds = {kind.kind.name for kind in self._dispatcher.plugins.entities.values()}
 
     def get(self, name: str) -> Zone | None:
@@ -126,6 +129,8 @@ class ZoneRegistry:
         entry = zone.update(entity, kind, self._turn.world_time)
         if is_new and "think" in kind.hooks:
             zone.schedule_think(entry, self._turn.world_time + think_in_s)
+        if entity._has_intent:
+            self._watch_tiles(entity, zone, entry, is_new)
         if "areas" in kind.hooks or entity._has_on_arrive:
             self._watch_areas(entity, zone, entry)
         if is_new and kind.is_avatar:
@@ -138,9 +143,30 @@ class ZoneRegistry:
             return False
         now = zone.used_at = self._turn.world_time
         entry = zone.update_within_cell(entity, store.changed_visible.get(body), now)
-        if entry is not None and entry.planned is not None:
+        if entry is None:
+            return False
+        if entity._has_intent:
+            self._watch_tiles(entity, zone, entry, False)
+        if entry.planned is not None:
             self._watch_areas(entity, zone, entry)
-        return entry is not None
+        return True
+
+    def _watch_tiles(self, entity: Entity, zone: Zone, entry: Entry, is_new: bool) -> None:
+        if entry.kind.declared.blocks:
+            self.terrains.blockers.report(entity)
+        elif zone.world.declared.editable:
+            self.obstacles.watch(entity, zone, entry, is_new)
+
+    def reroute(self, entity: Entity, zone: Zone, entry: Entry, route: Route, since: float) -> None:
+        """Give an entity a route that differs from its current one only after a time, if at all."""
+        if route.data != entry.route.data:
+            self._store.set_transient(entry.body, "route", route.data)
+            zone.update(entity, entry.kind, self._turn.world_time)
+            if entry.id in zone.leaving:
+                self.wake(zone)
+        if entry.planned is not None:
+            self.plan_crossings(entity, zone, entry, since)
+            self._watch_areas(entity, zone, entry)
 
     def _watch_areas(self, entity: Entity, zone: Zone, entry: Entry) -> None:
         self.plan_crossings(entity, zone, entry)
@@ -150,11 +176,11 @@ class ZoneRegistry:
             self.wake(zone, entry.route.end)
 
     def _plan_arrival(self, zone: Zone, entry: Entry) -> None:
-        if not (entry.crossings and entry.crossings[-1].is_arrival):
+        self.with_arrivals.add(zone.name)
+        if not (entry.crossings and entry.crossings[-1].is_arrival) and self.obstacles.is_verified(entry):
             route = entry.route
             arrival = Crossing(route.end, route.end, route.destination, "", is_arrival=True)
             self.set_crossings(zone, entry, (*entry.crossings, arrival))
-            self.with_arrivals.add(zone.name)
 
     def _forget_future(self, entity: Entity) -> None:
         """Restart a route that an earlier release has stored while the system clock was ahead."""
@@ -164,8 +190,8 @@ class ZoneRegistry:
         if entity.__dict__.get("cs_route_final_at", 0.0) > now:
             self._store.set_transient(entity._oid, "cs_route_final_at", now)
 
-    def plan_crossings(self, entity: Entity, zone: Zone, entry: Entry) -> None:
-        """Update the crossings of an entity with area handlers, if it has a new route."""
+    def plan_crossings(self, entity: Entity, zone: Zone, entry: Entry, since: float = 0.0) -> None:
+        """Update an entity's crossings if it has a new route, from its start or a later time."""
         now, route, former = self._turn.world_time, read_route(entity.route), entry.planned
         if former is not None and former.data == route.data:
             return
@@ -173,10 +199,10 @@ class ZoneRegistry:
         if "areas" not in entry.kind.hooks:
             self.set_crossings(zone, entry, ())
             return
-        since, passed = route.start, []
+        since, passed = max(since, route.start), []
         if former is None:  # it has walked on during a handover or a failover
             since = max(since, min(entity.cs_areas_due_at or now, now))
-        elif dist(former.position(since), route.origin) <= ROUNDING_TILES:
+        elif dist(former.position(since), route.position(since)) <= ROUNDING_TILES:
             passed = [each for each in entry.crossings if each.begin < since and not each.is_arrival]
         current = passed[-1].area_ids if passed else entity.area_ids
         ahead = find_crossings(zone.world.declared.maps[entity.map], route, since, current)

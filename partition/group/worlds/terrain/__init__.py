@@ -9,6 +9,8 @@ them.
 
 * `terrain`, `terrains`: the map of one place as handlers see it, and all those of a group.
 * `draft`: the reads and changes of the running handler.
+* `blockers`: entities that block tiles.
+* `obstacles`, `repairs`, `routes`: which routes a change affects, what becomes of each, and their geometry.
 * `replicas`: copies of other groups' chunks.
 * `generation`, `generator_thread`: run the functions of generated maps.
 """

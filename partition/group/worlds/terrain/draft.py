@@ -12,24 +12,29 @@ from typing import TYPE_CHECKING, NoReturn, cast
 from msgspec import Struct, field
 
 from connserver.limits import HANDLER_CHUNKS
+from connserver.world import Entity
 from connserver.world.avatar import MOVES
 from connserver.world.maps.chunks import (
     CHUNK_AREA,
     MAX_TILE_ID,
+    Blocker,
     Changes,
     ChunkKey,
     ChunkTiles,
     Ground,
     changed_flags,
+    pack_blockers,
     pack_changes,
     pack_ground,
+    read_blockers,
     read_changes,
 )
 from connserver.world.stored_chunk import StoredChunk, chunk_kind
 from partition.callbacks.context import RunContext
 from partition.callbacks.tile_access import ChunkName, Chunks, ChunksNeeded
 from partition.group.core import Core
-from partition.group.worlds.terrain.terrain import Terrain, locate
+from partition.group.worlds.terrain.blockers import footprint
+from partition.group.worlds.terrain.terrain import Terrain, locate, tile_of
 
 if TYPE_CHECKING:
     from partition.group.worlds.terrain.terrains import Terrains
@@ -46,7 +51,9 @@ class TileDraft(Struct, eq=False):
     used: dict[tuple[Terrain, ChunkKey], None] = field(default_factory=dict)
     """The chunks of the single tiles that the handler has read or set."""
     _changes: dict[tuple[Terrain, ChunkKey], Changes] = field(default_factory=dict)
-    """All changes of the chunks in which it has set tiles, including the earlier ones."""
+    """All changes of the chunks that it has edited, including the earlier ones."""
+    _blockers: dict[tuple[Terrain, ChunkKey], dict[int, Blocker]] = field(default_factory=dict)
+    """All blocking entities of the same chunks."""
     _painted: list[tuple[Terrain, int, int]] = field(default_factory=list)
 
     def require(self, terrain: Terrain, key: ChunkKey) -> ChunkTiles:
@@ -82,17 +89,42 @@ class TileDraft(Struct, eq=False):
                 'of a character is ord("#")'
             )
         key, index = locate(column, row)
-        self.require(terrain, key)
-        base = terrain.loaded[key].base
-        if (changes := self._changes.get((terrain, key))) is None:
-            changes = self._changes[terrain, key] = read_changes(terrain.loaded[key].data.changes)
+        changes, base = self._edit(terrain, key), terrain.loaded[key].base
         if (name := terrain.layers[layer]) not in changes:
             changes[name] = [None] * CHUNK_AREA
         changes[name][index] = None if tile == base.layers[layer][index] else tile
+        self._paint(terrain, key, index)
+
+    def set_blocking(self, entity: Entity, is_blocking: bool) -> None:
+        """See `TileUse`."""
+        terrain = self._terrains.open(self._context, entity.DECLARATION.world.name, entity.place)
+        for key, blocker in footprint(entity).items():
+            self._edit(terrain, key)
+            if is_blocking:
+                self._blockers[terrain, key][entity.oid] = blocker
+            else:
+                self._blockers[terrain, key].pop(entity.oid, None)
+            for index in blocker[1]:
+                self._paint(terrain, key, index)
+
+    def _edit(self, terrain: Terrain, key: ChunkKey) -> Changes:
+        self.used[terrain, key] = None
+        self._check_size()
+        if (terrain, key) not in self._changes:
+            self.require(terrain, key)
+            data = terrain.loaded[key].data
+            self._blockers[terrain, key] = read_blockers(data.blockers)
+            self._changes[terrain, key] = read_changes(data.changes)
+        return self._changes[terrain, key]
+
+    def _paint(self, terrain: Terrain, key: ChunkKey, index: int) -> None:
+        base = terrain.loaded[key].base
         before = [[ids[index]] for ids in base.layers]
         after = [[self.tile(terrain, key, number, index)] for number in range(len(before))]
-        self._check_size()
         (flags,) = changed_flags(base.flags[index : index + 1], before, after, terrain.contents.tile_flags)
+        if blockers := self._blockers[terrain, key]:
+            flags |= terrain.blocked_tiles(blockers).get(index, 0)
+        column, row = tile_of(key, index)
         self._painted.append((terrain, column, row))
         terrain.paint_tile(column, row, flags)
 
@@ -108,10 +140,11 @@ class TileDraft(Struct, eq=False):
             self._restart(dict(names.values()))
         for (terrain, key), changes in self._changes.items():
             loaded, packed = terrain.loaded[key], pack_changes(changes)
-            if packed == loaded.data.changes:
+            blockers = pack_blockers(self._blockers[terrain, key])
+            if packed == loaded.data.changes and blockers == loaded.data.blockers:
                 continue
             stored = self._open(*names[terrain, key])
-            stored.changes = packed
+            stored.changes, stored.blockers = packed, blockers
             if terrain.contents.generate is not None and not stored.ground:
                 layers = dict(zip(terrain.layers, map(list, loaded.base.layers), strict=True))
                 stored.ground = pack_ground(Ground(layers, list(loaded.base.spawns)))

@@ -28,17 +28,20 @@ class ChunkData(StoredRecord):
 
     ground: bytes = b""
     changes: bytes = b""
+    blockers: bytes = b""
 
     @property
     def checksum(self) -> int:
         """A number that changes with the tiles."""
-        return crc32(self.changes, len(self.ground))
+        return crc32(self.changes + self.blockers, len(self.ground))
 
 
 class Replicas:
     """Both sides of the subscriptions. `on_change` gets the ID of each chunk that may have changed."""
 
     def __init__(self, core: Core, on_change: Callable[[int], None]) -> None:
+        self.on_received: Callable[[], None] = lambda: None
+        """Called after each message with replicas."""
         self._on_change = on_change
         self._address = object_id(core.first_partition, 0)
         self._objects = core.objects
@@ -104,9 +107,10 @@ class Replicas:
                 self._router.send_volatile(chunks[0][0], wanted)
 
     def _on_replicas(self, message: ChunkReplicas) -> None:
-        for oid, ground, changes in message.chunks:
+        for oid, ground, changes, blockers in message.chunks:
             if oid in self._replicas:
-                self.update(oid, ChunkData(ground, changes))
+                self.update(oid, ChunkData(ground, changes, blockers))
+        self.on_received()
 
     # --- the owner ---
 
@@ -130,5 +134,5 @@ class Replicas:
             self._send(wanted.by, outdated)
 
     def _send(self, address: int, chunks: dict[int, ChunkData]) -> None:
-        rows = [(oid, data.ground, data.changes) for oid, data in chunks.items()]
+        rows = [(oid, data.ground, data.changes, data.blockers) for oid, data in chunks.items()]
         self._router.send_volatile(address, ChunkReplicas(address, rows))

@@ -17,7 +17,16 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, OPAQUE, SOLID, ChunkKey, ChunkTiles
+from connserver.world.maps.chunks import (
+    CHUNK_AREA,
+    CHUNK_TILES,
+    OPAQUE,
+    SOLID,
+    Blocker,
+    ChunkKey,
+    ChunkTiles,
+    read_blockers,
+)
 from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Grid
 from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap
 from connserver.world.places import split_place
@@ -66,10 +75,7 @@ class Terrain(TileMap):
         """The chunks that `Generation` installs when they are ready, so asking for them again is futile."""
         self.version = 0
         """Rises with each new snapshot of a chunk."""
-        self.changed: set[ChunkKey] = set()
-        """The chunks with new snapshots, until routes have been checked against them."""
         self.loaded: dict[ChunkKey, LoadedChunk] = {}
-        self.blocked: dict[ChunkKey, Mapping[int, int]] = {}
         self._snapshots: dict[ChunkKey, ChunkTiles] = {}
         self._unknown: set[ChunkKey] = set()
         self._loaded_spans: set[tuple[int, int, int, int]] = set()
@@ -92,24 +98,24 @@ class Terrain(TileMap):
                 self._unknown.add(key)
             return
         snapshot = chunk.tiles
-        if key in self.blocked:
+        if chunk.data.blockers:
             flags = bytearray(snapshot.flags)
-            for index, added in self.blocked[key].items():
+            for index, added in self.blocked_tiles(read_blockers(chunk.data.blockers)).items():
                 flags[index] |= added
             snapshot = replace(snapshot, flags=bytes(flags))
         self._unknown.discard(key)
         self._paint(key, snapshot.flags)
-        self.changed.add(key)
+        self._terrains.note_change(self, key, self._snapshots.get(key), snapshot)
         self.version += 1
         self.loaded[key], self._snapshots[key] = chunk, snapshot
 
-    def set_blocked(self, key: ChunkKey, flags: Mapping[int, int]) -> None:
-        """Replace the flags that entities add to the tiles of a chunk, by index."""
-        former = self.blocked.pop(key, {})
-        if flags:
-            self.blocked[key] = dict(flags)
-        if flags != former and key in self.loaded:
-            self.install(key, self.loaded[key])
+    def blocked_tiles(self, blockers: Mapping[int, Blocker]) -> dict[int, int]:
+        """Return the flags that entities add to the tiles of a chunk, by index."""
+        by_kind, flags = self.world.blocking_flags, dict[int, int]()
+        for kind, indexes in blockers.values():
+            for index in indexes:
+                flags[index] = flags.get(index, 0) | by_kind.get(kind, 0)
+        return flags
 
     def keep_only(self, keys: Container[ChunkKey]) -> None:
         """Unload all other chunks."""
@@ -145,8 +151,6 @@ class Terrain(TileMap):
         key, index = locate(column, row)
         if flags is None:
             flags = self._snapshots[key].flags[index]
-        elif key in self.blocked:
-            flags |= self.blocked[key].get(index, 0)
         (solid, opaque), cell = self._cells, row * self.width + column
         solid[cell], opaque[cell] = _IS_SOLID[flags], _IS_OPAQUE[flags]
 
@@ -247,3 +251,8 @@ class Terrain(TileMap):
 def locate(column: int, row: int) -> tuple[ChunkKey, int]:
     """Return the chunk of a tile, and its index there."""
     return (column >> 5, row >> 5), (row & 31) << 5 | column & 31
+
+
+def tile_of(key: ChunkKey, index: int) -> tuple[int, int]:
+    """Reverse `locate`."""
+    return key[0] << 5 | index & 31, key[1] << 5 | index >> 5

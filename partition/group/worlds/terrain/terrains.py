@@ -14,10 +14,12 @@ from connserver.world.maps.chunks import CHUNK_TILES, ChunkKey, ChunkTiles, read
 from connserver.world.stored_chunk import StoredChunk, chunk_kind
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.tile_access import ChunkName
 from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
 from partition.group.worlds.layout import region_at
 from partition.group.worlds.records import record_id
+from partition.group.worlds.terrain.blockers import BlockerReports
 from partition.group.worlds.terrain.draft import TileDraft
 from partition.group.worlds.terrain.generation import Generation
 from partition.group.worlds.terrain.replicas import Replicas
@@ -37,6 +39,9 @@ class Terrains:
         """By world and place."""
         self.generation = Generation(core)
         self.replicas = Replicas(core, self._reload)
+        self.blockers = BlockerReports(core, self)
+        self.changes: dict[tuple[Terrain, ChunkKey], tuple[float, bytes | None, bytes]] = {}
+        """Until routes are repaired: when a chunk changed, and its flags before, if known, and now."""
         self._core = core
         self._dispatcher = core.dispatcher
         self._chunks: dict[int, tuple[Terrain, ChunkKey]] = {}
@@ -48,6 +53,8 @@ class Terrains:
         self.generation.restart(self.loaded.values())
         self.loaded.clear()
         self._chunks.clear()
+        self.changes.clear()
+        self.blockers.clear()
         self._unload_at = self._core.turn.world_time + UNLOAD_INTERVAL_S
         worlds = self._dispatcher.plugins.worlds.values()
         kinds = [chunk_kind(world.name) for world in worlds if world.declared.editable]
@@ -84,6 +91,8 @@ class Terrains:
             return None
         if former is not None and former.data == data:
             return former
+        if not data.blockers:
+            self.blockers.restore(oid, ChunkName(terrain.world.name, terrain.place, *key))
         rule, base = terrain.contents.tile_flags, former and former.base
         try:
             changes = read_changes(data.changes)
@@ -114,13 +123,21 @@ class Terrains:
             if (chunk := self.load(terrain, key)) is not terrain.loaded.get(key):
                 terrain.install(key, chunk)
 
-    def sweep(self, zones: Iterable[Zone]) -> None:
-        """Renew the replicas, and now and then unload the chunks that no player is near."""
+    def note_change(self, terrain: Terrain, key: ChunkKey, old: ChunkTiles | None, new: ChunkTiles) -> None:
+        """Add a new snapshot of a chunk to `changes`."""
+        first = self._core.turn.world_time, None if old is None else old.flags
+        time, before = self.changes.get((terrain, key), first)[:2]
+        self.changes[terrain, key] = time, before, new.flags
+
+    def sweep(self, zones: Iterable[Zone], with_routes: Iterable[tuple[Terrain, ChunkKey]]) -> None:
+        """Renew the replicas, and now and then unload the chunks that no player or route is near."""
         self.replicas.renew()
         if (now := self._core.turn.world_time) < self._unload_at:
             return
         self._unload_at = now + UNLOAD_INTERVAL_S
         needed: dict[Terrain, set[ChunkKey]] = {}
+        for place, key in with_routes:
+            needed.setdefault(place, set()).add(key)
         for zone in zones:
             if (terrain := self.loaded.get((zone.world.name, zone.region.place))) is not None:
                 keys, reach = needed.setdefault(terrain, set()), zone.world.declared.ghost_range + KEPT_TILES

@@ -10,8 +10,9 @@ START, NEAR, ACROSS = (28.5, 5.5), (24.5, 5.5), (40.5, 5.5)
 
 @pytest.mark.parametrize("goal", [START, NEAR, (36.01, 5.5), ACROSS])
 @pytest.mark.parametrize("outage_s", [None, 0, 30])
-def test_an_entity_arrives_once_without_a_player(goal, outage_s):
-    yard = Yard()
+@pytest.mark.parametrize("editable", [False, True])
+def test_an_entity_arrives_once_without_a_player(goal, outage_s, editable):
+    yard = Yard(editable=editable)
     wolf = yard.walker(START, goal)
     for _ in range(2):
         if outage_s is not None:

@@ -3,24 +3,25 @@
 from contextlib import contextmanager
 
 from connserver import Context, Plugin, method
-from connserver.world import Avatar, Entity, TileMap, World
+from connserver.world import Avatar, Entity, MapObject, TileMap, World, nearby
 from partition.testing import TestWorld
 
 FIELD = "\n".join([".@" + "." * 62, *["." * 64] * 11])
 
 
 class Yard:
-    def __init__(self, text=FIELD, **options):
+    def __init__(self, text=FIELD, editable=True, **options):
+        self.editable = editable
         self.text, self.script, self.result = text, None, None
         self.on_arrive = self.think = lambda entity: None
         self.world = TestWorld([self.plugin()], 2, **options)
         self.advance, self.fields, self.spawn = self.world.advance, self.world.fields, self.world.spawn
         self.client = self.world.login("ann")
 
-    def plugin(self):
+    def plugin(self, blocks=True):
         yard, plugin = self, Plugin("game", "1.0")
-        tiles = TileMap.from_text(self.text, objects={"@": "start"})
-        land = self.land = World(plugin, "land", tiles, zone_size=32, sight=6)
+        tiles = TileMap.from_text(self.text, objects={"@": "start", "m": "mud", "T": "tower"})
+        land = self.land = World(plugin, "land", tiles, zone_size=32, sight=6, editable=self.editable)
 
         class Scripted(Entity):
             def run(self, ctx: Context) -> None:
@@ -40,9 +41,40 @@ class Yard:
 
         @land.avatar("hero", linger_s=0)
         class Hero(Walker, Avatar):
+            areas: int = 0
+
+            def on_enter_area(self, ctx: Context, area: MapObject) -> None:
+                self.areas += 1
+
             @method("land.act")
             def act(self, ctx: Context) -> dict:
                 return {"result": yard.script(self)}
+
+        @land.entity("flower")
+        class Flower(Scripted):
+            pass
+
+        @land.entity("tower", blocks=self.editable and blocks)
+        class Tower(Scripted):
+            pass
+
+        @land.entity("gate", blocks=self.editable and "closed", opaque=False)
+        class Gate(Scripted):
+            closed: bool = nearby(True)
+
+        self.Tower, self.Gate = Tower, Gate
+
+        @plugin.method("game.tiles")
+        def use_tiles(ctx: Context, me) -> None:
+            yard.result = yard.script(land.tiles())
+
+        @plugin.method("game.demolish")
+        def demolish(ctx: Context, me, tower: Tower) -> None:
+            tower.remove()
+
+        @plugin.method("game.open")
+        def open_gate(ctx: Context, me, gate: Gate) -> None:
+            gate.closed = False
 
         @plugin.method("game.run")
         def run(ctx: Context, me, target: str):
@@ -67,6 +99,21 @@ class Yard:
         assert reply["status"] == 0, reply
         return self.result
 
+    def with_tiles(self, script):
+        self.script = script
+        assert self.client.call("game.tiles")["status"] == 0
+        return self.result
+
+    def build(self, *points, tile="#"):
+        self.with_tiles(lambda tiles: [tiles.set_tile("ground", x, y, ord(tile)) for x, y in points])
+
+    def is_free(self, point):
+        return self.with_tiles(lambda tiles: tiles.is_free(*point))
+
+    def client_in(self, group):
+        clients = (self.world.login(f"user{number}") for number in range(99))
+        return next(client for client in clients if client.group == group)
+
     def walker(self, start, goal, speed=4):
         wolf = self.spawn("wolf", at=start)
         assert self.run(wolf, lambda me: me.walk_to(*goal, speed=speed))
@@ -81,8 +128,7 @@ class Yard:
 
     @contextmanager
     def lent(self, wolf):
-        clients = (self.world.login(f"user{number}") for number in range(99))
-        borrower = next(client for client in clients if client.group != self.world.group_of(wolf))
+        borrower = self.client_in(1 - self.world.group_of(wolf))
         with self.world.hold(borrower.group):
             reply = borrower.start("game.borrow", wolf=wolf)
             self.advance(0.01)

@@ -1,0 +1,101 @@
+"""The geometry of routes among changed tiles. `obstacles` decides when it applies."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from functools import partial
+from itertools import pairwise
+from math import dist, floor
+from typing import Final
+
+from connserver.protocol.routes import PRECISION, Route, pack_route, read_route
+from connserver.world import TileMap
+from connserver.world.maps.grid import WALL_DISTANCE, Tile, clamp_into, to_hundredths
+from connserver.world.places import Point
+
+TOLERANCE: Final = 0.03
+"""Points that are closer than this differ only by rounding."""
+
+SMALL_OBSTACLE_TILES: Final = 8
+
+
+def collision_time(tiles: TileMap, route: Route, since: float, until: float) -> float | None:
+    """Return when a part of a route first touches a solid tile. Unknown chunks do not count."""
+    if since < until:
+        for begin, end in pairwise(_corner_times(route, since, until)):
+            if (time := _bisect_leg(tiles, route, begin, end)) is not None:
+                return time
+    return None
+
+
+def _bisect_leg(tiles: TileMap, route: Route, begin: float, end: float) -> float | None:
+    first, last = route.position(begin), route.position(end)
+    if tiles.is_clear(*first, *last) or not (tiles.is_known(*first) or tiles.is_known(*last)):
+        return None
+    if dist(first, last) < TOLERANCE:
+        return begin if tiles.is_known(*first) and tiles.is_known(*last) else None
+    middle = (begin + end) / 2
+    time = _bisect_leg(tiles, route, begin, middle)
+    return _bisect_leg(tiles, route, middle, end) if time is None else time
+
+
+def _corner_times(route: Route, since: float, until: float) -> list[float]:
+    return [since, *(time for time, _ in route.corners() if since < time < until), until]
+
+
+def part_of(route: Route, since: float, until: float) -> Route:
+    """Return the part of a route between two times."""
+    points = map(route.position, _corner_times(route, since, max(since, until)))
+    rounded = [to_hundredths(coordinate) / PRECISION for point in points for coordinate in point]
+    return read_route(pack_route(since, route.speed, rounded))
+
+
+def cut_before_wall(tiles: TileMap, route: Route, since: float) -> Route:
+    """Return a route that ends before the first wall that it meets from a time on."""
+    time = collision_time(tiles, route, since, route.end)
+    if time is None:
+        return route
+    return part_of(route, route.start, max(since, time - WALL_DISTANCE / route.speed))
+
+
+def standing_at(point: Point, time: float, speed: float) -> Route:
+    """Return a route without legs. Its speed is that at which the entity continues."""
+    return read_route(pack_route(floor(time * 1000) / 1000, speed, point))  # a later start counts as moving
+
+
+def step_out(tiles: TileMap, point: Point, closed: Container[Tile], toward: Point) -> Point | None:
+    """Return a free point that was a short walk away before the `closed` tiles became solid.
+
+    Among the closest in steps, it is the nearest to `toward`. No step is diagonal or crosses an older wall.
+    """
+    frontier = {tile_at(point)}
+    visited = set(frontier)
+    while frontier:
+        sides = {side for tile in frontier for side in _sides_of(tile)} - visited
+        if exits := [near for side in sorted(sides) if tiles.is_free(*(near := _nearest_in(side, point)))]:
+            return min(exits, key=partial(dist, toward))
+        visited |= sides
+        frontier = {side for side in sides if side in closed}
+    return None
+
+
+def is_small_obstacle(tiles: TileMap, point: Point) -> bool:
+    """Whether a short path leads around the solid tile at a point, so that it has no inside and outside."""
+    sides = [_nearest_in(side, point) for side in _sides_of(tile_at(point))]
+    free = [side for side in sides if tiles.is_free(*side)]
+    is_thin = len(free) > 2 or free in (sides[:2], sides[2:])
+    return is_thin and all(tiles.find_path(*free[0], *side, SMALL_OBSTACLE_TILES) for side in free[1:])
+
+
+def tile_at(point: Point) -> Tile:
+    """Return the tile that contains a point."""
+    return floor(point[0]), floor(point[1])
+
+
+def _nearest_in(tile: Tile, point: Point) -> Point:
+    return clamp_into(point[0], tile[0]), clamp_into(point[1], tile[1])
+
+
+def _sides_of(tile: Tile) -> list[Tile]:
+    column, row = tile
+    return [(column - 1, row), (column + 1, row), (column, row - 1), (column, row + 1)]
