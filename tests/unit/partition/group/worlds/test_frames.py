@@ -240,3 +240,26 @@ def test_private_fields_above_the_budget_do_not_freeze_the_view():
         world.put(bob, hp=hp)
         world.advance(0.1)
         assert ann.entities()[0]["hp"] == hp and ann.me["visits"] == [str(hp) * 900]
+
+
+def test_state_and_tracked_entities_are_sent_when_they_change_and_with_each_snapshot():
+    world = TestWorld([realm().plugin], 1)
+    ann, bob = enter(world, "ann"), enter(world, "bob")
+    worlds, frames = world._cluster.groups[0].worlds, record_frames(ann)
+    zone = worlds.zones.loaded[ann._state.zone]
+    zone.state = pack({"night": True})
+    world.advance(0.2)
+    zone.players[ann.me["id"]].tracked = pack({"cy": ["cave", "", 150, 200]})
+    world.advance(0.2)
+    worlds.gateway_connected(world._cluster._gateway)
+    world.advance(0.2)
+    assert [frame.keys() & {"state", "tracked"} for frame in frames] == [
+        {"state"},
+        {"tracked"},
+        {"state", "tracked"},
+    ]
+    assert ann.state == bob.state == {"night": True} and not bob.tracked
+    assert ann.tracked == {"cy": {"map": "cave", "instance": "", "x": 1.5, "y": 2}}
+    zone.players[ann.me["id"]].tracked = b""
+    world.advance(0.1)
+    assert not ann.tracked

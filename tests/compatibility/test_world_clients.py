@@ -1,0 +1,111 @@
+"""The world libraries of release 537f38ed with today's server, and today's with the server of that release."""
+
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.releases import Release
+from tests.support.cluster import PATIENT, new_cluster
+from tests.support.commits import ROOT
+
+NODE = shutil.which("node")
+
+pytestmark = [pytest.mark.integration, pytest.mark.skipif(NODE is None, reason="no node in PATH")]
+
+GAME = """
+from connserver import Plugin
+from connserver.world import Avatar, TileMap, World
+
+plugin = Plugin("yard", "1.0.0")
+world = World(plugin, "yard", TileMap.from_text("#...."))
+
+@world.avatar("walker")
+class Walker(Avatar):
+    pass
+"""
+
+# Both programs print the first tile whenever its chunk arrives, why they have left, and why they cannot return.
+PYTHON = """
+import asyncio, sys
+from connserver.client import Client, Refused
+
+async def main():
+    async with asyncio.timeout(120), Client(sys.argv[1], user=sys.argv[2]) as client:
+        world, ends = await client.world("yard"), asyncio.Queue()
+        world.on("chunk", lambda _: print(chr(world.map.tile(0, 0, 0))))
+        if world.map.tile(0, 0, 0):
+            print(chr(world.map.tile(0, 0, 0)))
+        world.on("left", ends.put_nowait)
+        print(await ends.get())
+        try:
+            await client.world("yard")
+        except Refused as error:
+            print(error.reason)
+
+asyncio.run(main())
+"""
+JAVASCRIPT = """
+const [address, user, library] = process.argv.slice(1), { Client } = await import(library);
+setTimeout(process.exit, 120000);
+const client = await Client.open(address, { user }), world = await client.world("yard");
+const show = () => console.log(String.fromCharCode(world.map.tile(0, 0, 0)));
+world.on("chunk", show);
+if (world.map.tile(0, 0, 0)) show();
+console.log(await new Promise(resolve => world.on("left", resolve)));
+await client.world("yard").catch(error => console.log(error.reason));
+"""
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    (tmp_path / "plugin.toml").write_text(
+        'name = "yard"\nversion = "1.0.0"\nlanguage = "python"\nentry = "main.py"\n'
+    )
+    (tmp_path / "main.py").write_text(GAME)
+    with new_cluster(nodes=1, groups=2, plugins=[tmp_path], more=PATIENT, database=False) as made:
+        yield made
+
+
+@pytest.fixture
+def start_players(cluster):
+    """Starts both programs with the libraries in a folder, and returns their outputs."""
+
+    def start(folder: Path, name: str):
+        address, library = f"127.0.0.1:{cluster.ports[0]}", cluster.folder / f"{name}.mjs"
+        shutil.copy(folder / "connserver/client/connserver.min.js", library)
+        for command in (
+            [sys.executable, "-uc", PYTHON, address, f"{name}-python"],
+            [NODE, "--input-type=module", "-e", JAVASCRIPT, address, f"{name}-node", library.as_uri()],
+        ):
+            process = stack.enter_context(
+                subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True)
+            )
+            stack.callback(process.kill)
+            yield process.stdout
+
+    with ExitStack() as stack:
+        yield start
+
+
+def test_released_libraries_play_until_the_world_becomes_editable(cluster, start_players, tmp_path):
+    cluster.up()
+    released, current = (
+        [*start_players(Release.shared("537f38ed").folder, "old")],
+        [*start_players(ROOT, "new")],
+    )
+    assert [output.readline() for output in released + current] == ["#\n"] * 4
+    (tmp_path / "main.py").write_text(GAME.replace('"#....")', '"~...."), editable=True'))
+    cluster.ask("plugin", "reload", "yard")
+    for output in released:
+        assert "outdated\n" in output and "update its ConnServer library" in output.readline()
+    assert all("~\n" in output for output in current)
+
+
+def test_todays_libraries_play_on_a_released_server(cluster, start_players):
+    cluster.environment = Release.shared("537f38ed").environment
+    cluster.up()
+    assert [output.readline() for output in start_players(ROOT, "new")] == ["#\n"] * 2
