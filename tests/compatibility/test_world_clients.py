@@ -1,4 +1,4 @@
-"""The world libraries of release 537f38ed with today's server, and today's with the server of that release."""
+"""The world libraries of release 537f38ed with today's server, and today's with that release's server."""
 
 import shutil
 import subprocess
@@ -28,7 +28,7 @@ class Walker(Avatar):
     pass
 """
 
-# Both programs print the first tile whenever its chunk arrives, why they have left, and why they cannot return.
+# Both programs print the first tile when its chunk arrives, why they have left, and why they cannot return.
 PYTHON = """
 import asyncio, sys
 from connserver.client import Client, Refused
@@ -79,7 +79,16 @@ def start_players(cluster):
         shutil.copy(folder / "connserver/client/connserver.min.js", library)
         for command in (
             [sys.executable, "-uc", PYTHON, address, f"{name}-python"],
-            [NODE, "--input-type=module", "-e", JAVASCRIPT, address, f"{name}-node", library.as_uri()],
+            [
+                NODE,
+                "--experimental-websocket",
+                "--input-type=module",
+                "-e",
+                JAVASCRIPT,
+                address,
+                f"{name}-node",
+                library.as_uri(),
+            ],
         ):
             process = stack.enter_context(
                 subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True)

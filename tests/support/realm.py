@@ -193,6 +193,13 @@ def total_gold(world):
     return held - sum(mint["minted"] for mint in world.all("mint").values())
 
 
+def record_frames(view):
+    """Return a list that collects the frames which a view receives from now on."""
+    frames, receive = [], view._receive
+    view._receive = lambda frame: (frames.append(frame), receive(frame))
+    return frames
+
+
 def enter(world, name, at=None):
     """Log in, join the world, and teleport to a point."""
     view = world.login(name).world("realm")

@@ -178,7 +178,9 @@ class TileStream:
         return chunks
 
     def _charge(self, paid_at: float, data: bytes, part: float) -> float:
-        return min(max(paid_at, self._now - BURST_S), self._now) + len(data) / (part * self._budget)
+        now = self._now  # `min` and `max` are several times slower
+        since = now if paid_at > now else paid_at if paid_at > now - BURST_S else now - BURST_S
+        return since + len(data) / (part * self._budget)
 
 
 def _runs(ids: Sequence[int]) -> list[int]:

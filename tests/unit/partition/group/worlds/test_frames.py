@@ -10,19 +10,13 @@ from connserver.protocol.model import pack
 from partition.group.worlds.frames import Publication
 from partition.group.worlds.zone import AROUND
 from partition.testing import TestWorld
-from tests.support.realm import SIGHT, Options, enter, field, realm
+from tests.support.realm import SIGHT, Options, enter, field, realm, record_frames
 
 MAX_SIGHT = 1.5 * SIGHT + 2.5
 
 
 def distance(a, b):
     return max(abs(a["x"] - b["x"]), abs(a["y"] - b["y"]))
-
-
-def record_frames(view):
-    frames, receive = [], view._receive
-    view._receive = lambda frame: (frames.append(frame), receive(frame))
-    return frames
 
 
 def assert_sees_its_surroundings(world, view):

@@ -11,8 +11,7 @@ from connserver.protocol.model import pack
 from connserver.world import TileMap
 from gateway.connection.delivery import Broadcast, LatestChanges
 from partition.testing import TestWorld
-from tests.support.realm import SIGHT, enter, field, realm
-from tests.unit.partition.group.worlds.test_frames import record_frames
+from tests.support.realm import SIGHT, enter, field, realm, record_frames
 
 WALL, GRASS = ord("#"), ord(".")
 NEAR, FAR = int(1.5 * SIGHT) + 4, int(1.5 * SIGHT) + 44
