@@ -73,8 +73,10 @@ class ChunkTiles(Struct, frozen=True, eq=False):
         """Return the indexes of the tiles whose IDs or flags differ in another snapshot."""
         indexes: set[int] = set()
         for ours, theirs in zip((self.flags, *self.layers), (other.flags, *other.layers), strict=True):
-            if ours != theirs:
-                indexes.update(compress(count(), map(ne, ours, theirs)))
+            for first in range(0, CHUNK_AREA, CHUNK_TILES) if ours != theirs else ():
+                row = slice(first, first + CHUNK_TILES)
+                if ours[row] != theirs[row]:
+                    indexes.update(compress(count(first), map(ne, ours[row], theirs[row])))
         return sorted(indexes)
 
 
