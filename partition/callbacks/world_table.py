@@ -122,6 +122,11 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
         return [name for name, is_used in features.items() if is_used]
 
     @property
+    def client_features(self) -> list[str]:
+        """The `new_features` that the client libraries of that release would not show correctly."""
+        return [name for name in self.new_features if name != "on_arrive"]
+
+    @property
     def name(self) -> str:
         """The name by which clients join it."""
         return self.declared.name

@@ -125,10 +125,10 @@ class Players:
         """
         if self._dispatcher.level < FeatureLevel.INPUTS:
             raise Refused("upgrading", "worlds are available once the server's upgrade is finished")
-        if chunks is None and world.new_features:
+        if chunks is None and world.client_features:
             raise Refused(
                 OUTDATED,
-                f"world {world.name} uses {', '.join(world.new_features)}, which this client does not "
+                f"world {world.name} uses {', '.join(world.client_features)}, which this client does not "
                 "support; update its ConnServer library, and join with its method for worlds",
             )
         avatar = avatar_id(world.name, session.user)
@@ -183,7 +183,7 @@ class Players:
                 self._on_sync(SyncAvatar(session.user, world))
 
     def _is_outdated(self, session: Session, world: str) -> bool:
-        features = self._dispatcher.plugins.worlds[world].new_features
+        features = self._dispatcher.plugins.worlds[world].client_features
         return bool(features) and self._claimed_chunks(session, world) is None
 
     def _claimed_chunks(self, session: Session, world: str) -> bool | None:

@@ -41,7 +41,7 @@ class Claim(StoredRecord):
     session: int
     number: int
     chunks: bool | None = None
-    """That argument of the join. Libraries that omit it do not understand a world's `new_features`."""
+    """That argument of the join. Libraries that omit it do not understand a world's `client_features`."""
 
 
 class StoredTracking(StoredRecord):

@@ -59,7 +59,7 @@ class WorldServices:
         """Rebuild the zones, and report the entities that the new plugins leave behind on removed maps."""
         self.load()
         for name, world in self._dispatcher.plugins.worlds.items():
-            if world.new_features:
+            if world.client_features:
                 self.players.remove_outdated(name)
             if name in former.worlds:
                 self.zones.terrains.blockers.drop_former_kinds(former.worlds[name], world)

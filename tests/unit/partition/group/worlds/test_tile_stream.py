@@ -8,7 +8,7 @@ import pytest
 
 from connserver.errors import ClientError
 from connserver.protocol.model import pack
-from connserver.world import TileMap
+from connserver.world import Entity, TileMap
 from gateway.connection.delivery import Broadcast, LatestChanges
 from partition.testing import TestWorld
 from tests.support.realm import SIGHT, enter, field, realm, record_frames
@@ -217,3 +217,16 @@ def test_a_reload_that_makes_a_world_editable_removes_only_earlier_libraries():
     assert [event["reason"] for event in old.events() if event["msg"] == "room.left"] == ["outdated"]
     world.advance(0.5)
     assert (ann.map.tile("ground", 5, 5), ann.map.tile("ground", 60, 60)) == (GRASS, None)
+
+
+def test_a_feature_that_clients_never_see_admits_earlier_libraries():
+    game = realm()
+
+    @game.world.entity("courier")
+    class Courier(Entity):
+        def on_arrive(self, ctx):
+            self.remove()
+
+    world = TestWorld([game.plugin])
+    assert world._cluster.plugins.worlds["realm"].new_features
+    assert world.login("old").join("realm") == "realm"
