@@ -52,6 +52,8 @@ async def play(me: Client) -> None:
     await (await me.join("lobby", history=3)).send(text="hi")
     realm = await me.world("realm", chunks=False)
     count = realm.me.fields["gold"] + realm.of_kind("cave-troll")[0].fields["hp"]
+    count = realm.state["wave"]
+    realm.state["plan"]  # wrong
     realm.of_kind("hero")[0].fields["gold"]  # wrong
     count = realm.input("realm.hit", target="a") + (await realm.call("realm.sell", item="hat"))["result"]
     realm.input("realm.sell", target="a")  # wrong
@@ -92,6 +94,8 @@ const realm = await me.world("realm", { chunks: false });
 realm.me.fields.gold + realm.me.fields.speed + realm.me.x + realm.input("realm.hit", { target: "a" });
 realm.on("enter", entity => entity.kind === "cave-troll" && entity.fields.hp.toFixed());
 realm.on("enter", entity => entity.kind === "hero" && entity.fields.gold);  // wrong
+realm.on("state", state => state.wave.toFixed());
+realm.state.plan;  // wrong
 realm.on("moved", () => 0);  // wrong
 (await realm.call("realm.sell", { item: "hat" })).result.toFixed();
 realm.input("realm.sell", { item: "hat" });  // wrong
@@ -139,6 +143,8 @@ static class Play
         var realm = await game.JoinRealm();
         turn = realm.Own.Gold + realm.AsCaveTroll(realm.World.Me).Hp + realm.InputRealmHit("a");
         turn = (await realm.RealmSell("hat")).Result;
+        turn = realm.State.Wave;
+        turn = realm.State.Plan;  // wrong
         turn = realm.AsHero(realm.World.Me).Gold;  // wrong
     }
 }

@@ -226,10 +226,12 @@ def _room(room: RoomKind) -> str:
 def _world(world: World) -> str:
     class_, own = world.class_name, _class(world.own)
     names = {class_, "World", "Own", *RESERVED}
+    state = _class(world.state) if world.state else ""
     parts = [
         "public readonly WorldView World;",
         "/// <summary>The avatar's public and private fields.</summary>\n"
         f"public {own} Own => new {own}(World.Me.Fields);",
+        *([f"public {state} {_name('state', names)} => new {state}(World.State);"] if state else []),
         f"public {class_}(WorldView world)\n{{\n    World = world;\n}}",
         *(_method(method, "World", names) for method in world.methods),
         *(_input(method, "World", names) for method in world.methods if method.is_input),

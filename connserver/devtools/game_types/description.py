@@ -61,7 +61,7 @@ class RoomKind:
 @dataclass(frozen=True, slots=True)
 class World:
     """A world. `entities` names the record of each kind's public fields, and `own` that of all the fields
-    that a player sees of its avatar, whose kind is `avatar`.
+    that a player sees of its avatar, whose kind is `avatar`. `state` names that of its `WorldState`, if any.
     """
 
     name: str
@@ -70,6 +70,7 @@ class World:
     avatar: str
     own: str
     methods: tuple[Method, ...]
+    state: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +138,7 @@ class _Reader:
             avatar=avatar.kind.name,
             own=self._entity(avatar, "Own", (*avatar.public, *avatar.private)),
             methods=tuple(methods),
+            state=self._shared(class_name(world.state.kind.name), world.state.kind) if world.state else "",
         )
 
     def _entity(self, kind: EntityKind, suffix: str, fields: tuple[str, ...]) -> str:

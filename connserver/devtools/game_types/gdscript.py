@@ -165,6 +165,9 @@ def _world(world: World) -> str:
         "func _init(of: ConnServerWorld) -> void:\n\tworld = of",
     ]
     names = ["world", "own"]
+    if world.state:
+        state = _class(world.state)
+        parts.insert(1, f"var {_name('state', names)}: {state}:\n\tget:\n\t\treturn {state}.new(world.state)")
     # With `self`, because an argument can be named `world`.
     parts += [_method(method, "self.world", names) for method in world.methods]
     parts += [_input(method, "self.world", names) for method in world.methods if method.is_input]

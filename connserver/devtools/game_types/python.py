@@ -91,6 +91,8 @@ def _world(world: World) -> str:
         for kind, record in world.entities.items()
     ]
     parts = [_overloads("of_kind", "kind", kinds), _calls(world.methods), _inputs(world.methods)]
+    if world.state:
+        parts.append(_indented(f"@property\ndef state(self) -> {world.state}: ..."))
     return f"class {world.class_name}(client.World[{world.own}]):\n" + "\n\n".join(filter(None, parts))
 
 

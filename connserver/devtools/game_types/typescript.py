@@ -69,6 +69,7 @@ def _world(world: World) -> list[str]:
         f"      entities: {{ {entities} }};",
         f"      avatar: {json.dumps(world.avatar)};",
         f"      own: {world.own};",
+        *([f"      state: {world.state};"] if world.state else []),
     ]
     return [*head, *_methods_and_inputs(world.methods), "    };"]
 

@@ -27,7 +27,7 @@ func play(client: ConnServerClient) -> void:
 	print(duel.shared.ends + game.shared.coins)
 	var realm := await game.join_realm()
 	for entity: ConnServerEntity in realm.world.entities.values():
-		if realm.as_cave_troll(entity).hp < realm.own.gold:
+		if realm.as_cave_troll(entity).hp < realm.own.gold + realm.state.wave:
 			realm.input_realm_hit(entity.id)
 
 

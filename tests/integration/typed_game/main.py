@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Literal, NotRequired, TypedDict
 
 from connserver import Context, Member, Object, Plugin, Ref, RoomObject, method, shared
-from connserver.world import Avatar, Entity, TileMap, World, nearby, own
+from connserver.world import Avatar, Entity, TileMap, World, WorldState, nearby, own
 
 plugin = Plugin("typed", version="1")
 
@@ -76,7 +76,13 @@ class TurnBased(Shop):
     turn: int = shared(0)
 
 
-realm = World(plugin, "realm", TileMap.empty(32, 32))
+@plugin.kind("siege")
+class Siege(WorldState):
+    wave: int = shared(0)
+    plan: int = 0
+
+
+realm = World(plugin, "realm", TileMap.empty(32, 32), state=Siege)
 
 
 @realm.entity("cave-troll")
