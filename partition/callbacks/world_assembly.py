@@ -179,7 +179,7 @@ def _add_internal_methods(
         is_hook = attribute in (*HOOKS, "on_start") and hasattr(
             Avatar if issubclass(cls, Avatar) else base, attribute
         )
-        is_hook = is_hook or (attribute == "on_arrive" and cls._has_on_arrive)
+        is_hook = is_hook or (attribute == "on_arrive" and issubclass(cls, Entity) and cls._has_on_arrive)
         if not is_hook and list(inspect.signature(function).parameters)[1:2] != ["ctx"]:
             continue
         label, source = f"{plugin.name}.{kind.name}.{attribute}", source_of(function)
