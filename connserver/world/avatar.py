@@ -23,7 +23,7 @@ from connserver.protocol.references import Ref
 from connserver.protocol.routes import PRECISION, pack_route, read_route, to_units
 from connserver.world.context import running
 from connserver.world.entity import Entity
-from connserver.world.intents import HOLD, LAND
+from connserver.world.intents import DETOUR, HOLD, LAND
 from connserver.world.maps import TileMap
 from connserver.world.places import Position, out_of_wall
 
@@ -113,6 +113,8 @@ class Avatar(Entity):
         tiles = self.tiles
         if tiles.is_free(x, y):
             self.walk_to(x, y)
+        elif self._is_obstacle((x, y)) and self._walk_beside((x, y)):
+            return
         elif (
             0 <= x < tiles.width and 0 <= y < tiles.height and (goal := tiles.nearest_free(x, y, CLICK_RANGE))
         ):
@@ -147,7 +149,8 @@ class Avatar(Entity):
         """Apply a lowered `speed` to the rest of the route, or a client could keep a boost by waiting."""
         route, time = read_route(self.route), running.get().world_time
         has_former_speed = abs(route.speed - former_speed) < 1 / PRECISION
-        if time < route.end and has_former_speed and 0 <= self.speed < former_speed:
+        continues = time < route.end or self.cs_intent.startswith(DETOUR)
+        if continues and has_former_speed and 0 <= self.speed < former_speed:
             start, x, y = self._departure(self.tiles, time)
             rest = [coordinate for end, point in route.corners() if end > time for coordinate in point]
             self.route = pack_route(start, self.speed, [x, y, *rest])

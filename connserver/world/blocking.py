@@ -1,4 +1,4 @@
-"""The geometry of a blocking entity, which stands in the middle of the square that it blocks."""
+"""The geometry of an obstacle that fills a square: a blocking entity, or a solid tile."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from connserver.world.maps.grid import WALL_DISTANCE
 from connserver.world.places import Point
 
 OUTSIDE: Final = 0.51
-"""How far from the middle a line of sight begins, so that the entity does not hide itself."""
+"""How far from the middle a line of sight begins, so that the obstacle does not hide itself."""
 
 
 def center_of(point: Point) -> Point:

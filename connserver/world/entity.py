@@ -190,16 +190,14 @@ class Entity(Object):
         return dist(self.position, _point_of(other))
 
     def can_see(self, other: Position) -> bool:
-        """Whether no wall blocks the line of sight to an entity or a point."""
+        """Whether no wall blocks the line of sight to an entity or a point.
+
+        In an editable world, a solid tile or a blocking entity does not hide itself.
+        """
         (x, y), (other_x, other_y) = self.position, _point_of(other)
-        if self._has_intent:  # which all kinds in an editable world have
-            if self._is_blocking():
-                x, y = edge_toward((x, y), (other_x, other_y))
-            if isinstance(other, Entity) and other._is_blocking():
-                if center_of((x, y)) == (other_x, other_y):
-                    return True
-                other_x, other_y = edge_toward((other_x, other_y), (x, y))
-        return self.tiles.line_of_sight(x, y, other_x, other_y)
+        if self.tiles.line_of_sight(x, y, other_x, other_y):
+            return True
+        return self.DECLARATION.world.editable and self._sees_between_squares(other)
 
     # --- other entities ---
 
@@ -294,7 +292,8 @@ class Entity(Object):
     def follow(self, target: Position, *, speed: float | None = None, distance: float = 1.0) -> bool:
         """Walk towards an entity, or stop if it is visible and within `distance`. Call it at every `think`.
 
-        Returns False if there is no path.
+        Returns False if there is no path. In an editable world, the target can be a solid tile or a blocking
+        entity, and the walk ends next to it.
         """
         x, y = goal = _point_of(target)
         route, time = read_route(self.route), running.get().world_time
@@ -307,7 +306,7 @@ class Entity(Object):
                 self.cs_intent = WALK
             return True
         checked_speed = self._checked_speed(speed)
-        if self._has_intent and isinstance(target, Entity) and target._is_blocking():
+        if self._has_intent and self._is_obstacle(target):
             return self._approach(goal, checked_speed)
         is_on_course = time < route.end and dist(route.destination, goal) <= distance / 2
         if is_on_course and route.speed == round(checked_speed * PRECISION) / PRECISION:
@@ -355,13 +354,34 @@ class Entity(Object):
         self.place, self.route = place, pack_route(handler.world_time, 0, (x, y))
         self.area_ids = area_ids(tiles, x, y)
 
-    def _approach(self, blocker: Point, speed: float) -> bool:
-        """Walk to the nearest side of a blocking entity that can be reached."""
-        route, sides = read_route(self.route), sorted(sides_of(blocker), key=self.distance_to)
+    def _is_obstacle(self, target: Position) -> bool:
+        """Whether a target is a blocking entity, or a solid tile of an editable world."""
+        if isinstance(target, Entity):
+            return target._is_blocking()
+        (x, y), tiles = _point_of(target), self.tiles
+        is_inside = 0 <= x < tiles.width and 0 <= y < tiles.height
+        return self.DECLARATION.world.editable and is_inside and not tiles.is_free(x, y)
+
+    def _sees_between_squares(self, other: Position) -> bool:
+        """Like `can_see`, without the square of an obstacle at either end. False if there is none."""
+        start, end = line = self.position, _point_of(other)
+        if self._is_blocking():
+            start = edge_toward(center_of(start), end)
+        if self._is_obstacle(other):
+            if center_of(start) == center_of(end):
+                return True
+            end = edge_toward(center_of(end), start)
+        return (start, end) != line and self.tiles.line_of_sight(*start, *end)
+
+    def _approach(self, obstacle: Point, speed: float) -> bool:
+        """Walk to the nearest side of an obstacle that has a path, unless the route already ends at one."""
+        route, sides = read_route(self.route), sides_of(center_of(obstacle))
         has_speed = not self.is_moving or route.speed == round(speed * PRECISION) / PRECISION
-        return (route.destination in sides and has_speed) or any(
-            self.walk_to(*side, speed=speed) for side in sides
-        )
+        return (route.destination in sides and has_speed) or self._walk_beside(obstacle, speed)
+
+    def _walk_beside(self, obstacle: Point, speed: float | None = None) -> bool:
+        sides = sorted(sides_of(center_of(obstacle)), key=self.distance_to)
+        return any(self.walk_to(*side, speed=speed) for side in sides)
 
     def _is_blocking(self) -> bool:
         blocks = self.DECLARATION.blocks

@@ -183,6 +183,26 @@ def test_a_follower_reaches_the_open_side_of_a_blocker(distance):
     assert yard.arrivals(wolf) == [pytest.approx((11.25, 5.5), abs=0.5)]
 
 
+@pytest.mark.parametrize("clicks", [False, True])
+def test_walking_up_to_a_solid_tile(clicks):
+    yard, tree = Yard(), (10.9, 5.5)
+    yard.build(*[(10, y) for y in range(12)], (11, 7))
+    hero = yard.join((7.5, 5.5))
+    assert yard.run(hero, lambda me: (me.can_see(tree), me.can_see((11.5, 7.5)))) == (True, False)
+    hero.walk_to(*tree) if clicks else yard.run(hero, lambda me: me.follow(tree))
+    yard.advance(1)
+    assert yard.arrivals(hero) == [(9.75, 5.5)]
+
+
+def test_a_tower_shoots_and_is_hit():
+    yard = Yard()
+    tower, hero = yard.spawn("tower", at=SPOT), yard.join((28.5, 5.5))
+    for shooter, target in ((tower, hero), (hero, tower)):
+        yard.run(shooter, lambda me: me.launch(yard.Arrow, toward=me.nearest(Entity, 6)))
+        yard.advance(0.7)
+        assert yard.fields(target)["hits"] == 1
+
+
 def test_a_blocker_cannot_move():
     yard = Yard()
     with pytest.raises(TypeError, match="cannot move; remove it"):

@@ -87,6 +87,18 @@ def test_a_wall_that_was_built_during_a_handover_counts():
     assert 39 < yard.position(wolf)[0] < 40 and not yard.arrivals(wolf)
 
 
+def test_nobody_arrives_behind_a_wall_that_a_new_primary_has_not_heard_of():
+    yard = Yard()
+    yard.client = yard.client_in(1)
+    wolf = yard.walker((30.5, 5.5), (35.5, 5.5))
+    with yard.world.hold(0):
+        yard.build(*wall(33))
+        yard.world.restart(0)
+        yard.advance(2)
+    yard.advance(1.2)
+    assert 32 < yard.position(wolf)[0] < 33 and not yard.arrivals(wolf)
+
+
 def test_a_lent_entity_stops_at_a_new_wall():
     yard = Yard()
     yard.client = yard.client_in(0)

@@ -3,7 +3,7 @@
 from contextlib import contextmanager
 
 from connserver import Context, Plugin, method
-from connserver.world import Avatar, Entity, MapObject, TileMap, World, nearby
+from connserver.world import Avatar, Entity, MapObject, Projectile, TileMap, World, nearby
 from partition.testing import TestWorld
 
 FIELD = "\n".join([".@" + "." * 62, *["." * 64] * 11])
@@ -24,6 +24,8 @@ class Yard:
         land = self.land = World(plugin, "land", tiles, zone_size=32, sight=6, editable=self.editable)
 
         class Scripted(Entity):
+            hits: int = 0
+
             def run(self, ctx: Context) -> None:
                 yard.result = yard.script(self)
 
@@ -62,7 +64,12 @@ class Yard:
         class Gate(Scripted):
             closed: bool = nearby(True)
 
-        self.Tower, self.Gate = Tower, Gate
+        @land.projectile("arrow", speed=16, range=6)
+        class Arrow(Projectile):
+            def on_hit(self, ctx: Context, target: Scripted) -> None:
+                target.hits += 1
+
+        self.Tower, self.Gate, self.Arrow = Tower, Gate, Arrow
 
         @plugin.method("game.tiles")
         def use_tiles(ctx: Context, me) -> None:
