@@ -10,8 +10,8 @@ during the handover or failover, and the entity is put back before it.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container, Iterator
-from itertools import compress
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -48,6 +48,8 @@ class Watch(Struct, eq=False):
     keys: tuple[ChunkKey, ...] = ()
     is_verified: bool = True
     """False until a route that this zone has taken over has been compared with all its chunks."""
+    version: int = 0
+    """That of the terrain at the last comparison."""
 
 
 class Obstacles:
@@ -128,7 +130,7 @@ class Obstacles:
         changes, terrains.changes = terrains.changes, {}
         affected: dict[Watch, float] = {}
         closed: dict[Terrain, set[Tile]] = {terrain: set() for terrain, _ in changes}
-        for (terrain, key), (time, before, after) in changes.items():
+        for (terrain, key), (time, before, after, version) in changes.items():
             left, top, right, bottom = -inf, -inf, inf, inf
             if before is not None:
                 if not (tiles := _changed_tiles(key, before, after)):
@@ -136,6 +138,8 @@ class Obstacles:
                 closed[terrain].update(tile for tile, is_solid in tiles.items() if is_solid)
                 (left, right), (top, bottom) = ((min(axis), max(axis)) for axis in zip(*tiles, strict=True))
             for watch in self.by_chunk.get((terrain, key), ()):
+                if before is None and watch.version >= version:
+                    continue  # its comparison has already seen this chunk
                 bounds = watch.bounds
                 if bounds[0] <= right and bounds[1] <= bottom and left <= bounds[2] and top <= bounds[3]:
                     affected.setdefault(watch, time)
@@ -161,11 +165,14 @@ class Obstacles:
         if entity.route != entry.route.data:
             return  # `on_leave` has moved it, and it is being parked
         route, intent, own_time = entry.route, entity.cs_intent, entity._own_time(changed_at)
-        since = max(own_time, route.start) if watch.is_verified or not intent else route.start
-        if not watch.is_verified:
-            watch.is_verified = None not in [terrain.chunk_at(key) for key in watch.keys]
         repair = Repair(terrain, entry.kind, route, intent, entity.speed, now)
-        repair.avoid_walls(since, closed)
+        if repair.keep_if_clear():
+            watch.is_verified = True
+        else:
+            since = max(own_time, route.start) if watch.is_verified or not intent else route.start
+            watch.is_verified |= None not in [terrain.chunk_at(key) for key in watch.keys]
+            repair.avoid_walls(since, closed)
+        watch.version = terrain.version
         if may_search and repair.intent.startswith(DETOUR):
             repair.find_detour()
             if not repair.intent and "think" in entry.kind.hooks and entry.think_at > now:
@@ -184,5 +191,5 @@ class Obstacles:
 def _changed_tiles(key: ChunkKey, before: bytes, after: bytes) -> dict[Tile, bool]:
     """Compare the flags of a chunk, and return the tiles that have become solid (True) or free."""
     differences = ((int.from_bytes(before) ^ int.from_bytes(after)) & _SOLID_BITS).to_bytes(CHUNK_AREA)
-    indexes = compress(range(CHUNK_AREA), differences)
+    indexes = [match.start() for match in re.finditer(bytes([SOLID]), differences)]
     return {tile_of(key, index): bool(after[index] & SOLID) for index in indexes}

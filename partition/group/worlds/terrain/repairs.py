@@ -21,6 +21,7 @@ from partition.group.worlds.terrain.routes import (
     collision_time,
     cut_before_wall,
     is_small_obstacle,
+    is_walkable,
     part_of,
     standing_at,
     step_out,
@@ -41,6 +42,14 @@ class Repair(Struct):
     max_speed: float
     now: float
     needs_chunks: bool = False
+
+    def keep_if_clear(self) -> bool:
+        """Handle the usual case, in which the route touches no wall, or else return False."""
+        if self.intent == LAND or not is_walkable(self.tiles, self.route):
+            return False
+        if self.intent.startswith(HOLD):
+            self._slide_again(self.now, False)
+        return True
 
     def avoid_walls(self, since: float, closed: Container[Tile]) -> None:
         """Respect the tiles from a time on, at which the `closed` ones became solid."""

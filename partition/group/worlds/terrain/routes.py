@@ -19,6 +19,16 @@ TOLERANCE: Final = 0.03
 SMALL_OBSTACLE_TILES: Final = 8
 
 
+def is_walkable(tiles: TileMap, route: Route) -> bool:
+    """Whether all of a route is known to be clear."""
+    point = route.origin
+    for _, corner in route.corners():
+        if not tiles.is_clear(*point, *corner):
+            return False
+        point = corner
+    return point is not route.origin or tiles.is_free(*point)
+
+
 def collision_time(tiles: TileMap, route: Route, since: float, until: float) -> float | None:
     """Return when a part of a route first touches a solid tile. Unknown chunks do not count."""
     if since < until:

@@ -105,8 +105,8 @@ class Terrain(TileMap):
             snapshot = replace(snapshot, flags=bytes(flags))
         self._unknown.discard(key)
         self._paint(key, snapshot.flags)
-        self._terrains.note_change(self, key, self._snapshots.get(key), snapshot)
         self.version += 1
+        self._terrains.note_change(self, key, self._snapshots.get(key), snapshot)
         self.loaded[key], self._snapshots[key] = chunk, snapshot
 
     def blocked_tiles(self, blockers: Mapping[int, Blocker]) -> dict[int, int]:

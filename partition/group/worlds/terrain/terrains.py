@@ -40,8 +40,8 @@ class Terrains:
         self.generation = Generation(core)
         self.replicas = Replicas(core, self._reload)
         self.blockers = BlockerReports(core, self)
-        self.changes: dict[tuple[Terrain, ChunkKey], tuple[float, bytes | None, bytes]] = {}
-        """Until routes are repaired: when a chunk changed, and its flags before, if known, and now."""
+        self.changes: dict[tuple[Terrain, ChunkKey], tuple[float, bytes | None, bytes, int]] = {}
+        """Until routes are repaired: when a chunk changed, its former and new flags, and the version."""
         self._core = core
         self._dispatcher = core.dispatcher
         self._chunks: dict[int, tuple[Terrain, ChunkKey]] = {}
@@ -127,7 +127,7 @@ class Terrains:
         """Add a new snapshot of a chunk to `changes`."""
         first = self._core.turn.world_time, None if old is None else old.flags
         time, before = self.changes.get((terrain, key), first)[:2]
-        self.changes[terrain, key] = time, before, new.flags
+        self.changes[terrain, key] = time, before, new.flags, terrain.version
 
     def sweep(self, zones: Iterable[Zone], with_routes: Iterable[tuple[Terrain, ChunkKey]]) -> None:
         """Renew the replicas, and now and then unload the chunks that no player or route is near."""
