@@ -1,23 +1,27 @@
-"""Spawns and places entities for a test, in handlers that do what `World.spawn` and `Entity.teleport` do."""
+"""Arranges the entities and tiles of a test, in handlers like a game's own."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, TypeVar
 
 from connserver.errors import ClientError
-from connserver.protocol.ids import format_oid
+from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.objects import copied
 from connserver.protocol.records import replace
-from connserver.world import Entity
+from connserver.world import Entity, TileMap
 from connserver.world.entity import create_entity
 from connserver.world.places import Point, checked_place
+from partition.callbacks.context import RunContext
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.callbacks.object_administration import field_values
+from partition.callbacks.tile_access import ChunksNeeded
 from partition.group.worlds.records import Locator, locator_id
 from partition.objects.storing import check_fields
 from partition.testing.cluster import Cluster
+
+T = TypeVar("T")
 
 
 def stored_id(cluster: Cluster, oid: int) -> int:
@@ -78,6 +82,37 @@ def place(cluster: Cluster, oid: int, at: Point | str | None, map_name: str, ins
             plugin=cluster.plugins.kinds.of_class(type(entity)).plugin,
         )
         cluster.write(body, lambda run: run.hook(method, body, caller, cluster.now), caller)
+
+
+def use_tile(
+    cluster: Cluster, world_name: str, map_name: str, instance: str, use: Callable[[TileMap], T]
+) -> T:
+    """Run a function that reads or sets one tile, as a handler in the group that stores the tile."""
+    worlds, results = cluster.plugins.worlds, list[T]()
+    if (world := worlds.get(world_name or " ".join(worlds))) is None:
+        raise ValueError(
+            f"pass the name of a world as `world`; the plugins have: {', '.join(worlds) or 'none'}"
+        )
+    where = checked_place(world.declared, map_name or next(iter(world.declared.maps)), instance)
+
+    def handle(ctx: RunContext) -> None:
+        ctx.can_restart = True
+        results.append(use(world.declared.tiles(where)))
+
+    def run_near(oid: int) -> None:
+        with _raising(handle) as handler:
+            cluster.write(
+                oid,
+                lambda run: run.run_for_world(
+                    world, "tile", handler, partition_of(oid), SYSTEM_CALLER, cluster.now
+                ),
+            )
+
+    try:
+        run_near(0)
+    except ChunksNeeded as needed:
+        run_near(*needed.chunks)
+    return results[-1]
 
 
 def _check_position(at: object) -> None:

@@ -479,6 +479,28 @@ class TestWorld:
         """
         entities.place(self._cluster, _oid(target), at, map, instance)
 
+    def tile(
+        self, layer: str | int, x: float, y: float, *, map: str = "", instance: str = "", world: str = ""
+    ) -> int:
+        """Return the ID of a tile, however far from the players. `world` is needed if there are several."""
+        return entities.use_tile(self._cluster, world, map, instance, lambda tiles: tiles.tile(layer, x, y))
+
+    def set_tile(
+        self,
+        layer: str | int,
+        x: float,
+        y: float,
+        tile: int,
+        *,
+        map: str = "",
+        instance: str = "",
+        world: str = "",
+    ) -> None:
+        """Change a tile of an editable world. Players see it after the next `TestWorld.advance`."""
+        entities.use_tile(
+            self._cluster, world, map, instance, lambda tiles: tiles.set_tile(layer, x, y, tile)
+        )
+
     def overwrite(self, target: Target | Client, kind: str, schema: int, fields: dict[str, Any]) -> None:
         """Replace an object's stored data, for example with an older schema to test a migration."""
         oid = _oid(target)

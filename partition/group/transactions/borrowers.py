@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import nullcontext
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError, PluginLoadError, Refused
@@ -290,8 +291,7 @@ class Borrowers:
         if method is not None and method.room:
             self._turn.send_postponed()  # a newcomer must get the room's state from before this call
         result = Result(**borrow.rerun.result) if borrow.rerun and borrow.rerun.result else None
-        self._chunks.show(borrow, {})
-        with self._store.unlocked(own):
+        with self._store.unlocked(own), self._chunks.attempt(borrow) if borrow.rerun else nullcontext():
             outcome = self._dispatcher.internal(
                 call.method,
                 call.arguments,

@@ -4,7 +4,8 @@ stored yet, and the handler reads them through their replicas.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 from connserver.cluster.messages import Image
 from connserver.limits import HANDLER_CHUNKS
@@ -44,6 +45,16 @@ class ChunkLoans:
                 outcome = self._dispatcher.record_cause(Outcome(images=[image]), SYSTEM_CALLER, "world.chunk")
                 self._outcomes.apply(outcome, SYSTEM_CALLER)
 
+    @contextmanager
+    def attempt(self, borrow: Borrow) -> Iterator[None]:
+        """Prepare a run of the handler. Each gets the same random numbers, and so picks the same tiles."""
+        self.show(borrow, {})
+        random = self._dispatcher.random
+        state = random.getstate()
+        random.seed(borrow.ticket[1])
+        yield
+        random.setstate(state)
+
     def show(self, borrow: Borrow, edits: Mapping[int, Edits]) -> None:
         """Replace the replicas of borrowed chunks with their copies, after any edits."""
         for copy in borrow.copies:
@@ -54,7 +65,7 @@ class ChunkLoans:
 
 
 def with_chunks(borrow: Borrow, needed: Chunks) -> Borrow:
-    """Add chunks to a transaction. It keeps the former ones, so that a handler that picks at random ends."""
+    """Add chunks to a transaction. It keeps the former ones, in case the handler alternates between them."""
     chunks = borrow.chunks | needed
     rerun = borrow.rerun or Rerun({}, may_fail=False)
     return replace(borrow, rerun=replace(rerun, chunks=chunks if len(chunks) <= HANDLER_CHUNKS else needed))

@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
 DETOUR_REACH: Final = 24
 """How far the longest path can leave the rectangle of its ends without a search."""
+SHORT_PATH: Final = 20.0
+"""Without a search, a shorter path stays in the nine chunks around its start."""
 
 SMALL_MAP_AREA: Final = 128 * 128
 """A larger grid is mapped, so that only its loaded rows take memory."""
@@ -238,8 +240,14 @@ class Terrain(TileMap):
     def find_path(
         self, x0: float, y0: float, x1: float, y1: float, max_distance: float = 48
     ) -> list[float] | None:
+        is_short = -SHORT_PATH < x1 - x0 < SHORT_PATH and -SHORT_PATH < y1 - y0 < SHORT_PATH
+        if is_short:
+            column, row = floor(x0) >> 5, floor(y0) >> 5
+            if (column - 1, row - 1, column + 1, row + 1) in self._loaded_spans:
+                return self._pathfinder.find(x0, y0, x1, y1, max_distance)
+            self._load_line(x0, y0, x0, y0, CHUNK_TILES)
         is_near = abs(x1 - x0) <= max_distance >= abs(y1 - y0)
-        if is_near and not self._load_line(x0, y0, x1, y1, DETOUR_REACH):
+        if is_near and not self._load_line(x0, y0, x1, y1, 0 if is_short else DETOUR_REACH):
             return None
         return self._pathfinder.find(x0, y0, x1, y1, max_distance)
 

@@ -147,6 +147,29 @@ def test_a_handler_that_catches_every_error_still_reads_the_right_tile():
     assert game.ask(ann, peek) == WALL
 
 
+def test_a_handler_that_picks_tiles_at_random_comes_to_an_end():
+    game, world, ann = start(4, field(2048, 64, start=[(5, 5)]))
+    runs = []
+
+    def scatter(me, ctx):
+        runs.append(ctx.now)
+        assert len(runs) < 15
+        for _ in range(WOOD):
+            me.build(ctx, ctx.random.randrange(2048), ctx.random.randrange(64))
+
+    game.ask(ann, scatter)
+    assert len(walls(world)) == WOOD
+
+
+def test_a_test_arranges_and_reads_tiles_anywhere():
+    world = TestWorld([quarry().plugin], 2)
+    for x in (3, 60):
+        assert world.tile("ground", x, 3) == GRASS
+        world.set_tile("ground", x, 3, WALL)
+        assert (world.tile("ground", x, 3), world.tile("ground", x, 3, instance="house")) == (WALL, GRASS)
+    assert walls(world) == [(3, 3), (60, 3)]
+
+
 def test_changed_tiles_stay_when_the_map_is_edited_and_the_others_follow_it():
     game, world, ann = start(1, TileMap.from_text("....#..."))
     ann.call("quarry.build", x=0, y=0)
