@@ -10,7 +10,8 @@ from uuid import UUID
 import psycopg
 import pytest
 
-from connserver.admin.history.reading import HistoryReader, fields_of, title
+from connserver.admin.history.change import fields_of, title
+from connserver.admin.history.reading import HistoryReader
 from connserver.admin.history.records import change_row
 from connserver.admin.moderation import set_penalty
 from connserver.admin.users import change_roles

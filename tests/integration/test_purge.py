@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from connserver import Context, Object, Plugin, Reply
-from connserver.admin.history.reading import fields_of
+from connserver.admin.history.change import fields_of
 from connserver.protocol.ids import from_bigint, named_id
 from connserver.storage.connection import connect
 from partition.archive import purge

@@ -10,9 +10,10 @@ from uuid import UUID
 from msgpack import packb
 
 from connserver.admin.client import Admin
+from connserver.admin.history.change import fields_of
 from connserver.admin.history.payments import payments_among
 from connserver.admin.history.plan import ObjectUndo, Plan
-from connserver.admin.history.reading import HistoryReader, fields_of, open_history
+from connserver.admin.history.reading import HistoryReader, open_history
 from connserver.admin.polling import until
 from connserver.cluster.admin_api.objects import (
     MAX_UNDO_OBJECTS,

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import pairwise
 
-from connserver.admin.history.reading import Change
+from connserver.admin.history.change import Change
 
 
 def newest_first(actions: Sequence[list[Change]]) -> Iterator[list[Change]]:

@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 from typing import Final
 from uuid import UUID
 
-from connserver.admin.history.reading import Change, HistoryReader
+from connserver.admin.history.change import Change
+from connserver.admin.history.reading import HistoryReader
 from connserver.admin.times import action_start
 from partition.callbacks.causes import is_payment
 

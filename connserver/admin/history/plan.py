@@ -17,10 +17,10 @@ from uuid import UUID
 
 from msgpack import packb
 
+from connserver.admin.history.change import Change, Past, fields_of, title
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.ordering import newest_first
 from connserver.admin.history.payments import Payments
-from connserver.admin.history.reading import Change, Past, fields_of, title
 from connserver.cluster.messages import Image
 from connserver.protocol.records import replace as replace_image
 from partition.archive.former_states import is_erased

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from heapq import merge
 from itertools import islice
-from typing import Any, Final, Protocol
+from typing import Final
 from uuid import UUID
 
 from connserver.admin.backup.loading import READ_MOMENT
 from connserver.admin.client import Admin
+from connserver.admin.history.change import Change, fields_of
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.polling import Clock, attempts
 from connserver.cluster.admin_api.objects import GetLogPosition
@@ -38,12 +38,10 @@ from connserver.protocol.names import CONDUCT
 from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ranges import stored_groups
-from partition.archive.former_states import StoredState, former_state, is_erased
+from partition.archive.former_states import StoredState, former_state
 from partition.archive.redaction import REDACTED
 from partition.group.worlds.records import body_id, locator_id
 from partition.objects.kinds import NAME, TIMER
-from partition.objects.masking import Masking
-from partition.objects.stored_form import DamagedObject, read_fields
 
 BOUNDS: Final = Bounds(statement_ms=60_000, idle_in_transaction_ms=600_000, transaction_ms=600_000)
 ARCHIVE_TIMEOUT_S: Final = 10.0
@@ -106,41 +104,6 @@ SELECT greatest(now() - make_interval(days => %s), max(CASE
 FROM partition_groups LEFT JOIN history_groups USING (group_id) WHERE group_id = ANY(%s)
 """
 """If a group's last write was archived without history, its history starts over with the next write."""
-
-
-@dataclass(frozen=True, slots=True)
-class Change:
-    """A change of an object. `user` caused it ("" for the server), and `called` names the handler."""
-
-    oid: int
-    position: tuple[int, int]
-    action: UUID
-    depth: int
-    at: datetime
-    user: str
-    called: str
-    before: Image | None
-    after: Image | None
-    masking: Masking = field(default_factory=Masking, compare=False, repr=False)
-
-    @property
-    def is_erased(self) -> bool:
-        """Whether the state before or after the change was erased with a user's data."""
-        return is_erased(self.before) or is_erased(self.after)
-
-    @property
-    def kind(self) -> str:
-        """The kind of the object."""
-        image = self.after or self.before
-        return image.kind if image is not None else ""
-
-
-class Past(Protocol):
-    """The methods of `HistoryReader` that planning an undo needs."""
-
-    def image(self, oid: int) -> Image | None: ...
-    def changes(self, oid: int) -> Iterator[Change]: ...
-    def timers_of(self, oid: int) -> list[int]: ...
 
 
 class HistoryReader:
@@ -361,26 +324,6 @@ def _state_before(oid: int, at: datetime, after: Image | None, row: StoredState)
             f"the history of object {format_oid(oid)} is damaged: its state before "
             f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC is unknown"
         ) from None
-
-
-def title(image: Image | None) -> str:
-    """Return the kind of an object and its name, or its id if it has no name."""
-    if image is None:
-        return ""
-    fields = fields_of(image) or {}
-    if image.kind == TIMER and fields:
-        return f"timer {fields.get('name')}"
-    return f"{image.kind or 'object'} {fields.get(NAME) or format_oid(image.oid)}"
-
-
-def fields_of(image: Image | None) -> dict[str, Any] | None:
-    """Return the fields of a state: None if the object did not exist, empty if damaged or erased."""
-    if image is None:
-        return None
-    try:
-        return read_fields(image)
-    except DamagedObject:
-        return {}
 
 
 @contextmanager

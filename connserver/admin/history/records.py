@@ -6,9 +6,10 @@ from collections.abc import Iterable
 from datetime import datetime
 from uuid import UUID
 
+from connserver.admin.history.change import Change, fields_of, title
 from connserver.admin.history.differences import differences
 from connserver.admin.history.plan import Cause, ObjectUndo, Plan
-from connserver.admin.history.reading import Change, HistoryReader, fields_of, title
+from connserver.admin.history.reading import HistoryReader
 from connserver.admin.times import format_time
 from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import StoredObject

@@ -9,9 +9,10 @@ from uuid import UUID
 
 from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import Admin
+from connserver.admin.history.change import Change
 from connserver.admin.history.payments import find_payments
 from connserver.admin.history.plan import Options, Plan, plan_undo
-from connserver.admin.history.reading import Change, HistoryReader, open_history
+from connserver.admin.history.reading import HistoryReader, open_history
 from connserver.admin.history.unfinished import unfinished_actions
 from connserver.admin.times import action_start, format_time
 from connserver.admin.users import find_user, login_name_of

@@ -17,7 +17,7 @@ from uuid import UUID
 
 import msgpack
 
-from connserver.admin.history.reading import Change
+from connserver.admin.history.change import Change
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import format_oid, named_id
 from gossip.consensus.replica_state import ReplicaTiming

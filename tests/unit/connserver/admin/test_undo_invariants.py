@@ -17,11 +17,11 @@ from uuid import UUID
 import msgpack
 import pytest
 
+from connserver.admin.history.change import Change
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.execution import reversal_of
 from connserver.admin.history.payments import Payments
 from connserver.admin.history.plan import Options, plan_undo
-from connserver.admin.history.reading import Change
 from connserver.cluster.admin_api.objects import DeclaredKind
 from connserver.cluster.messages import Image
 from partition.objects.undo_links import Conflict
