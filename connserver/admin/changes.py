@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from connserver.admin.client import Admin
 from connserver.admin.objects import parse_object
 from connserver.admin.operations import Effect, Limit, Name, operation
 from connserver.admin.roles import VIEWER
 from connserver.admin.times import parse_past_time
 from connserver.admin.users import identify_user
-from connserver.protocol.ids import format_oid, named_id
+from connserver.protocol.ids import named_id
 
 if TYPE_CHECKING:
     from connserver.admin.history.records import ChangeList
@@ -31,9 +29,7 @@ def object_history(
     moment = None if at is None else parse_past_time(at)
     with admin.retrying() as retrying, open_history(retrying) as history:
         if moment is not None:
-            oids = history.stored_ids(number)
-            body = next((oid for oid in oids if history.state(oid, moment) is not None), number)
-            return replace(object_at(history, body, moment), oid=format_oid(number))
+            return object_at(history, number, moment)
         return change_list(*history.last_changes(number, limit))
 
 

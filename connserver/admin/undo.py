@@ -28,12 +28,15 @@ def prepare_undo(
     include_payments: bool = False,
     include_protected: bool = False,
     counters: Sequence[Name] = (),
+    write_off: bool = False,
 ) -> Plan:
     """Plan to undo a user's actions since a time, or a single action. See `cs-cluster undo --help`."""
     from connserver.admin.history.plan import Options
     from connserver.admin.history.selection import plan_action, plan_user
 
-    options = Options(frozenset(excluded), include_payments, include_protected, frozenset(counters))
+    options = Options(
+        frozenset(excluded), include_payments, include_protected, frozenset(counters), write_off
+    )
     if user is not None and since is not None and action is None:
         start = parse_past_time(since)
         with admin.retrying() as retrying:

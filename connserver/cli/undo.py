@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections import Counter
+from typing import TYPE_CHECKING, Final, TypeVar
 from uuid import UUID
 
 import click
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
     from connserver.admin.history.plan import KeptAction, Plan
     from connserver.admin.history.records import PlannedChange
 
+T = TypeVar("T")
+
+MAX_ROWS: Final = 100
 OBJECT_COLUMNS: Final[list[Column[PlannedChange]]] = [
     ("object", lambda change: change.object),
     ("change", lambda change: change.what),
@@ -57,6 +61,11 @@ KEPT_COLUMNS: Final[list[Column[KeptAction]]] = [
     metavar="FIELD",
     help="Treat numbers in this field like gold: adjust them by the difference. Repeatable.",
 )
+@click.option(
+    "--write-off",
+    is_flag=True,
+    help="Restore what the user took even if they no longer have it. This can duplicate items.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--print", "only_print", is_flag=True, help="Dry run: print the changes without making them.")
 @login_option
@@ -71,6 +80,7 @@ def undo_command(
     include_payments: bool,
     include_protected: bool,
     counters: tuple[str, ...],
+    write_off: bool,
     yes: bool,
     only_print: bool,
     is_login: bool,
@@ -80,7 +90,7 @@ def undo_command(
 
     Each action is reverted for all participants or not at all: undoing a trade gives both sides back what
     they gave. An action that cannot be reverted correctly stays and is listed. So do payments and changes to
-    credentials and penalties, unless you include them. The command shows the full plan and asks for
+    credentials and penalties, unless you include them. The command shows the plan and asks for
     confirmation.
 
     Requires `history_days` under [storage]. `cs-cluster user history NAME` lists action ids.
@@ -101,12 +111,20 @@ def undo_command(
     with admin(context) as cluster:
         user = user and choose_user(cluster, user, is_login=is_login, harms=True)
         plan = prepare_undo(
-            cluster, user, since, action_id, excluded, include_payments, include_protected, counters
+            cluster,
+            user,
+            since,
+            action_id,
+            excluded,
+            include_payments,
+            include_protected,
+            counters,
+            write_off,
         )
         for note in plan.notes:
             echo(note, err=True)
         if not as_json:
-            print_plan(plan)
+            print_plan(plan, write_off=write_off)
         if plan.objects and not only_print:
             confirm("Undo this?", yes=yes)
             # The plan is too large for the audit log, so the entry gets the options that selected it.
@@ -123,28 +141,39 @@ def undo_command(
         echo(describe_result(plan, undo))
 
 
-def print_plan(plan: Plan) -> None:
+def print_plan(plan: Plan, *, write_off: bool = False) -> None:
     """Print what would change, what others have done since, and what would stay."""
-    from connserver.admin.history.records import change_row, summarize
+    from connserver.admin.history.records import change_row, planned_changes
 
-    summary = summarize(plan)
-    if summary.undone:
+    if plan.undone:
         echo("These actions would be undone:")
-        print_changes(summary.undone)
+        changes = [change for action in reversed(plan.undone) for change in action]
+        if len(changes) > MAX_ROWS:
+            methods = Counter(action[0].called for action in plan.undone)
+            echo(", ".join(f"{count:,} × {method}" for method, count in methods.most_common()))
+        print_changes(map(change_row, _abridge(changes)))
         echo("\nAfter that:")
-        console().print(record_table(OBJECT_COLUMNS, summary.objects))
+        console().print(record_table(OBJECT_COLUMNS, planned_changes(plan)))
     if plan.others:
         echo("\nOthers have changed these objects since, and their changes are kept:")
         print_changes(map(change_row, plan.others))
-    if summary.skipped:
-        echo('\nThese changes would stay, because their kinds are declared with undo="skip":')
-        print_changes(summary.skipped)
+    if plan.skipped:
+        cause = "they are written off, or " if write_off else ""
+        echo(f'\nThese changes would stay, because {cause}their kinds are declared with undo="skip":')
+        print_changes(map(change_row, _abridge(plan.skipped[::-1])))
     if plan.stays:
         echo("\nThese actions would stay:")
-        console().print(record_table(KEPT_COLUMNS, reversed(plan.stays)))
+        console().print(record_table(KEPT_COLUMNS, _abridge(plan.stays[::-1])))
         _print_hints(plan.stays)
     if not plan.objects:
-        echo("There is nothing to undo." if summary.complete else "Nothing can be undone.")
+        echo("Nothing can be undone." if plan.stays or plan.skipped else "There is nothing to undo.")
+
+
+def _abridge(rows: list[T]) -> list[T]:
+    """Return the newest rows of a table, and say so if there are more."""
+    if len(rows) > MAX_ROWS:
+        echo(f"(the last {MAX_ROWS} of {len(rows):,} rows; --print --json lists all)")
+    return rows[-MAX_ROWS:]
 
 
 def _print_hints(kept_actions: list[KeptAction]) -> None:
@@ -155,6 +184,8 @@ def _print_hints(kept_actions: list[KeptAction]) -> None:
         echo("To undo changes of protected objects too, add --include-protected.")
     for name in sorted({name for kept in kept_actions for name in kept.counters}):
         echo(f"If {name} is an amount like gold, and not a time, maximum, id or index, add --counter {name}.")
+    if any(kept.debtor and not kept.counters for kept in kept_actions):
+        echo("To restore what the user took and no longer has, add --write-off. This can duplicate items.")
 
 
 def describe_result(plan: Plan, undo: UUID) -> str:

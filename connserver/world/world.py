@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar, cast
 
 from connserver.errors import Refused
 from connserver.plugin.context import Context, Target
+from connserver.plugin.declarations import UndoPolicy
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RESERVED_PREFIXES
@@ -151,6 +152,7 @@ class World(Generic[S]):
         blocks: bool | str = False,
         opaque: bool = True,
         schema: int = 1,
+        undo: UndoPolicy = "reverse",
     ) -> Callable[[type[E]], type[E]]:
         """Register a subclass of `Entity` as a kind.
 
@@ -163,7 +165,7 @@ class World(Generic[S]):
         * `blocks`: each entity [makes its tile solid](../building.md#doors-and-other-blocking-entities),
           always or while the `nearby` field of this name is true. It cannot move.
         * `opaque`: whether it then also blocks the line of sight.
-        * `schema`: as in `@plugin.kind`.
+        * `schema` and `undo`: as in `@plugin.kind`.
         """
         source = caller()
         for option, seconds in (("respawn_s", respawn_s), ("lasts_s", lasts_s)):
@@ -190,17 +192,19 @@ class World(Generic[S]):
                 source.refuse(f"entity {name}: declare a subclass of Avatar with @world.avatar")
             if issubclass(cls, Projectile):
                 source.refuse(f"entity {name}: declare a subclass of Projectile with @world.projectile")
-            self._register(cls, declared, schema)
+            self._register(cls, declared, schema, undo)
             return cls
 
         return declare
 
-    def avatar(self, name: str, *, linger_s: float = 10, schema: int = 1) -> Callable[[type[A]], type[A]]:
+    def avatar(
+        self, name: str, *, linger_s: float = 10, schema: int = 1, undo: UndoPolicy = "reverse"
+    ) -> Callable[[type[A]], type[A]]:
         """Register a subclass of `Avatar` as the kind of the world's avatars.
 
         * `linger_s`: how long an avatar stays in the world after its player has left or disconnected, so that
           logging out is no escape from a fight. It then goes offline, but calls still reach it.
-        * `schema`: as in `@plugin.kind`.
+        * `schema` and `undo`: as in `@plugin.kind`.
         """
         source = caller()
         _check_range(source, f"avatar {name}", "linger_s", linger_s, 0, 1e9)
@@ -212,7 +216,7 @@ class World(Generic[S]):
             if self._avatar is not None:
                 source.refuse(f"world {self.name} already has the avatar {self._avatar.__name__}; keep one")
             self._avatar = cls
-            self._register(cls, declared, schema)
+            self._register(cls, declared, schema, undo)
             self._add_handlers(cls)
             return cls
 
@@ -271,7 +275,9 @@ class World(Generic[S]):
         """Return a reference to a user's avatar, for `ctx.call`. A user who never joined has none."""
         return Ref(avatar_id(self.name, Ref(user).oid))
 
-    def _register(self, cls: type[Entity], declared: EntityDeclaration, schema: int) -> None:
+    def _register(
+        self, cls: type[Entity], declared: EntityDeclaration, schema: int, undo: UndoPolicy = "reverse"
+    ) -> None:
         cls.DECLARATION = declared
         # A released game can have a field or a client method of this name.
         is_handler = callable(cls.on_arrive) and declaration_of(cls, "on_arrive") is None
@@ -281,7 +287,7 @@ class World(Generic[S]):
         if issubclass(cls, Avatar):
             fixed[AVATAR_OF] = self.name
         fixed |= self._zone_grids()
-        self._plugin.kind(declared.name, schema=schema, undo="protect", fixed=fixed)(cls)
+        self._plugin.kind(declared.name, schema=schema, undo=undo, fixed=fixed)(cls)
 
     def _zone_grids(self) -> dict[str, object]:
         return {f"{self.name}:{name}": FixedZoneGrid(self._declared, name) for name in self.maps}

@@ -17,6 +17,7 @@ from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, Value
 from connserver.protocol.objects import Object
 from connserver.world.entity import SERVER_FIELDS, Entity
+from connserver.world.stored_chunk import StoredChunk
 from partition.callbacks.effects import Outcome
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.kinds import NAME, SYSTEM, Kind
@@ -26,7 +27,8 @@ from partition.objects.stored_form import DamagedObject, read_fields
 from partition.objects.text_search import TextSearch
 from partition.objects.transaction import Transaction
 from partition.objects.undo_links import Conflict
-from partition.objects.undo_steps import Step
+from partition.objects.undo_steps import Step, without_zone
+from partition.objects.undo_tiles import reversed_tiles
 
 SEARCH_COST: Final = 10_000
 """The work that one page of a search may take (see `TextSearch`): a few milliseconds."""
@@ -174,16 +176,17 @@ def reverse(
         if kind_name in plugins.rooms and (step.after is None or step.before is None):
             return None  # a room's object exists exactly as long as the room
         present = None if image is None else {**kind.defaults(), **read_fields(image)}
+        if present is not None and issubclass(kind.cls, Entity):
+            present = without_zone(present)
         try:
-            fields = step.apply(present, _sensitive_fields(kind))
+            if issubclass(kind.cls, StoredChunk):
+                fields = reversed_tiles(present, step.after, step.before)
+            else:
+                fields = step.apply(present, _sensitive_fields(kind))
         except Conflict as conflict:
             raise ClientError("refused", str(conflict)) from None
         if fields == present:
             return None
-        if issubclass(kind.cls, Entity) and (
-            fields is None or present is None or any(fields.get(n) != present.get(n) for n in SERVER_FIELDS)
-        ):
-            raise ClientError("refused", "is an entity that was spawned, removed or has changed zones")
         if fields is None:
             transaction.delete(oid)
             return None

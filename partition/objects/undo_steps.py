@@ -28,6 +28,9 @@ from partition.objects.undoing import (
 MAX_CONTEXT_BYTES: Final = 512
 """Larger unchanged fields are sent as digests, because an undo is a single message."""
 
+ZONE_FIELDS: Final = ("zone", "epoch")
+"""The stored fields of an entity that a handover changes."""
+
 
 class Expectation(NamedTuple):
     """What the planner assumed about an object.
@@ -75,6 +78,11 @@ class Step(NamedTuple):
         if current is None or self.after is None or self.before is None:
             return reversed_in(current, self.after, self.before, rules)
         return reversed_in(current, {**current, **self.after}, {**current, **self.before}, rules)
+
+
+def without_zone(entity: Fields) -> dict[str, Any]:
+    """Return the fields of an entity that an undo compares."""
+    return {name: value for name, value in entity.items() if name not in ZONE_FIELDS}
 
 
 def context_of(fields: Fields, changed: Collection[str]) -> dict[str, Any]:

@@ -24,12 +24,14 @@ from connserver.protocol.ids import Groups, format_oid, named_id, object_id, par
 from connserver.protocol.model import Value
 from connserver.protocol.records import convert
 from connserver.system import PR_SET_PTRACER, prctl, used_memory
+from connserver.world.entity import SERVER_FIELDS, Entity
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.effects import Call, Outcome, operator
 from partition.group.faults.quarantine import Quarantine
 from partition.group.group import Group
 from partition.group.rooms.room_requests import page_of
 from partition.group.sessions.roles import checked_roles
+from partition.objects.kinds import Kind
 from partition.objects.masking import Masking
 from partition.objects.text_search import TextSearch
 from partition.objects.transaction import ObjectLent
@@ -159,10 +161,16 @@ def _list_internal_methods(
 def _declared_kinds(group: Group) -> dict[str, objects.DeclaredKind]:
     return {
         name: objects.DeclaredKind(
-            schema=kind.schema, defaults=kind.defaults(), undo=kind.undo, transients=list(kind.transients)
+            schema=kind.schema, defaults=kind.defaults(), undo=kind.undo, transients=_game_transients(kind)
         )
         for name, kind in group.plugins.kinds.by_name.items()
     }
+
+
+def _game_transients(kind: Kind) -> list[str]:
+    if issubclass(kind.cls, Entity):
+        return ["position", *(name for name in kind.transients if name not in SERVER_FIELDS)]
+    return list(kind.transients)
 
 
 def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects.DeclaredKinds:
@@ -174,6 +182,7 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
         payments=[method.name for method in (*table.methods.values(), *routes) if method.payment],
         declared={kind: list(names) for kind, names in masking.declared.items()},
         sensitive={kind: list(names) for kind, names in masking.sensitive.items()},
+        follows_entities=group.dispatcher.level >= FeatureLevel.CLUSTER_TIME,
     )
     return objects.DeclaredKinds(kinds=_declared_kinds(group), details=details)
 

@@ -37,6 +37,10 @@ def test_the_history_follows_an_avatar_from_zone_to_zone(postgres: str) -> None:
         history = object_history(admin, oid)
         assert isinstance(history, ChangeList)
         first, second = (change for change in history.changes if change.called == "object.put")
-        assert (first.what, second.what) == ("rings 0 → 1", "rings 1 → 2") and first.oid != second.oid
+        assert (first.what, second.what) == ("rings 0 → 1", "rings 1 → 2")
+        assert {change.oid for change in history.changes} == {oid}
+        assert [change.what for change in history.changes if not (change.before and change.after)] == [
+            "created"
+        ]
         past = object_history(admin, oid, on_land.isoformat())
         assert isinstance(past, StoredObject) and (past.oid, past.fields["rings"]) == (oid, 1)

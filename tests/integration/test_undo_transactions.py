@@ -6,7 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from connserver.admin.history import execution
-from connserver.admin.history.plan import UNFINISHED, Options
+from connserver.admin.history.plan import UNFINISHED
 from connserver.cluster.admin_api.objects import ListUndos
 from partition.archive.purge import HistoryPurge, KindNames, ready_to_purge
 from partition.in_flight import users_in_transactions
@@ -17,7 +17,6 @@ from tests.unit.partition.group.transactions.snapshots import walk_into
 
 pytestmark = pytest.mark.integration
 
-WITH_ENTITIES = Options(include_protected=True)
 
 either_group = pytest.mark.parametrize("group", [0, 1], ids=["local", "remote"])
 
@@ -35,7 +34,7 @@ class Game:
         assert self.ann.call("market.run", other=other)["status"] == 0
 
     def plan(self):
-        return self.undos.plan(self.ann.user, self.since, WITH_ENTITIES)
+        return self.undos.plan(self.ann.user, self.since)
 
     def reasons(self):
         return [kept.reason for kept in self.plan().stays]
@@ -88,23 +87,24 @@ def test_a_transaction_is_one_action_and_is_undone_as_a_whole(game, group):
 
 
 @either_group
-def test_a_transaction_that_removed_an_entity_stays_and_one_that_changed_it_is_undone(game, group):
+def test_a_transaction_that_removed_or_changed_an_entity_is_undone(game, group):
     hero, coin = game.hero_in(group), game.world.spawn("coin", at=(1, 1))
     place_in(game.world, coin, group)
     game.run(coin, lambda ctx, me, other: (market.move(other, me, 5), other.remove()))
     game.run(hero.me["id"], lambda ctx, me, other: market.move(other, me, 2))
-    assert [kept.cause for kept in game.undos.plan(game.ann.user, game.since).stays] == ["protected"] * 2
-    (reason,) = game.reasons()
-    assert reason.endswith("is an entity that was removed, which is final")
     game.undos.execute(game.plan())
-    assert game.gold(game.ann, hero) == [15, 10]
+    assert game.gold(game.ann, hero, coin) == [10, 10, 5]
 
 
-def test_a_transaction_stays_if_its_entity_has_left_the_zone(game):
+def test_an_undo_waits_for_a_lent_entity_that_has_left_its_zone(game):
     hero = game.hero_in(1)
     game.run(hero.me["id"], lambda ctx, me, other: market.move(other, me, 2))
     place_in(game.world, hero, 0)
-    assert "has left its zone" in game.reasons()[0] and not game.plan().objects
+    plan = game.plan()
+    with lent(game.world, game.bob, hero.me["id"]):
+        game.begin_undo(plan)
+        assert game.result()[0] == "running"
+    assert (game.result(), game.gold(game.ann, hero)) == (("done", ""), [10, 9])
 
 
 def test_a_transaction_whose_write_back_is_on_its_way_stays(game):
@@ -153,7 +153,7 @@ def test_an_undo_follows_an_entity_that_leaves_between_taking_and_giving(game):
     SCRIPTS["run"] = lambda ctx, me, other: market.move(other, me, 2)
     eve = login_in(game.world, 1, "eve")
     eve.call("market.run", other=hero.me["id"])
-    plan = game.undos.plan(eve.user, game.since, WITH_ENTITIES)
+    plan = game.undos.plan(eve.user, game.since)
     with game.world.hold(1):
         game.begin_undo(plan)
         walk_into(game.world, hero, 1)

@@ -1,6 +1,7 @@
 """The change history in PostgreSQL, and undo. The operations are in `connserver.admin.changes` and `.undo`.
 
-* `reading` finds changes and earlier states. `records` and `differences` describe them for operators.
+* `reading` finds changes and earlier states, and `entities` follows them across handovers. `records`,
+  `tiles` and `differences` describe them for operators.
 * `selection` chooses the actions to undo, and `plan` decides which of them can be reversed, by the rule in
   `partition.objects.undoing`. `execution` sends the plan to the workers.
 

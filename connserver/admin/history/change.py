@@ -14,14 +14,19 @@ from partition.archive.former_states import is_erased
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking
 from partition.objects.stored_form import DamagedObject, read_fields
+from partition.objects.undo_tiles import is_chunk
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change of an object. `user` caused it ("" for the server), and `called` names the handler."""
+    """A change of an object. `user` caused it ("" for the server), and `called` names the handler.
+
+    `position` orders the changes of an object and its timers, and ends with the row's op and number. For an
+    entity or its timer, `stored_as` is the id that the row has in the table.
+    """
 
     oid: int
-    position: tuple[int, int]
+    position: tuple[int, ...]
     action: UUID
     depth: int
     at: datetime
@@ -30,6 +35,12 @@ class Change:
     before: Image | None
     after: Image | None
     masking: Masking = field(default_factory=Masking, compare=False, repr=False)
+    stored_as: int = 0
+
+    @property
+    def key(self) -> tuple[int, ...]:
+        """The id, op and number of the row in the table."""
+        return self.stored_as or self.oid, *self.position[-2:]
 
     @property
     def is_erased(self) -> bool:
@@ -58,7 +69,12 @@ def title(image: Image | None) -> str:
     fields = fields_of(image) or {}
     if image.kind == TIMER and fields:
         return f"timer {fields.get('name')}"
-    return f"{image.kind or 'object'} {fields.get(NAME) or format_oid(image.oid)}"
+    return f"{image.kind or 'object'} {name_of(image.kind, fields) or format_oid(image.oid)}"
+
+
+def name_of(kind: str, fields: dict[str, Any] | None) -> str:
+    """Return the name of an object, or "" if it has none. A chunk is named by its map and instance."""
+    return str((fields or {}).get("place" if is_chunk(kind, fields) else NAME, ""))
 
 
 def fields_of(image: Image | None) -> dict[str, Any] | None:
@@ -69,3 +85,10 @@ def fields_of(image: Image | None) -> dict[str, Any] | None:
         return read_fields(image)
     except DamagedObject:
         return {}
+
+
+def timer_of(change: Change) -> dict[str, Any]:
+    """Return the fields of the timer that was changed; empty if the object is not a timer."""
+    if change.kind != TIMER or is_erased(change.before) or is_erased(change.after):
+        return {}
+    return fields_of(change.after or change.before) or {}

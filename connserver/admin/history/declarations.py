@@ -20,7 +20,7 @@ class Declarations:
 
     `kinds` has the `schema`, `defaults` and `undo` policy of each kind. `payment_handlers` names the methods
     and HTTP routes that begin a payment. `outdated_groups` run a release that reports only schemas and
-    defaults.
+    defaults. For `follows_entities`, see `KindDetails`.
     """
 
     kinds: dict[str, DeclaredKind] = field(default_factory=dict)
@@ -28,6 +28,7 @@ class Declarations:
     payment_handlers: set[str] = field(default_factory=set)
     masking: Masking = field(default_factory=Masking)
     outdated_groups: list[int] = field(default_factory=list)
+    follows_entities: bool = True
 
     @classmethod
     def read(cls, admin: Admin) -> Declarations:
@@ -40,6 +41,7 @@ class Declarations:
             if details is None:
                 merged.outdated_groups.append(group)
                 continue
+            merged.follows_entities &= details.follows_entities
             merged.user_kinds.add(details.user)
             merged.payment_handlers.update(details.payments)
             merged.masking.declared.update(details.declared)

@@ -27,7 +27,8 @@ from connserver.protocol.records import asdict, convert
 from partition.callbacks.causes import new_action
 from partition.group.messaging.operations import Reversal
 from partition.objects.kinds import NAME, TIMER
-from partition.objects.undo_steps import context_of, intermediate_state
+from partition.objects.undo_steps import ZONE_FIELDS, context_of, intermediate_state
+from partition.objects.undo_tiles import is_chunk
 from partition.objects.undoing import Fields, other_differences
 
 DAY_S: Final = 86_400
@@ -45,7 +46,8 @@ def execute(admin: Admin, plan: Plan) -> UUID:
     """
     if not plan.objects:
         raise ClusterError("there is nothing to undo")
-    steps = [reversal_of(each) for each in sorted(plan.objects, key=lambda each: each.image.oid)]
+    # An entity's timers are taken before it is removed, and given after it is restored.
+    steps = sorted(map(reversal_of, plan.objects), key=lambda step: (step.oid, step.kind != TIMER))
     reversals = convert(steps, list[ObjectReversal], from_attributes=True)
     if len(reversals) > MAX_UNDO_OBJECTS or len(packb([*map(asdict, reversals)])) > MAX_REQUEST_BYTES:
         raise ClusterError(f"{len(reversals)} objects are too many for one undo: undo a shorter period first")
@@ -53,7 +55,7 @@ def execute(admin: Admin, plan: Plan) -> UUID:
         _check_still_valid(history, plan)
     now = time.time()
     undo = UUID(int=new_action(now, SystemRandom()))
-    first_oid = min(each.image.oid for each in plan.objects)
+    first_oid = steps[0].oid
     request = BeginUndo(
         group=admin.groups.of(first_oid),
         action=undo.bytes,
@@ -105,14 +107,21 @@ def _wait_for_result(admin: Admin, undo: UUID, first_oid: int) -> None:
 def reversal_of(undoing: ObjectUndo) -> Reversal:
     """Describe what the cluster must do with an object, with only the fields that differ."""
     image, present, target, rules = undoing.image, undoing.before, undoing.after, undoing.rules
-    name = str((fields_of(image) or {}).get("name" if image.kind == TIMER else NAME, ""))
+    fields, entity = fields_of(image) or {}, undoing.entity
+    name = str(fields.get("name" if image.kind == TIMER else NAME, ""))
     if image.kind == TIMER:
-        return Reversal(image.oid, TIMER, 1, name, _copy(present), None, _copy(target))
+        return Reversal(
+            entity or image.oid, TIMER, 1, name, _copy(present), None, _copy(target), entity=entity
+        )
+    if entity and present is None and target is not None:
+        target = {**target, **{field: fields[field] for field in ZONE_FIELDS}}
     context: dict[str, object] = {}
     if present is not None and target is not None:
         differing = {field for field in {**present, **target} if present.get(field) != target.get(field)}
-        # Counters can be adjusted whatever else changes, so they need no context.
-        if rules.has_timer or other_differences(present, target, rules):
+        # Counters and tiles can be adjusted whatever else changes, so they need no context.
+        if not is_chunk(image.kind, fields) and (
+            rules.has_timer or other_differences(present, target, rules)
+        ):
             context = context_of(present, differing)
         present, target = (
             {key: state[key] for key in state if key in differing} for state in (present, target)
@@ -129,6 +138,7 @@ def reversal_of(undoing: ObjectUndo) -> Reversal:
         counters=tuple(sorted(rules.counters)),
         timers=undoing.timers,
         has_timer=rules.has_timer,
+        entity=entity,
     )
 
 

@@ -15,7 +15,7 @@ def newest_first(actions: Sequence[list[Change]]) -> Iterator[list[Change]]:
 
     Timestamps cannot give this order, because the clocks of machines differ.
     """
-    by_object: dict[int, list[tuple[tuple[int, int], int]]] = {}
+    by_object: dict[int, list[tuple[tuple[int, ...], int]]] = {}
     for number, rows in enumerate(actions):
         for row in rows:
             by_object.setdefault(row.oid, []).append((row.position, number))

@@ -2,7 +2,7 @@
 
 Actions are considered newest first, because each may depend on earlier ones. An action is reversed on all the
 objects that it changed or not at all, so what it moved between them is never lost or duplicated. The only
-exception is objects of kinds declared with `undo="skip"`.
+exceptions are objects of kinds declared with `undo="skip"`, and what the operator writes off.
 """
 
 from __future__ import annotations
@@ -10,24 +10,27 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
 from itertools import groupby
 from typing import Any, Literal
 from uuid import UUID
 
 from msgpack import packb
 
-from connserver.admin.history.change import Change, Past, fields_of, title
+from connserver.admin.history.change import Change, Past, fields_of, timer_of, title
 from connserver.admin.history.declarations import Declarations
+from connserver.admin.history.entities import is_avatar_state, is_entity_state
 from connserver.admin.history.ordering import newest_first
 from connserver.admin.history.payments import Payments
+from connserver.admin.history.tiles import TileHistory, is_bookkeeping
 from connserver.cluster.messages import Image
+from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.records import replace as replace_image
-from partition.archive.former_states import is_erased
 from partition.archive.redaction import MARK, REDACTED
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking
 from partition.objects.undo_links import Conflict
+from partition.objects.undo_steps import without_zone
+from partition.objects.undo_tiles import is_chunk, reversed_tiles
 from partition.objects.undoing import Fields, MergeRules, other_differences, reversed_in, with_timers
 
 CLEANUP_HANDLERS = ("logout", "room.close")
@@ -39,29 +42,36 @@ Cause = Literal["excluded", "payment", "protected", "erased", "conflict"]
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """The operator's choices; see the options of `cs-cluster undo`."""
+    """The operator's choices; see the options of `cs-cluster undo`. `user` is a login name."""
 
     excluded: frozenset[UUID] = frozenset()
     include_payments: bool = False
     include_protected: bool = False
     counters: frozenset[str] = frozenset()
+    write_off: bool = False
+    user: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class KeptAction:
-    """An action that is not reversed, and why. For `counters`, see `Conflict`."""
+    """An action that is not reversed, and why. For `counters`, see `Conflict`.
+
+    `debtor` is the user's own object or avatar, if that keeps the changes of others from being reversed.
+    """
 
     changes: list[Change]
     cause: Cause
     reason: str
     counters: tuple[str, ...] = ()
+    debtor: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectUndo:
     """What happens to an object. `timers` names its pending timers.
 
-    `before` equals `after` for an object of which only a timer changes.
+    `before` equals `after` for an object of which only a timer changes. `entity` is the id of the entity
+    that the object is, or whose timer it is, or else 0.
     """
 
     image: Image
@@ -69,14 +79,15 @@ class ObjectUndo:
     after: Fields | None
     rules: MergeRules
     timers: tuple[str, ...]
+    entity: int = 0
 
 
 @dataclass(slots=True)
 class Plan:
     """`undone` and `stays` list actions, newest first.
 
-    `skipped`: the changes that stay because their kind is declared with `undo="skip"`. `payments`: the
-    payments that the plan took into account.
+    `skipped`: the changes that stay because their kind is declared with `undo="skip"`, or that are written
+    off. `payments`: the payments that the plan took into account.
 
     Two lists only inform the operator. `others` holds later changes of the same objects by other actions: the
     last one for each object, user and handler. `notes` holds warnings.
@@ -99,29 +110,29 @@ def plan_undo(
     options: Options,
     payments: Payments,
     unfinished: Collection[UUID] = (),
+    ignored: Collection[UUID] = (),
 ) -> Plan:
-    """Plan to reverse `changes`, which must be grouped by action."""
+    """Plan to reverse `changes`, which must be grouped by action. `ignored`: undos, and undone actions."""
     relevant = (
         _with_defaults(row, declarations)
         for row in changes
-        if row.called not in CLEANUP_HANDLERS or row.after
+        if (row.called not in CLEANUP_HANDLERS or row.after) and not is_bookkeeping(row)
     )
     actions = [list(rows) for _, rows in groupby(filter(None, relevant), lambda row: row.action)]
+    actions = [rows for rows in actions if not _only_creates_avatar(rows)]
     add_timer_targets(actions, past)
-    planner = partial(_Planner, past, declarations, options, payments, unfinished)
-    plan = planner(keeps_entities=False).plan(actions)
-    # No undo can spawn or remove an entity. It need not if it reverses both, as for loot that was picked up.
-    if any(_spawns_or_removes(each.before, each.after) for each in plan.objects):
-        plan = planner(keeps_entities=True).plan(actions)
-    return plan
+    return _Planner(past, declarations, options, payments, unfinished, ignored).plan(actions)
 
 
-def _is_entity(fields: Fields | None) -> bool:
-    return fields is not None and fields.keys() >= {"entity_id", "zone", "epoch"}
+def _only_creates_avatar(rows: list[Change]) -> bool:
+    """Whether an action is a player's first join, and changed nothing else. There is nothing to undo then."""
+    avatars = {row.oid for row in rows if row.before is None and is_avatar_state(fields_of(row.after))}
+    return all(timer_of(row).get("target", row.oid) in avatars for row in rows)
 
 
-def _spawns_or_removes(before: Fields | None, after: Fields | None) -> bool:
-    return (before is None or after is None) and _is_entity(before or after)
+def _without_objects(rows: list[Change], oids: Collection[int]) -> list[Change]:
+    """Leave out the changes of some objects and of their timers."""
+    return [row for row in rows if timer_of(row).get("target", row.oid) not in oids]
 
 
 def _with_defaults(row: Change, declarations: Declarations) -> Change | None:
@@ -166,7 +177,7 @@ class _Tracked:
     state: Fields | None
     timers: set[int] = field(default_factory=set)
     before_payments: list[tuple[Change, Fields | None]] = field(default_factory=list)
-    changed_by: dict[UUID, tuple[int, int]] = field(default_factory=dict)
+    changed_by: dict[UUID, tuple[int, ...]] = field(default_factory=dict)
 
 
 class _Planner:
@@ -177,15 +188,15 @@ class _Planner:
         options: Options,
         payments: Payments,
         unfinished: Collection[UUID],
-        *,
-        keeps_entities: bool,
+        ignored: Collection[UUID],
     ) -> None:
-        self._keeps_entities = keeps_entities
         self._past = past
         self._declarations = declarations
         self._options = options
         self._payments = payments
         self._unfinished = unfinished
+        self._ignored = ignored
+        self._tiles: dict[int, TileHistory] = {}
         self._plan = Plan(declarations.masking, payments.actions)
         self._objects: dict[int, _Tracked] = {}
         self._undone: set[UUID] = set()
@@ -200,18 +211,16 @@ class _Planner:
     def _consider(self, rows: list[Change]) -> None:
         """Reverse an action if possible. Newer actions on the same objects must have been considered."""
         skipped = {row.oid for row in rows if self._declarations.undo_policy(row.kind) == "skip"}
-        skipped |= {row.oid for row in rows if timer_of(row).get("target") in skipped}
-        reversible = [row for row in rows if row.oid not in skipped]
-        kept_action = self._protection(rows, reversible)
-        if kept_action is not None:
-            self._plan.stays.append(kept_action)
+        reversible = _without_objects(rows, skipped)
+        kept = self._protection(rows, reversible) or self._reverse(rows, reversible)
+        while kept is not None and kept.debtor and self._options.write_off:
+            reversible = _without_objects(reversible, [kept.debtor])
+            kept = self._reverse(rows, reversible)
+        if kept is not None:
+            self._plan.stays.append(kept)
             return
-        try:
-            self._reverse(_net_changes(reversible))
-        except Conflict as conflict:
-            self._plan.stays.append(KeptAction(rows, "conflict", str(conflict), conflict.counters))
-            return
-        self._plan.skipped += [row for row in rows if row.oid in skipped and not _is_empty(row)]
+        reversed_ids = {row.oid for row in reversible}
+        self._plan.skipped += [row for row in rows if row.oid not in reversed_ids and not _is_empty(row)]
         if changed := [row for row in reversible if not _is_empty(row)]:
             self._plan.undone.append(changed)
 
@@ -235,8 +244,13 @@ class _Planner:
 
     # --- reversing an action ---
 
-    def _reverse(self, rows: list[Change]) -> None:
-        """Reverse all changes of an action, or raise Conflict and change nothing."""
+    def _reverse(self, action: list[Change], reversible: list[Change]) -> KeptAction | None:
+        """Reverse these changes of an action, or else change nothing and return why."""
+        rows = _net_changes(reversible)
+        own = {row.oid for row in rows if self._is_own(row)}
+        of_others = {row.oid for row in _without_objects(rows, own)}
+        # The user's own objects come last, because a write-off helps only if nothing else conflicts.
+        rows.sort(key=lambda row: row.oid not in of_others)
         updated = {row.oid: replace(self._track(row.oid, row.before or row.after)) for row in rows}
         timers = {row.oid: timer["target"] for row in rows if (timer := timer_of(row))}
         for row in rows:
@@ -246,12 +260,24 @@ class _Planner:
                 else:
                     self._reverse_object(row, updated[row.oid], timers)
             except Conflict as conflict:
-                raise Conflict(f"{title(row.after or row.before)} {conflict}", conflict.counters) from None
+                reason = f"{title(row.after or row.before)} {conflict}"
+                is_debt = of_others and row.oid not in of_others
+                debtor = timers.get(row.oid, row.oid) if is_debt else 0
+                return KeptAction(action, "conflict", reason, conflict.counters, debtor)
         self._objects |= updated
         self._undone.update(row.action for row in rows)
         self._timers_run.update(row.oid for row in rows if timer_of(row).get("method") == row.called)
         for oid, target in timers.items():
             self._track(target).timers.add(oid)
+        return None
+
+    def _is_own(self, row: Change) -> bool:
+        """Whether a row changes the user object or an avatar of the user whose actions are undone."""
+        name, fields = self._options.user or row.user, fields_of(row.before) or {}
+        if not name or row.before is None or row.after is None:
+            return False
+        user = named_id("user", name)
+        return row.oid == user or (is_avatar_state(fields) and fields["user"] == format_oid(user))
 
     @staticmethod
     def _reverse_timer(row: Change, timer: _Tracked) -> None:
@@ -265,10 +291,12 @@ class _Planner:
         if schemas != {self._declarations.schema(row.kind)}:
             raise Conflict("was stored by another version of its plugin")
         before, after = self._fields(row.before), self._fields(row.after)
-        if self._keeps_entities and _spawns_or_removes(before, after):
-            raise Conflict(f"is an entity that was {'spawned' if after else 'removed'}, which is final")
-        if tracked.state is None and _is_entity(after):
-            raise Conflict("is an entity that has left its zone or was removed since")
+        if is_chunk(row.kind, after or before):
+            self._check_tiles(row)
+            tracked.state = reversed_tiles(tracked.state, after, before)
+            return
+        if is_entity_state(after or before):
+            self._check_entity(before, after)
         rules = self._rules(row.kind, has_timer=row.oid in timers.values())
         later_timers = self._timers_set_after(row, tracked.timers - timers.keys())
         state = reversed_in(with_timers(tracked.state, later_timers), after, before, rules)
@@ -285,6 +313,23 @@ class _Planner:
             ]
         except Conflict as conflict:
             raise Conflict(f"{conflict}, apart from what was paid for later", conflict.counters) from None
+
+    def _check_tiles(self, row: Change) -> None:
+        if row.oid not in self._tiles:
+            self._tiles[row.oid] = TileHistory(self._past.changes(row.oid))
+        self._tiles[row.oid].check_unchanged_since(
+            row, lambda action: action in self._undone or action in self._ignored
+        )
+
+    def _check_entity(self, before: Fields | None, after: Fields | None) -> None:
+        if not self._declarations.follows_entities:
+            raise Conflict("is an entity, which undo covers after `cs-cluster upgrade --finish`")
+        if before is None or after is None:
+            fields, event = after or before or {}, "spawned" if after else "removed"
+            if is_avatar_state(fields):
+                raise Conflict(f"was {event}, which is final for an avatar")
+            if fields["spawn_point"]:
+                raise Conflict(f"was {event}, which is final for the entity of a spawn point")
 
     def _timers_set_after(self, row: Change, timers: Iterable[int]) -> dict[str, Any]:
         """Map the names of these timers to their arguments, if an action that stays set them after `row`."""
@@ -326,8 +371,8 @@ class _Planner:
         """Return the stored fields, with defaults for those that the plugin has declared since."""
         if image is None:
             return None
-        defaults = self._declarations.defaults(image.kind)
-        return {**defaults, **(fields_of(image) or {})}
+        fields = {**self._declarations.defaults(image.kind), **(fields_of(image) or {})}
+        return without_zone(fields) if is_entity_state(fields) else fields
 
     def _rules(self, kind: str, *, has_timer: bool = False) -> MergeRules:
         sensitive = frozenset(self._declarations.masking.sensitive.get(kind, ()))
@@ -347,10 +392,19 @@ class _Planner:
                 timers = (self._track(timer).present for timer in sorted(tracked.timers))
                 names = tuple(timer["name"] for timer in timers if timer)
                 self._plan.objects.append(
-                    ObjectUndo(tracked.image, tracked.present, tracked.state, rules, names)
+                    ObjectUndo(
+                        tracked.image, tracked.present, tracked.state, rules, names, self._entity_of(oid)
+                    )
                 )
         self._plan.notes += self._transient_notes()
         return self._plan
+
+    def _entity_of(self, oid: int) -> int:
+        image = self._track(oid).image
+        fields = fields_of(image) or {}
+        if image is not None and image.kind == TIMER:
+            return self._entity_of(fields["target"])
+        return oid if is_entity_state(fields) else 0
 
     def _transient_notes(self) -> list[str]:
         """Name the fields that the undone actions may also have changed, but that have no history."""
@@ -389,13 +443,6 @@ def _removed_erased_data(row: Change) -> bool:
     """Whether reversing a change would put the placeholders of an erasure into the object."""
     before, after = (b"" if image is None else image.data or b"" for image in (row.before, row.after))
     return before.count(MARK) > after.count(MARK)
-
-
-def timer_of(change: Change) -> dict[str, Any]:
-    """Return the fields of the timer that was changed; empty if the object is not a timer."""
-    if change.kind != TIMER or is_erased(change.before) or is_erased(change.after):
-        return {}
-    return fields_of(change.after or change.before) or {}
 
 
 def add_timer_targets(actions: Sequence[list[Change]], past: Past) -> None:

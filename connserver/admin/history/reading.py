@@ -8,16 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
-from datetime import UTC, datetime
-from heapq import merge
-from itertools import islice
+from datetime import UTC, datetime, timedelta
+from itertools import chain, islice
 from typing import Final
 from uuid import UUID
 
 from connserver.admin.backup.loading import READ_MOMENT
 from connserver.admin.client import Admin
-from connserver.admin.history.change import Change, fields_of
+from connserver.admin.history.change import Change, fields_of, timer_of
 from connserver.admin.history.declarations import Declarations
+from connserver.admin.history.entities import EntityHistory, is_entity_state
 from connserver.admin.polling import Clock, attempts
 from connserver.cluster.admin_api.objects import GetLogPosition
 from connserver.cluster.messages import Image
@@ -31,6 +31,7 @@ from connserver.protocol.ids import (
     from_bigint,
     local_of,
     object_id,
+    parse_oid,
     partition_of,
     to_bigint,
 )
@@ -40,7 +41,7 @@ from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ranges import stored_groups
 from partition.archive.former_states import StoredState, former_state
 from partition.archive.redaction import REDACTED
-from partition.group.worlds.records import body_id, locator_id
+from partition.group.worlds.records import HANDOVER, body_id, locator_id
 from partition.objects.kinds import NAME, TIMER
 
 BOUNDS: Final = Bounds(statement_ms=60_000, idle_in_transaction_ms=600_000, transaction_ms=600_000)
@@ -81,8 +82,10 @@ WHERE round <= %(round)s AND (oid = %(user)s OR (user_oid = %(user)s AND user_oi
 ORDER BY action DESC LIMIT %(limit)s
 """
 """The id of a payment is a UUID of version 8. Earlier releases' payments are recognized by their handlers."""
-READ_EXISTING: Final = """
-SELECT oid FROM history WHERE oid = ANY(%(oids)s) UNION SELECT oid FROM objects WHERE oid = ANY(%(oids)s)
+READ_BODIES: Final = "SELECT DISTINCT oid FROM history WHERE oid = ANY(%b::bigint[])"
+READ_TAKEN_TIMERS: Final = f"""
+SELECT oid FROM history WHERE action BETWEEN %s AND %s AND oid BETWEEN %s AND %s AND op = %s
+    AND kind = '{TIMER}' AND called = '{HANDOVER}' AND former IS NOT NULL
 """
 READ_CONDUCT: Final = """
 SELECT oid FROM objects WHERE oid BETWEEN %(first)s AND %(last)s AND kind LIKE %(kind)s
@@ -125,6 +128,11 @@ class HistoryReader:
         self.groups = stored_groups(connection)
         self._connection = connection
         self.days = days
+        self._starts: dict[int, datetime] = {}
+        self._images: dict[int, Image | None] = {}
+        self._timers: dict[int, dict[int, list[Image]]] = {}
+        self._entities: dict[int, EntityHistory | None] = {}
+        self._timer_owners: dict[int, EntityHistory] = {}
         self._round = LATEST
         if consistent:
             row = connection.execute("SELECT complete FROM cluster").fetchone()
@@ -140,8 +148,10 @@ class HistoryReader:
 
     def image(self, oid: int) -> Image | None:
         """Return the newest state of an object, or None if it does not exist."""
-        row = self._connection.execute(READ_IMAGE, {"oid": to_bigint(oid), "round": self._round}).fetchone()
-        return None if row is None or row[2] is None else Image(from_bigint(to_bigint(oid)), *row)
+        if oid in self._timer_owners:
+            return next((timer for timer in self._timer_owners[oid].timers() if timer.oid == oid), None)
+        entity = self._entity(oid)
+        return self.stored_image(oid) if entity is None else entity.image()
 
     def images(self, first: int, last: int, kinds: Iterable[str]) -> list[Image]:
         """Return the objects of these kinds in a range of ids, as of the last complete archive round."""
@@ -154,14 +164,59 @@ class HistoryReader:
         return [Image(from_bigint(oid), *rest) for oid, *rest in rows]
 
     def timers_of(self, oid: int) -> list[int]:
-        """Return the ids of an object's pending timers, which are stored in its partition."""
-        first = object_id(partition_of(oid), 0)
-        timers = self.images(first, first + LOCALS - 1, [TIMER])
-        return [timer.oid for timer in timers if (fields_of(timer) or {}).get("target") == oid]
+        """Return the ids of an object's pending timers."""
+        entity = self._entity(oid)
+        if entity is None:
+            return [timer.oid for timer in self.stored_timers(oid)]
+        timers = {timer.oid: entity for timer in entity.timers()}
+        self._timer_owners.update(timers.items())
+        return list(timers)
 
     def changes(self, oid: int) -> Iterator[Change]:
         """Yield the known changes of an object, newest first."""
-        start, after = self.start_of([self.groups.of(oid)]), self.image(oid)
+        if oid in self._timer_owners:
+            return iter(self._timer_owners[oid].timer_changes(oid))
+        entity = self._entity(oid)
+        return self.stored_changes(oid) if entity is None else entity.changes()
+
+    def _entity(self, oid: int) -> EntityHistory | None:
+        """Return the history of the entity that has this id or had this body, or None for other objects."""
+        if oid not in self._entities:
+            states = chain([self.stored_image(oid)], (row.before for row in self.stored_changes(oid)))
+            fields = next(filter(None, map(fields_of, states)), {})
+            entity = None
+            if is_entity_state(fields) or (not fields and self.stored_image(locator_id(oid))):
+                home = parse_oid(fields["entity_id"]) if fields else ObjectId(oid)
+                entity = self._entities[home] = self._entities.get(home) or EntityHistory(self, home)
+                entity.bodies.add(oid)
+            self._entities[oid] = entity
+        return self._entities[oid]
+
+    # --- rows as they are stored, with each body of an entity as a separate object ---
+
+    def stored_image(self, oid: int) -> Image | None:
+        """Return what is stored under an id."""
+        if oid not in self._images:
+            row = self._connection.execute(
+                READ_IMAGE, {"oid": to_bigint(oid), "round": self._round}
+            ).fetchone()
+            self._images[oid] = None if row is None or row[2] is None else Image(ObjectId(oid), *row)
+        return self._images[oid]
+
+    def stored_timers(self, oid: int) -> list[Image]:
+        """Return the pending timers of an id, which are stored in its partition."""
+        first = object_id(partition_of(oid), 0)
+        if first not in self._timers:
+            by_target = self._timers[first] = {}
+            for timer in self.images(first, first + LOCALS - 1, [TIMER]):
+                by_target.setdefault((fields_of(timer) or {}).get("target", 0), []).append(timer)
+        return self._timers[first].get(oid, [])
+
+    def stored_changes(self, oid: int) -> Iterator[Change]:
+        """Yield the rows of an id, newest first."""
+        if (group := self.groups.of(oid)) not in self._starts:
+            self._starts[group] = self.start_of([group])
+        start, after = self._starts[group], self.stored_image(oid)
         position = (1 << 62, 0)
         while True:
             rows = self._connection.execute(
@@ -180,23 +235,27 @@ class HistoryReader:
             if len(rows) < PAGE_ROWS:
                 return
 
-    def stored_ids(self, oid: int) -> list[int]:
-        """Return an object's id, followed by those of its bodies in other partitions if it is an entity."""
-        image = self.image(oid) or next((change.before for change in self.changes(oid)), None)
-        if "entity_id" not in (fields_of(image) or {}) and self.image(locator_id(oid)) is None:
-            return [oid]
+    def bodies_of(self, entity: int) -> list[int]:
+        """Return the bodies that an entity has had away from its home."""
         # Locators have no history, but an entity can have only one id in each partition.
-        local = local_of(body_id(oid, object_id((partition_of(oid) + 1) % PARTITIONS, 0)))
+        local = local_of(body_id(entity, object_id((partition_of(entity) + 1) % PARTITIONS, 0)))
         candidates = [to_bigint(object_id(partition, local)) for partition in range(PARTITIONS)]
-        bodies = self._connection.execute(READ_EXISTING, {"oids": candidates})
-        return [oid, *sorted(from_bigint(body) for (body,) in bodies)]
+        return [from_bigint(body) for (body,) in self._connection.execute(READ_BODIES, (candidates,))]
+
+    def timers_taken(self, deletion: Change) -> list[Change]:
+        """Return the rows in which the server took a body's timers, in the log entry that deleted it."""
+        margin, first = timedelta(milliseconds=2), object_id(partition_of(deletion.oid), 0)
+        actions = _first_action(deletion.at - margin), _first_action(deletion.at + margin)
+        arguments = *actions, to_bigint(first), to_bigint(first + LOCALS - 1), deletion.position[0]
+        timers = self._connection.execute(READ_TAKEN_TIMERS, arguments)
+        rows = (next(self.stored_changes(from_bigint(oid)), None) for (oid,) in timers)
+        return [row for row in rows if row and timer_of(row).get("target") == deletion.oid]
+
+    # --- queries ---
 
     def last_changes(self, oid: int, limit: int) -> tuple[list[Change], bool]:
-        """Return an object's or entity's last changes, oldest first, and whether there are earlier ones."""
-        bodies = map(self.changes, self.stored_ids(oid))
-        # A handover can delete one body and create the next at the same time.
-        merged = merge(*bodies, key=lambda each: (each.at, each.before is None), reverse=True)
-        newest = list(islice(merged, limit + 1))
+        """Return an object's last changes, oldest first, and whether there are earlier ones."""
+        newest = list(islice(self.changes(oid), limit + 1))
         return newest[:limit][::-1], len(newest) > limit
 
     def last_payments(self, user: int, limit: int) -> tuple[list[Change], bool]:
@@ -213,7 +272,7 @@ class HistoryReader:
 
     def state(self, oid: int, at: datetime) -> Image | None:
         """Return an object as it was at a time. Raises ClusterError if the history starts later."""
-        self.require_since([self.groups.of(oid)], at)
+        self.require_since(self.groups if self._entity(oid) else [self.groups.of(oid)], at)
         image = self.image(oid)
         for change in self.changes(oid):
             if change.at <= at:
@@ -235,7 +294,7 @@ class HistoryReader:
         `include_penalties` adds the actions of moderators. An undo leaves them out, because it would
         otherwise lift a cheater's ban.
         """
-        first = UUID(int=max(0, int(since.timestamp() * 1000)) << 80)
+        first = _first_action(since)
         own = [to_bigint(oid) for oid in (user, *(self._conduct_of(user) if include_penalties else ()))]
         arguments = {
             "user": to_bigint(user), "own": own, "since": first, "limit": limit, "round": self._round,
@@ -255,46 +314,72 @@ class HistoryReader:
 
         The latest changes that other actions have made to the same objects since are appended to `others`.
         """
-        selected = set(actions)
-        oldest_positions: dict[ObjectId, tuple[int, int]] = {}
         rows = self._connection.execute(
             "SELECT oid, op, number FROM history WHERE action = ANY(%s) AND round <= %s",
-            (list(selected), self._round),
+            (list(actions), self._round),
         )
+        wanted: dict[int, set[tuple[int, ...]]] = {}
         for number, *position in rows:
-            oid, row_position = from_bigint(number), (position[0], position[1])
-            oldest_positions[oid] = min(row_position, oldest_positions.get(oid, row_position))
+            entity = self._entity(stored := from_bigint(number))
+            wanted.setdefault(entity.oid if entity else stored, set()).add((stored, *position))
         changes = []
-        for oid, oldest in oldest_positions.items():
+        for oid, keys in wanted.items():
             others_left = 0 if others is None else MAX_OTHERS
-            for change in self.changes(oid):
-                if change.position < oldest:
-                    break
-                if change.action in selected:
-                    changes.append(change)
-                elif others is not None and others_left > 0:
+            for change in self._changes_back_to(oid, keys):
+                if change.key in keys:
+                    changes += self._with_entity_timers(change)
+                elif others is not None and others_left > 0 and change.called != HANDOVER:
                     others.append(change)
                     others_left -= 1
         return sorted(changes, key=lambda change: (change.action, change.depth, change.at, change.position))
 
+    def _changes_back_to(self, oid: int, keys: Iterable[tuple[int, ...]]) -> Iterator[Change]:
+        """Yield an object's changes until those with these keys have all been seen."""
+        missing = set(keys)
+        for change in self.changes(oid):
+            yield change
+            missing.discard(change.key)
+            if not missing:
+                return
+
+    def _with_entity_timers(self, change: Change) -> list[Change]:
+        """Give an entity's timer its lasting id, and add the timers that an entity's removal cancelled."""
+        entity = self._entity(timer_of(change).get("target", change.oid))
+        if entity is None:
+            return [change]
+        if change.kind == TIMER:
+            changes = [] if change.called == HANDOVER else [entity.timer_change(change)]
+        else:
+            changes = [change] if change.after else [change, *entity.timers_removed_with(change)]
+        self._timer_owners |= {each.oid: entity for each in changes if each.kind == TIMER}
+        return changes
+
     def changes_of(self, oid: int, actions: Collection[UUID]) -> list[Change]:
         """Return the changes that these actions made to one object, newest first."""
-        query = "SELECT count(*) FROM history WHERE oid = %s AND action = ANY(%s) AND round <= %s"
-        ((count,),) = self._connection.execute(query, (to_bigint(oid), list(actions), self._round))
+        query = "SELECT count(*) FROM history WHERE oid = ANY(%s) AND action = ANY(%s) AND round <= %s"
+        ids = [*map(to_bigint, [oid, *self.bodies_of(oid)] if self._entity(oid) else [oid])]
+        ((count,),) = self._connection.execute(query, (ids, list(actions), self._round))
         return list(islice((change for change in self.changes(oid) if change.action in actions), count))
 
     def actions_since(self, changes: Iterable[Change]) -> dict[int, set[UUID]]:
         """Map each object of `changes` to the actions that have changed it, from the first of them on."""
-        oldest: dict[int, tuple[int, int]] = {}
-        for change in changes:
-            oldest[change.oid] = min(change.position, oldest.get(change.oid, change.position))
         query = (
             "SELECT DISTINCT action FROM history WHERE oid = %s AND (op, number) >= (%s, %s) AND round <= %s"
         )
-        return {
-            oid: {row[0] for row in self._connection.execute(query, (to_bigint(oid), *position, self._round))}
-            for oid, position in oldest.items()
-        }
+        actions: dict[int, set[UUID]] = {}
+        changes = sorted(changes, key=lambda change: change.position)
+        for body in {change.stored_as for change in changes if change.stored_as and change.kind != TIMER}:
+            self._entity(body)  # which spares the search for it
+        for change in changes:
+            oid, (stored, *position) = change.oid, change.key
+            if oid in actions:
+                actions[oid].add(change.action)
+            elif change.stored_as and change.kind != TIMER:
+                actions[oid] = {each.action for each in self._changes_back_to(oid, [change.key])}
+            else:
+                rows = self._connection.execute(query, (to_bigint(stored), *position, self._round))
+                actions[oid] = {action for (action,) in rows}
+        return actions
 
     def actions_calling(self, actions: Iterable[UUID], handlers: Iterable[str]) -> set[UUID]:
         """Select the actions in which one of these handlers changed an object."""
@@ -312,8 +397,16 @@ class HistoryReader:
 
     def is_any_erased(self, changes: Collection[Change]) -> bool:
         """Whether an erasure has blanked the row of one of these changes."""
-        oids, actions = [to_bigint(change.oid) for change in changes], [change.action for change in changes]
+        oids, actions = (
+            [to_bigint(change.key[0]) for change in changes],
+            [change.action for change in changes],
+        )
         return self._connection.execute(READ_ERASED, (oids, actions, REDACTED)).fetchone() is not None
+
+
+def _first_action(at: datetime) -> UUID:
+    """Return the lowest id of an action that begins at this time."""
+    return UUID(int=max(0, int(at.timestamp() * 1000)) << 80)
 
 
 def _state_before(oid: int, at: datetime, after: Image | None, row: StoredState) -> Image | None:

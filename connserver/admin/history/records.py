@@ -6,23 +6,28 @@ from collections.abc import Iterable
 from datetime import datetime
 from uuid import UUID
 
-from connserver.admin.history.change import Change, fields_of, title
+from connserver.admin.history.change import Change, fields_of, name_of, title
 from connserver.admin.history.differences import differences
 from connserver.admin.history.plan import Cause, ObjectUndo, Plan
 from connserver.admin.history.reading import HistoryReader
+from connserver.admin.history.tiles import describe_tiles
 from connserver.admin.times import format_time
 from connserver.cluster.admin_api.base import AdminRecord, GameFields
 from connserver.cluster.admin_api.objects import StoredObject
-from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
 from connserver.protocol.ids import format_oid
 from partition.archive.former_states import is_erased
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking
+from partition.objects.undo_tiles import is_chunk
+from partition.objects.undoing import Fields
 
 
 class ChangeRow(AdminRecord):
-    """A change of an object. `before` and `after` are None where the object did not exist."""
+    """A change of an object. `before` and `after` are None where the object did not exist.
+
+    For a chunk, they hold the tiles that differ.
+    """
 
     at: str
     by: str
@@ -101,7 +106,9 @@ def object_at(history: HistoryReader, oid: int, at: datetime) -> StoredObject:
         raise ClusterError(
             f"the state of object {format_oid(oid)} at {format_time(at)} UTC was erased with a user's data"
         )
-    name, fields = _name_and_fields(image, history.declarations.masking)
+    stored = fields_of(image)
+    _, fields, _ = _describe(image.kind, None, stored, history.declarations.masking)
+    name, fields = name_of(image.kind, stored), _without_name(fields)
     return StoredObject(format_oid(image.oid), image.kind, image.schema, fields or {}, name)
 
 
@@ -112,12 +119,8 @@ def change_list(changes: Iterable[Change], more: bool) -> ChangeList:
 
 def change_row(change: Change) -> ChangeRow:
     """Describe a change."""
-    name_before, before = _name_and_fields(change.before, change.masking)
-    name_after, after = _name_and_fields(change.after, change.masking)
-    if change.is_erased:
-        what = "erased"
-    else:
-        what = differences(fields_of(change.before), fields_of(change.after), change.kind, change.masking)
+    kind, old, new = change.kind, fields_of(change.before), fields_of(change.after)
+    before, after, what = _describe(kind, old, new, change.masking)
     return ChangeRow(
         at=f"{format_time(change.at)}Z".replace(" ", "T"),
         by=change.user,
@@ -125,10 +128,10 @@ def change_row(change: Change) -> ChangeRow:
         action=str(change.action),
         oid=format_oid(change.oid),
         kind=change.kind,
-        name=name_after or name_before,
-        before=before,
-        after=after,
-        what=what,
+        name=name_of(kind, new or old),
+        before=_without_name(before),
+        after=_without_name(after),
+        what="erased" if change.is_erased else what,
         erased=change.is_erased,
     )
 
@@ -139,7 +142,7 @@ def summarize(plan: Plan, undo: UUID | None = None) -> PlanSummary:
         undo=None if undo is None else str(undo),
         complete=not plan.stays and not plan.skipped,
         undone=[change_row(change) for action in reversed(plan.undone) for change in action],
-        objects=[_planned_change(each, plan.masking) for each in plan.objects if each.before != each.after],
+        objects=planned_changes(plan),
         skipped=[change_row(change) for change in reversed(plan.skipped)],
         stays=[
             KeptActionRow(
@@ -150,21 +153,34 @@ def summarize(plan: Plan, undo: UUID | None = None) -> PlanSummary:
     )
 
 
+def planned_changes(plan: Plan) -> list[PlannedChange]:
+    """Describe what a plan does to each object."""
+    return [_planned_change(each, plan.masking) for each in plan.objects if each.before != each.after]
+
+
 def _planned_change(undo: ObjectUndo, masking: Masking) -> PlannedChange:
-    image, before, after = undo.image, undo.before, undo.after
+    image = undo.image
+    before, after, what = _describe(image.kind, undo.before, undo.after, masking)
     return PlannedChange(
         oid=format_oid(image.oid),
         kind=image.kind,
-        name=(fields_of(image) or {}).get(NAME, ""),
-        before=None if before is None else masking.apply(image.kind, before),
-        after=None if after is None else masking.apply(image.kind, after),
+        name=name_of(image.kind, fields_of(image)),
+        before=before,
+        after=after,
         object=title(image),
-        what=differences(before, after, image.kind, masking),
+        what=what,
     )
 
 
-def _name_and_fields(image: Image | None, masking: Masking) -> tuple[str, GameFields | None]:
-    if image is None:
-        return "", None
-    fields = masking.apply(image.kind, fields_of(image) or {})
-    return str(fields.pop(NAME, "")), fields
+def _describe(
+    kind: str, before: Fields | None, after: Fields | None, masking: Masking
+) -> tuple[GameFields | None, GameFields | None, str]:
+    """Return two states as operators see them, and their difference in one line."""
+    if is_chunk(kind, after or before):
+        return describe_tiles(before, after)
+    old, new = (None if state is None else masking.apply(kind, state) for state in (before, after))
+    return old, new, differences(before, after, kind, masking)
+
+
+def _without_name(fields: GameFields | None) -> GameFields | None:
+    return fields and {name: value for name, value in fields.items() if name != NAME}

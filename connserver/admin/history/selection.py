@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 from uuid import UUID
@@ -26,13 +27,15 @@ MAX_LISTED_OTHERS: Final = 20
 def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Plan:
     """Plan to undo the actions by and on a user that began after `since`."""
     with open_history(admin, consistent=True) as history:
-        selection, notes = _Selection(admin, history, options), []
+        login = login_name_of(admin, user)
+        selection, notes = _Selection(admin, history, replace(options, user=login)), []
         history_start = history.start_of(history.groups)
         if history_start > since:
             notes.append(f"The history begins at {format_time(history_start)} UTC. Earlier actions stay.")
-        oid = named_id("user", login_name_of(admin, user))
-        actions = history.actions_of(oid, max(history_start, since), MAX_UNDO_ACTIONS + 1)
-        if len(actions) > MAX_UNDO_ACTIONS:
+        limit = MAX_UNDO_ACTIONS + len(selection.ignored) + 1
+        actions = history.actions_of(named_id("user", login), max(history_start, since), limit)
+        in_effect = [action for action in actions if action not in selection.ignored]
+        if len(in_effect) > MAX_UNDO_ACTIONS:
             raise ClusterError(
                 f"{user} has taken part in more than {MAX_UNDO_ACTIONS} actions since then: undo a shorter "
                 "period first"
@@ -42,9 +45,7 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
                 f"There is no user {user}, and the history has no action under that name: check the name."
             )
         others: list[Change] = []
-        changes = history.changes_by(
-            (action for action in actions if action not in selection.ignored), others
-        )
+        changes = history.changes_by(in_effect, others)
         plan = selection.plan(changes, others)
     plan.notes = notes + plan.notes
     return plan
@@ -84,7 +85,9 @@ class _Selection:
         history = self._history
         unfinished = unfinished_actions(history, self._parked_calls)
         payments = find_payments(history, changes, self.undone)
-        plan = plan_undo(changes, history, history.declarations, self._options, payments, unfinished)
+        plan = plan_undo(
+            changes, history, history.declarations, self._options, payments, unfinished, self.ignored
+        )
         latest = {
             (change.oid, change.user, change.called): change
             for change in sorted(others, key=lambda change: change.at)

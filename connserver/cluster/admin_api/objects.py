@@ -172,6 +172,8 @@ class KindDetails(AdminRecord):
     declared: dict[str, list[str]]
     """The names of each kind's fields."""
     sensitive: dict[str, list[str]]
+    follows_entities: bool = fallback(False)
+    """Whether all workers can execute an `ObjectReversal` that has an `entity`."""
 
 
 class DeclaredKinds(AdminRecord):
@@ -273,6 +275,7 @@ class ObjectReversal(AdminRecord, omit_defaults=True):
     counters: tuple[str, ...] = ()
     timers: tuple[str, ...] = ()
     has_timer: bool = False
+    entity: int = 0
 
 
 class BeginUndo(Request[Empty]):

@@ -18,6 +18,21 @@ export const actionsOf = (changes) => new Set(changes.map((change) => change.act
 const Section = ({ id, title, text, children }) => html`
   <section aria-labelledby=${id}><h2 id=${id}>${title}</h2>${text && html`<p>${text}</p>`}${children}</section>`;
 
+const INITIAL_ROWS = 100;
+
+/** Renders the last of many rows with `children(rows)`, and a button that shows more. */
+class Abridged extends Component {
+  state = { limit: INITIAL_ROWS };
+
+  render({ rows, children }, { limit }) {
+    return html`
+      ${rows.length > limit && html`
+        <p class="hint">Showing the last ${limit} of ${count(rows.length, "row")}.
+          <button type="button" class="quiet" onClick=${() => this.setState({ limit: limit * 5 })}>Show more</button></p>`}
+      ${children(rows.slice(-limit))}`;
+  }
+}
+
 /** The items of a list in the address, where they are separated by commas. */
 const itemsOf = (text = "") => text.split(",").filter(Boolean);
 
@@ -34,6 +49,7 @@ const requestOf = ({ user, since, action, except, include, counters }) => ({
   ...(counters && { counters: itemsOf(counters) }),
   ...(itemsOf(include).includes("payments") && { include_payments: true }),
   ...(itemsOf(include).includes("protected") && { include_protected: true }),
+  ...(itemsOf(include).includes("spent") && { write_off: true }),
 });
 
 /** Summarizes what a plan does not revert, or returns "" if it reverts everything. */
@@ -62,6 +78,7 @@ const Options = ({ plan, query }) => {
       <legend>Also undo</legend>
       <${Option} query=${query} name="include" item="payments">payments<//>
       <${Option} query=${query} name="include" item="protected">changes to credentials, penalties and other protected objects<//>
+      <${Option} query=${query} name="include" item="spent">actions whose gains the user no longer has, which can duplicate items<//>
     </fieldset>
     ${numbers.length > 0 && html`
       <fieldset class="choice">
@@ -77,13 +94,13 @@ const Exclusion = ({ query, action, children }) => html`
 const Kept = ({ plan, query }) => html`
   ${plan.stays.length > 0 && html`
     <${Section} id="stays" title="Actions that stay" text="These actions are kept in full, for all participants.">
-      <${Table} caption="Actions that are kept" head=${["method", "reason", ""]}
-        rows=${plan.stays.map(({ action, called, reason, cause }) => ({ key: action, cells: [called, reason,
-          query && cause === "excluded" && html`<${Exclusion} query=${query} action=${action}>Include again<//>`] }))} />
+      <${Abridged} rows=${plan.stays}>${(stays) => html`<${Table} caption="Actions that are kept" head=${["method", "reason", ""]}
+        rows=${stays.map(({ action, called, reason, cause }) => ({ key: action, cells: [called, reason,
+          query && cause === "excluded" && html`<${Exclusion} query=${query} action=${action}>Include again<//>`] }))} />`}<//>
     <//>`}
   ${plan.skipped.length > 0 && html`
-    <${Section} id="skipped" title="Changes that stay" text="Undo never changes objects of these kinds. It reverses the rest of each action.">
-      <${Changes} caption="Changes that are kept" changes=${plan.skipped} />
+    <${Section} id="skipped" title="Changes that stay" text="These changes are written off, or undo skips their kinds. It reverses the rest of each action.">
+      <${Abridged} rows=${plan.skipped}>${(changes) => html`<${Changes} caption="Changes that are kept" changes=${changes} />`}<//>
     <//>`}`;
 
 const Plan = ({ plan, query, whose, then }) => html`
@@ -104,8 +121,8 @@ const Plan = ({ plan, query, whose, then }) => html`
   ${plan.objects.length > 0 && html`<p class="buttons"><${RunUndo} plan=${plan} whose=${whose} then=${then} /></p>`}
   ${plan.undone.length > 0 && html`
     <${Section} id="undone" title="Actions to undo">
-      <${Changes} caption="Actions to undo, newest first" changes=${plan.undone}
-        control=${({ action }) => html`<${Exclusion} query=${query} action=${action}>Leave out<//>`} />
+      <${Abridged} rows=${plan.undone}>${(changes) => html`<${Changes} caption="Actions to undo, oldest first" changes=${changes}
+        control=${({ action }) => html`<${Exclusion} query=${query} action=${action}>Leave out<//>`} />`}<//>
     <//>`}`;
 
 const SincePicker = ({ since }) => html`

@@ -9,20 +9,29 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any, ClassVar, Final
 
+from msgpack import unpackb
+
 from connserver.cluster.admin_api.objects import (
     BeginUndo,
     UndoPage,
     UndoState,
 )
 from connserver.cluster.states import UndoStateName
-from connserver.protocol.ids import format_oid, parse_oid, partition_of
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.model import Message
+from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import convert, replace
+from connserver.protocol.routes import pack_route
 from connserver.world import Entity
+from connserver.world.places import area_ids, split_place
+from connserver.world.speed import speed_fields
 from partition.callbacks.effects import Outcome, operator
 from partition.group.core import Core
 from partition.group.messaging.operations import Address, Reversal, Undo, Undone
 from partition.group.system_objects import StoredRecord
 from partition.group.transactions.addresses import Addresses
+from partition.group.worlds.layout import place_of
+from partition.group.worlds.zones import ZoneRegistry
 from partition.objects.kinds import TIMER
 from partition.objects.undo_steps import Expectation, Step
 
@@ -30,6 +39,8 @@ TAKE, GIVE, RETURN = range(3)
 """The phases of an `Undo`."""
 PAGE: Final = 8
 """The number of undos in one admin response."""
+
+_pack = reusable_packer()
 
 
 class UndoRecord(StoredRecord):
@@ -50,7 +61,9 @@ class UndoRecord(StoredRecord):
 class Undos:
     """Tracks the undos that started in this group, and executes the steps of any undo on its objects."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, zones: ZoneRegistry) -> None:
+        self._zones = zones
+        self._turn = core.turn
         self._addresses = Addresses(core)
         self._timers = core.timers
         self._objects = core.objects
@@ -85,7 +98,6 @@ class Undos:
 
     def _on_undo(self, undo: Undo) -> None:
         """Execute the steps on local objects, and forward the rest."""
-        new_timers = self._new_timers(undo) if undo.phase == TAKE else {}
         while 0 <= undo.at < len(undo.reversals):
             step = undo.reversals[undo.at]
             if not self._router.is_local(step.oid):
@@ -94,36 +106,45 @@ class Undos:
             if step.oid in self._store.lent:
                 self._outcomes.loans.wait(step.oid, undo)
                 return
-            if undo.phase == TAKE and (entity := self._entity_of(step)):
-                undo = _with_step(undo, replace(step, entity=entity))
-            elif step.entity and step.oid not in self._store and self._follow_entity(undo, step):
+            if step.entity and step.oid not in self._store and self._follow_entity(undo, step):
                 return
-            undo = self._next(undo, self._reverse(undo, step, new_timers.get(step.oid, {})))
+            if undo.phase == TAKE and step.entity and step.kind != TIMER and step.target is None:
+                # If a later step is refused, the entity must return where and as it is now.
+                undo = _with_step(undo, replace(step, present=self._all_fields(step)))
+            undo = self._next(undo, self._reverse(undo, step))
         self._router.send(undo.record, Undone(undo.record, undo.phase == RETURN, undo.problem))
 
-    def _entity_of(self, step: Reversal) -> int:
-        """Return the ID of the entity whose body a step changes, or 0."""
-        kind = self._outcomes.plugins.kinds.by_name.get(step.kind)
-        fields = self._objects.read(step.oid, step.kind) if kind and issubclass(kind.cls, Entity) else None
-        return parse_oid(fields["entity_id"]) if fields else 0
+    def _all_fields(self, step: Reversal) -> dict[str, Any]:
+        """Return the stored and transient fields of an entity."""
+        state = self._store.transients_of(step.oid) if self._zones.read(step.oid) else None
+        transients = unpackb(_pack(state[1]), strict_map_key=False) if state else {}
+        return {**(self._objects.read(step.oid, step.kind) or {}), **transients}
+
+    def _respawned(self, cls: type[Entity], fields: dict[str, Any]) -> dict[str, Any]:
+        """Return the fields with which a removed entity is created at home, to be handed to its zone.
+
+        Positions have no history, so unless `fields` has one, the entity returns where it was spawned.
+        """
+        place, point = place_of(fields["zone"]), (fields["spawn_x"], fields["spawn_y"])
+        tiles = cls.DECLARATION.world.maps.get(split_place(place)[0])
+        return {
+            "place": place,
+            "route": pack_route(self._turn.world_time, 0, point),
+            "area_ids": "" if tiles is None else area_ids(tiles, *point),
+            **speed_fields(cls),
+            **fields,
+            "zone": "",
+            "epoch": fields["epoch"] + 1,
+        }
 
     def _follow_entity(self, undo: Undo, step: Reversal) -> bool:
-        """Send an undo after an entity that has left between the two passes. False if it was removed."""
+        """Send an undo after an entity that is not here. False if it was removed."""
         body = 0 if step.oid == step.entity else step.oid
         address = self._addresses.following(Address(step.entity, body, step.epoch))
         if address is not None:
             moved = replace(step, oid=address.stored_id, epoch=address.epoch)
             self._router.send(moved.oid, _with_step(undo, moved))
         return address is not None
-
-    def _new_timers(self, undo: Undo) -> dict[int, dict[str, Any]]:
-        """For each object, the arguments of the timers that were set on it after the plan was made."""
-        expected = {step.oid: step.timers for step in undo.reversals}
-        new: dict[int, dict[str, Any]] = {}
-        for timer in self._timers.of_objects(expected.keys()):
-            if timer.name not in expected[timer.target]:
-                new.setdefault(timer.target, {})[timer.name] = timer.arguments
-        return new
 
     @staticmethod
     def _next(undo: Undo, problem: str) -> Undo:
@@ -137,7 +158,7 @@ class Undos:
             problem = f"this could not be restored: {problem}"
         return replace(undo, at=undo.at - 1, problem="; ".join(filter(None, (undo.problem, problem))))
 
-    def _reverse(self, undo: Undo, step: Reversal, new_timers: dict[str, Any]) -> str:
+    def _reverse(self, undo: Undo, step: Reversal) -> str:
         """Execute one step. Return the reason why it is impossible, or "" on success."""
         after, before = {
             TAKE: (step.present, step.common),
@@ -146,14 +167,22 @@ class Undos:
         }[undo.phase]
         expectation = None
         if undo.phase == TAKE and step.context is not None:
+            timers = self._timers.of_objects({step.oid})
+            new_timers = {timer.name: timer.arguments for timer in timers if timer.name not in step.timers}
             expectation = Expectation(step.present, step.target, step.context, step.has_timer, new_timers)
         if after == before and expectation is None:
             return ""
         caller = replace(operator(undo.operator), action=undo.action, depth=undo.phase)
         if step.kind == TIMER:
-            problem = self._timers.reverse(step.oid, after, before)
+            problem = self._reverse_timer(step, after, before)
             self._outcomes.apply(Outcome(), caller)
             return f"the timer {step.name} {problem}" if problem else ""
+        kind = self._outcomes.plugins.kinds.by_name.get(step.kind)
+        if kind is not None and issubclass(kind.cls, Entity):
+            if not step.entity:
+                return f"{step.kind} {format_oid(step.oid)} is an entity, which needs a newer `cs-cluster`"
+            if after is None and before is not None:
+                before = self._respawned(kind.cls, before)
         change = Step(after, before, frozenset(step.counters), expectation)
         outcome = self._outcomes.dispatcher.admin_reverse(
             step.oid, step.kind, step.schema, step.name, change, caller=caller
@@ -162,6 +191,16 @@ class Undos:
         if outcome.error is None:
             return ""
         return f"{step.kind} {step.name or format_oid(step.oid)} {outcome.error.reason}"
+
+    def _reverse_timer(self, step: Reversal, after: Message | None, before: Message | None) -> str:
+        if not step.entity:
+            return self._timers.reverse(step.oid, after, before)
+        if step.oid not in self._store:
+            return "has lost its entity"
+        ids = {timer.name: timer.oid for timer in self._timers.of_objects({step.oid})}
+        after, before = (timer and {**timer, "target": step.oid} for timer in (after, before))
+        oid = ids.get(step.name) or self._objects.allocate(partition_of(step.oid))
+        return self._timers.reverse(oid, after, before)
 
     def _on_undone(self, result: Undone) -> None:
         record = self._objects.get(result.record, UndoRecord)

@@ -461,8 +461,8 @@ class Reversal(Record, omit_defaults=True):
 
     These hold only the fields that differ; None means that the object does not exist. The remaining members
     are for `partition.objects.undo_steps.Expectation`. `timers` names the timers that the object had when the
-    undo was planned. `entity` is the ID of the entity whose body `oid` was on the forward pass, or 0. For
-    `epoch`, see `CallEntity`.
+    undo was planned. For an entity or one of its timers, `entity` is the entity's ID, and `oid` is where to
+    look for its body next. For `epoch`, see `CallEntity`.
     """
 
     oid: int

@@ -32,13 +32,10 @@ from partition.group.messaging.operations import Controller, Handover, TimerInTr
 from partition.group.worlds.entries import Entry
 from partition.group.worlds.layout import region_at, region_named, zone_address
 from partition.group.worlds.population import Spawner
-from partition.group.worlds.records import Locator, StoredPlayer, body_id, locator_id, player_id
+from partition.group.worlds.records import HANDOVER, Locator, StoredPlayer, body_id, locator_id, player_id
 from partition.group.worlds.zone import Zone
 from partition.group.worlds.zones import ZoneRegistry
 from partition.objects.conversion import TransientValues
-
-HANDOVER = "world.handover"
-"""The cause of a handover's changes in the history."""
 
 IN_TRANSIT_S = 1.0
 """An avatar that `on_join` has teleported into a new instance arrives within this time."""

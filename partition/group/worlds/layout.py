@@ -60,6 +60,12 @@ def world_of(zone: str) -> str:
     return zone.partition(":")[0]
 
 
+def place_of(zone: str) -> str:
+    """Return the place of a zone."""
+    place = zone.partition(":")[2]
+    return place if is_instance(zone) else place.partition(":")[0]
+
+
 def is_instance(zone: str) -> bool:
     """Whether a zone is an instance of a map."""
     return "/" in zone

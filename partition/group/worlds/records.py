@@ -8,6 +8,9 @@ from connserver.protocol.ids import local_of, named_id, object_id, partition_of
 from partition.group.messaging.operations import Controller
 from partition.group.system_objects import StoredRecord
 
+HANDOVER = "world.handover"
+"""The cause of a handover's changes in the history."""
+
 
 class Locator(StoredRecord):
     """At the home of an entity that is elsewhere: where it was last sent. `epoch` counts its handovers."""

@@ -1,0 +1,339 @@
+"""Undo reverses a griefer's changes of entities and tiles. The border between the groups is at x = 32."""
+
+from functools import partial
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from connserver import Context
+from connserver.admin.history import selection
+from connserver.admin.history.plan import Options
+from connserver.admin.history.records import summarize
+from connserver.admin.objects import delete_object
+from connserver.cli.undo import MAX_ROWS, print_plan
+from connserver.cluster.admin_api.players import EraseUser
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClusterError
+from connserver.protocol.ids import named_id
+from connserver.world import Entity, TileMap, nearby
+from partition.archive.purge import HistoryPurge, KindNames
+from tests.support.builders import GRASS, WALL, WOOD, enter, quarry, walls
+from tests.support.realm import field
+from tests.support.undo import moment, operated
+
+pytestmark = pytest.mark.integration
+
+COUNTING = Options(counters=frozenset({"wood"}))
+LASTS_S = 100
+ZONES = [(10, 10), (50, 10), (50, 50), (10, 50)]
+
+
+def meadow(chunk):
+    for x, y in chunk:
+        chunk.set_tile("ground", x, y, GRASS)
+
+
+def on_map(tiles):
+    return pytest.mark.parametrize("site", [tiles], indirect=True, ids=[""])
+
+
+class Site:
+    """Ann builds, and Mal griefs."""
+
+    def __init__(self, game, world, undos):
+        self.game, self.world, self.undos = game, world, undos
+        self.since = moment(world)
+        self.ann, self.mal = enter(world, "ann"), enter(world, "mal")
+
+    def act(self, view, method, *columns, y=12):
+        for x in columns:
+            assert view.call(f"quarry.{method}", x=x, y=y)["status"] == 0
+
+    def put_chest(self, view, at, wood):
+        def put(me, ctx):
+            me.wood -= wood
+            return me.spawn(self.game.Chest, at=at, wood=wood).ref
+
+        return self.game.ask(view, put)
+
+    def loot(self, chest, wood, *, smash=False):
+        loot = self.game.Chest.loot
+        self.game.ask(self.mal, lambda me, ctx: ctx.call(chest, loot, by=me, wood=wood, smash=smash))
+
+    def plan(self, options=COUNTING, user="mal"):
+        return self.undos.plan(user, self.since, options)
+
+    def undo(self, options=COUNTING, user="mal"):
+        """Undo a user's actions, and return the reasons of those that stay."""
+        plan = self.plan(options, user)
+        self.last = self.undos.execute(plan)
+        self.world.advance(0.3)
+        return [kept.reason for kept in plan.stays]
+
+    def revert(self):
+        self.last = self.undos.execute(self.undos.plan_action(self.last))
+        self.world.advance(0.3)
+
+    def wood(self, *holders):
+        return [self.world.fields(each)["wood"] for each in holders]
+
+    def columns(self):
+        return [x for x, _ in walls(self.world)]
+
+    def chests(self):
+        return {oid: (each["x"], each["y"], each["wood"]) for oid, each in self.world.all("chest").items()}
+
+
+@pytest.fixture
+def site(postgres, request):
+    game = quarry(getattr(request, "param", None))
+
+    @game.world.entity("chest", lasts_s=LASTS_S)
+    class Chest(Entity):
+        wood: int = nearby(0)
+
+        def loot(self, ctx: Context, by: game.Mason, wood: int, smash: bool) -> None:
+            self.wood -= wood
+            by.wood += wood
+            if smash:
+                self.remove()
+
+    @game.world.entity("safe", blocks=True)
+    class Safe(Chest):
+        pass
+
+    @game.world.entity("shrine", undo="protect")
+    class Shrine(Entity):
+        pass
+
+    game.Chest, game.Safe, game.Shrine = Chest, Safe, Shrine
+    with operated(postgres, [game.plugin]) as (world, undos):
+        yield Site(game, world, undos)
+        world.check()
+
+
+# --- entities ---
+
+
+@pytest.mark.parametrize("then", ["walks", "goes offline", "enters an instance"])
+def test_loot_returns_wherever_the_griefer_is(site, then):
+    chest, mal = site.put_chest(site.ann, (40, 10), 8), site.mal.me["id"]
+    for point in ZONES * 2:
+        site.loot(chest, 1)
+        site.world.place(mal, point)
+    plan = site.plan(Options())  # without a counter, only the exact order works
+    if then == "walks":
+        site.mal.walk_to(55, 50)
+    elif then == "goes offline":
+        site.mal.leave()
+    else:
+        site.world.place(mal, (5, 5), instance="hideout")
+    site.world.advance(11)
+    assert summarize(site.plan(Options())) == summarize(plan) and not plan.stays
+    site.last = site.undos.execute(plan)
+    assert site.wood(chest, mal) == [8, WOOD]
+    site.revert()
+    assert site.wood(chest, mal) == [0, WOOD + 8]
+
+
+def test_a_plan_includes_an_entity_that_is_between_two_zones(site):
+    chest = site.put_chest(site.mal, (20, 10), 3)
+    with site.world.hold(1):
+        site.world.place(chest, (50, 10))
+        plan = site.plan()
+    site.undos.execute(plan)
+    assert (site.chests(), site.wood(site.mal)) == ({}, [WOOD])
+
+
+def test_spawns_and_removals_are_reversed_with_their_timers(site):
+    chest = site.put_chest(site.ann, (37, 10), 8)
+    before = site.chests()
+    site.loot(chest, 5, smash=True)
+    for point in ZONES:
+        site.put_chest(site.mal, point, 1)
+    after = site.chests()
+    assert (site.undo(), site.chests(), site.wood(site.mal)) == ([], before, [WOOD])
+    assert [each["id"] for each in site.ann.entities("chest")] == [chest]
+    site.revert()
+    assert (site.chests(), site.wood(site.mal)) == (after, [WOOD + 1])
+    assert (site.undo(), site.chests()) == ([], before)
+    site.world.restart(LASTS_S)
+    site.world.advance(1)
+    assert site.chests() == {}
+
+
+def test_a_refused_undo_leaves_entities_where_they_were(site):
+    site.world.place(site.put_chest(site.mal, (20, 10), 3), (10, 50))
+    site.act(site.mal, "build", 40)
+    plan, before = site.plan(), site.chests()
+    site.act(site.ann, "demolish", 40)
+    with pytest.raises(ClusterError, match=r"nothing was undone.*different tile at ground \(40, 12\)"):
+        site.undos.execute(plan)
+    assert (site.chests(), site.wood(site.mal)) == (before, [WOOD - 4])
+    assert len(site.undo()) == 1 and site.chests() == {}
+
+
+@on_map(field(start=[(30, 10)], chest=[(28, 10)]))
+def test_protected_kinds_and_spawn_points_keep_only_their_own_actions(site):
+    (chest,) = site.chests()
+    site.act(site.mal, "build", 30)
+    site.loot(chest, 1, smash=True)
+    site.game.ask(site.mal, lambda me, ctx: me.spawn(site.game.Shrine).ref)
+    protected, final = site.undo()
+    assert protected.endswith("which is protected") and final.endswith("the entity of a spawn point")
+    assert (site.columns(), site.wood(site.mal)) == ([], [WOOD + 1])
+
+
+def test_a_timer_that_was_set_in_an_earlier_zone_counts_as_a_later_change(site):
+    site.act(site.mal, "build", 30)
+    site.world.place(site.mal, ZONES[1])
+    site.game.ask(site.mal, lambda me, ctx: ctx.timer("nap", me).set(me.echo, after_s=50, value=1))
+    site.world.place(site.mal, ZONES[2])
+    nap, _ = site.plan(Options()).undone
+    plan = site.plan(Options(excluded=frozenset({nap[0].action})))
+    assert "has a different timer nap now" in plan.stays[1].reason
+    assert site.undo(Options()) == [] and not site.plan().objects
+
+
+def test_entities_stay_until_an_upgrade_is_finished(site):
+    site.put_chest(site.mal, (20, 10), 3)
+    site.world._cluster.groups[1].dispatcher.level = FeatureLevel.INPUTS
+    assert "upgrade --finish" in site.plan().stays[0].reason
+
+
+# --- tiles ---
+
+
+@on_map(TileMap.generated(meadow, 64, 64, layers=["ground"], solid={WALL}, start=(30, 10)))
+def test_tiles_return_with_their_wood_and_the_ground_stays(site):
+    site.act(site.mal, "build", 33)
+    site.act(site.ann, "build", 29, 34)
+    site.act(site.mal, "demolish", 29, 34)
+    site.act(site.ann, "build", 28, 35)
+    site.act(site.mal, "build", 30, y=40)
+    rows = [row for row in summarize(site.plan()).undone if row.kind == "quarry-chunk"]
+    assert (rows[0].title, rows[0].what) == ("quarry-chunk main", f"ground (33, 12) {GRASS} → {WALL}")
+    assert (rows[1].before, rows[1].after) == ({"ground (29, 12)": WALL}, {"ground (29, 12)": GRASS})
+    site.act(site.mal, "build", 31)
+    assert (site.undo(Options()), site.columns(), site.wood(site.mal)) == ([], [28, 29, 34, 35], [WOOD])
+    assert [site.ann.map.tile("ground", x, 12) for x in (29, 31, 33, 34)] == [WALL, GRASS, GRASS, WALL]
+    assert [bool(chunk["ground"]) for chunk in site.world.all("quarry-chunk").values()] == [True] * 3
+    site.revert()
+    assert (site.columns(), site.wood(site.mal)) == ([28, 30, 31, 33, 35], [WOOD - 1])
+
+
+def test_a_wall_that_someone_has_rebuilt_stays_until_that_is_undone(site):
+    site.act(site.mal, "build", 33, 34, 35)
+    site.act(site.ann, "demolish", 34)
+    site.act(site.ann, "build", 34)
+    assert site.undo() == ["quarry-chunk main has a later change of ground (34, 12) by ann"]
+    assert (site.columns(), site.wood(site.mal)) == ([34], [WOOD - 1])
+    site.act(site.ann, "build", 36)
+    assert site.undo(user="ann") == site.undo() == site.columns() == []
+
+
+def test_blocking_entities_return_unless_their_tile_was_built_on(site):
+    def put_safe(view, x):
+        return site.game.ask(view, lambda me, ctx: me.spawn(site.game.Safe, at=(x, 12)).ref)
+
+    def blocked():
+        return [x for x in range(30, 40) if not site.ann.map.is_free(x, 12)]
+
+    for x in (33, 34, 35):
+        site.loot(put_safe(site.ann, x), 0, smash=True)
+    site.act(site.ann, "build", 34, 36)
+    site.act(site.mal, "demolish", 36)
+    for view, x in ((site.ann, 35), (site.ann, 36), (site.mal, 37)):
+        put_safe(view, x)
+    assert [reason.partition("later change of ")[2] for reason in site.undo()] == [
+        "the entity at (36, 12) by ann",
+        "the entity at (35, 12) by ann",
+        "ground (34, 12) by ann",
+    ]
+    assert blocked() == [33, 34, 35, 36]
+    site.revert()
+    assert blocked() == [34, 35, 36, 37]
+
+
+def test_others_can_build_in_a_chunk_between_the_plan_and_the_undo(site):
+    site.act(site.mal, "build", 33)
+    plan = site.plan()
+    site.act(site.ann, "build", 34)
+    site.undos.execute(plan)
+    assert site.columns() == [34]
+
+
+def test_no_wall_returns_to_a_chunk_that_was_reset(site):
+    site.act(site.ann, "build", 33)
+    site.act(site.mal, "demolish", 33)
+    delete_object(site.undos.admin, *site.world.all("quarry-chunk"))
+    site.act(site.ann, "build", 34)
+    assert [kept.reason for kept in site.plan().stays] == ["quarry-chunk main was reset since"]
+
+
+def test_wood_that_is_gone_can_be_written_off(site, capsys):
+    site.act(site.ann, "build", 33, 34, 35)
+    site.act(site.mal, "demolish", 33, 34, 35)
+    site.world.put(site.mal, wood=1)
+    print_plan(plan := site.plan())
+    assert len(plan.stays) == 2 and "add --write-off" in capsys.readouterr().out
+    options = Options(counters=COUNTING.counters, write_off=True)
+    assert [row.what for row in summarize(site.plan(options)).skipped] == ["wood 10 → 11", "wood 11 → 12"]
+    assert (site.undo(options), site.columns(), site.wood(site.mal)) == ([], [33, 34, 35], [0])
+
+
+def test_only_the_users_own_debts_are_written_off(site):
+    chest = site.put_chest(site.ann, (40, 10), 0)
+    site.loot(chest, -5)
+    site.world.put(chest, wood=0)
+    assert not site.plan(Options(counters=COUNTING.counters, write_off=True)).objects
+
+
+def test_a_long_plan_is_abridged_and_a_longer_one_is_undone_in_parts(site, capsys):
+    site.world.put(site.mal, wood=200)
+    site.act(site.mal, "build", *range(60))
+    middle = moment(site.world)
+    site.act(site.mal, "build", *range(60), y=13)
+    print_plan(site.plan())
+    output = capsys.readouterr().out
+    assert "120 × quarry.build" in output and output.count("quarry.build") == MAX_ROWS + 1
+    with patch.object(selection, "MAX_UNDO_ACTIONS", 70):
+        with pytest.raises(ClusterError, match="undo a shorter period first"):
+            site.plan()
+        site.undos.execute(site.undos.plan("mal", middle))
+        assert site.undo() == site.columns() == []
+
+
+@pytest.mark.parametrize("name", ["eve", "main", "ground"])
+def test_erasing_a_builder_keeps_the_tiles_and_their_history(site, name):
+    world, erased = site.world, []
+    for group in world._cluster.groups:
+        group.session_services.erasures.purge = erased.extend
+    eve = enter(world, name)
+    for view, x in ((site.mal, 33), (eve, 34), (site.mal, 35), (eve, 36)):
+        site.act(view, "build", x)
+    site.undos.admin.call(EraseUser(group=site.undos.admin.groups.of(named_id("user", name)), user=name))
+    world.advance(3)
+    HistoryPurge(world._cluster.archive, erased, KindNames.of(world._cluster.plugins)).run()
+    assert erased and (site.undo(), site.columns()) == ([], [34, 36])
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_wood_adds_up_after_any_undo(site, seed):
+    random = Random(seed)
+    for user in ("mal", "ann", "mal"):
+        for _ in range(25):
+            view, chests = random.choice([site.ann, site.mal]), site.chests()
+            x = random.randrange(28, 36)
+            view.call("quarry.demolish" if x in site.columns() else "quarry.build", x=x, y=12)
+            site.world.place(random.choice([view, *chests]), random.choice(ZONES))
+            if chests and random.random() < 0.3:
+                chest = random.choice(sorted(chests))
+                site.loot(chest, chests[chest][2], smash=random.random() < 0.5)
+            elif site.wood(view) != [0] and random.random() < 0.3:
+                site.put_chest(view, random.choice(ZONES), 1)
+        for step in (partial(site.undo, user=user), site.revert, site.revert):
+            step()
+            held = site.wood(site.ann, site.mal, *site.chests())
+            assert min(held) >= 0 and sum(held) + len(site.columns()) == 2 * WOOD
