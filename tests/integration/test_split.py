@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from connserver.client import Client
 from connserver.cluster.admin_api.status import GetStatus
 from connserver.cluster.admin_api.topology import ReserveSplit
 from connserver.protocol.ids import format_oid, named_id
-from tests.integration.players import Players, write_bank
+from tests.integration.players import MANIFEST, Players, write_bank
 from tests.support.cluster import Cluster, new_cluster, wait_for
 from tests.support.http_requests import send, token
 
@@ -23,6 +25,27 @@ secret_file = "secret"
 
 [storage]
 history_days = 7
+"""
+YARD = """
+from connserver import Context, Plugin, method
+from connserver.world import Avatar, TileMap, World
+
+plugin = Plugin("yard", "1")
+tiles = TileMap.generated(lambda chunk: None, 64, 64, layers=["walls"], solid={1}, start=(31, 31))
+world = World(plugin, "yard", tiles, zone_size=32, sight=8)
+
+@world.avatar("mason", linger_s=0)
+class Mason(Avatar):
+    wood: int = 10
+
+    @method("yard.toggle")
+    def toggle(self, ctx: Context, corners: list[int]) -> list[int]:
+        points = [(20, 20), (40, 20), (20, 40), (40, 40)]
+        for corner in corners:
+            wall = self.tiles.tile("walls", *points[corner])
+            self.tiles.set_tile("walls", *points[corner], 1 - wall)
+            self.wood += 1 if wall else -1
+        return [*(self.tiles.tile("walls", *point) for point in points), self.wood]
 """
 ANN, ZOE = (format_oid(named_id("user", name)) for name in ("ann", "zoe"))
 
@@ -71,16 +94,31 @@ def coins(cluster: Cluster) -> list[list[int]]:
     return [cluster.ask("object", "get", oid)["fields"]["coins"] for oid in (ANN, ZOE)]
 
 
+def toggle(cluster: Cluster, user: str, *corners: int) -> Any:
+    """Build or demolish the walls of some of the four zones. Return all four tiles, and the user's wood."""
+
+    async def play() -> Any:
+        host, port = cluster.gateways[0]
+        async with Client(f"{host}:{port}", user=user, token=token(cluster, user)) as client:
+            return (await (await client.world("yard")).call("yard.toggle", corners=[*corners]))["result"]
+
+    return asyncio.run(play())
+
+
 def plugins(cluster: Cluster) -> set[tuple[int, str]]:
-    return {(row["group"], row["name"]) for row in cluster.ask("plugin", "list")["plugins"]}
+    rows = cluster.ask("plugin", "list")["plugins"]
+    return {(row["group"], row["name"]) for row in rows if row["name"] != "yard"}
 
 
 def test_programs_and_admin_commands_work_after_a_split(tmp_path: Path) -> None:
-    """Covers retried HTTP requests, plugins limited to some groups, the history, an undo and a backup."""
+    """Covers retried HTTP requests, plugins limited to some groups, tiles, the history, undo and a backup."""
     bank, file = write_bank(tmp_path / "bank"), tmp_path / "world.backup"
+    (yard := tmp_path / "yard").mkdir()
+    (yard / "main.py").write_text(YARD)
+    (yard / "plugin.toml").write_text(MANIFEST.replace("bank", "yard"))
     with (
-        new_cluster(nodes=1, groups=1, plugins=[bank], more=SETTINGS) as cluster,
-        new_cluster(nodes=1, groups=2, plugins=[bank], more=SETTINGS) as other,
+        new_cluster(nodes=1, groups=1, plugins=[bank, yard], more=SETTINGS) as cluster,
+        new_cluster(nodes=1, groups=3, plugins=[bank, yard], more=SETTINGS) as other,
     ):
         for one in (cluster, other):
             (one.folder / "secret").write_text("x" * 40)
@@ -90,7 +128,10 @@ def test_programs_and_admin_commands_work_after_a_split(tmp_path: Path) -> None:
         for coin in (1, 2):
             call(cluster, "ann", "bank.mint", f"{coin}", coin=coin)
         given = call(cluster, "ann", "bank.give", "first", coin=1, to=ZOE)
+        toggle(cluster, "zoe", 0, 1, 2)
+        toggle(cluster, "ann", 1)
         assert cluster.cli("group", "split", "0", "--yes").returncode == 0
+        assert toggle(cluster, "ann", 0, 3) == [0, 0, 1, 1, 11]
         assert call(cluster, "ann", "bank.give", "first", coin=1, to=ZOE) == given, "the stored answer"
         call(cluster, "zoe", "bank.mint", "1", coin=9)
         call(cluster, "ann", "bank.give", "second", coin=2, to=ZOE)
@@ -100,9 +141,10 @@ def test_programs_and_admin_commands_work_after_a_split(tmp_path: Path) -> None:
         changes: Any = cluster.ask("object", "history", ZOE)["changes"]
         called = [row["called"] for row in changes]
         assert called == ["login", "bank.mint", "bank.receive", "bank.receive"]
+        assert "walls (40, 20) 1 → 0" in cluster.cli("user", "history", "ann").stdout
         assert cluster.ask("backup", str(file))["complete"] is False
         cluster.ask("undo", "--user", "ann", "--since", "1h", "--yes")
-        assert coins(cluster) == [[], [9]]
+        assert coins(cluster) == [[], [9]] and toggle(cluster, "ann") == [1, 1, 1, 0, 10]
         cluster.down()
         cluster.up()
         assert coins(cluster) == [[], [9]] and plugins(cluster) == {(0, "bank"), (1, "bank")}
@@ -111,5 +153,6 @@ def test_programs_and_admin_commands_work_after_a_split(tmp_path: Path) -> None:
         other.up("--from", str(file))
         assert coins(other) == [[], [9, 1, 2]]
         assert other.cli("group", "split", "1", "--yes").returncode == 0
+        assert toggle(other, "ann") == [0, 0, 1, 1, 11]
         other.ask("undo", "--user", "ann", "--since", "1h", "--yes")
         assert coins(other) == [[], [9, 1, 2]], "a new world has no history"

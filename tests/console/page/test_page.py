@@ -227,13 +227,22 @@ def test_an_undo_is_planned_again_with_the_operators_choices(tab: Tab, console: 
     go(tab, "#/undo?user=ben&since=1h")
     tab.sees("2 arguments")
     tab.press("Leave out")
-    for arguments, box in ((3, 0), (4, 1), (5, 2)):
+    for arguments, box in ((3, 0), (4, 1), (5, 2), (6, 3)):
         tab.sees(f"{arguments} arguments")
         tab.run(f"document.querySelectorAll('main [type=checkbox]')[{box}].click()")
-    tab.sees("6 arguments")
-    choices = {"include_payments": True, "include_protected": True, "counters": ["wood"]}
+    tab.sees("7 arguments")
+    choices = {"include_payments": True, "include_protected": True, "write_off": True, "counters": ["wood"]}
     request = {"user": "ben", "since": "1h", "excluded": [change(1)["action"]], **choices}
     assert ("undo.plan", request) in console.calls
+
+
+def test_a_long_undo_plan_shows_its_rows_in_steps(tab: Tab, console: CannedConsole) -> None:
+    console.answers["undo.plan"] = lambda _: {**PLAN, "undone": [*map(change, range(5_000))]}
+    go(tab, "#/undo?user=ben&since=1h")
+    rows = "document.querySelectorAll('[aria-labelledby=undone] tbody tr').length"
+    tab.until(f"{rows} === 100")
+    tab.press("Show more")
+    tab.until(f"{rows} === 500")
 
 
 def test_a_sensitive_field_cannot_be_edited(tab: Tab, console: CannedConsole) -> None:
