@@ -19,7 +19,7 @@ from connserver.admin.history.change import Change, fields_of, timer_of
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, ObjectId, local_of, parse_oid
 from connserver.protocol.records import replace as replace_image
-from partition.group.worlds.records import HANDOVER, locator_id, record_id
+from partition.group.worlds.records import HANDOVER, record_id
 from partition.objects.kinds import TIMER
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class EntityHistory:
     def __init__(self, reader: HistoryReader, oid: ObjectId) -> None:
         self.oid = oid
         self._reader = reader
-        self._body: int = (fields_of(reader.stored_image(locator_id(oid))) or {}).get("body", oid)
+        self._body = reader.body_of(oid)
         self._stored = reader.stored_image(self._body)
         self.bodies = {oid, self._body}
         """The known bodies. Searching for the others is slow, and most entities never move."""

@@ -23,7 +23,7 @@ from connserver.cluster.admin_api.objects import (
     UndoState,
 )
 from connserver.errors import ClusterError
-from connserver.protocol.records import asdict, convert
+from connserver.protocol.records import asdict, convert, replace
 from partition.callbacks.causes import new_action
 from partition.group.messaging.operations import Reversal
 from partition.objects.kinds import NAME, TIMER
@@ -46,13 +46,18 @@ def execute(admin: Admin, plan: Plan) -> UUID:
     """
     if not plan.objects:
         raise ClusterError("there is nothing to undo")
+    with open_history(admin) as history:
+        _check_still_valid(history, plan)
+        # Visiting each entity's home first would send the whole undo back and forth between the groups.
+        steps = [
+            replace(step, oid=history.body_of(step.entity)) if step.entity else step
+            for step in map(reversal_of, plan.objects)
+        ]
     # An entity's timers are taken before it is removed, and given after it is restored.
-    steps = sorted(map(reversal_of, plan.objects), key=lambda step: (step.oid, step.kind != TIMER))
+    steps.sort(key=lambda step: (step.oid, step.kind != TIMER))
     reversals = convert(steps, list[ObjectReversal], from_attributes=True)
     if len(reversals) > MAX_UNDO_OBJECTS or len(packb([*map(asdict, reversals)])) > MAX_REQUEST_BYTES:
         raise ClusterError(f"{len(reversals)} objects are too many for one undo: undo a shorter period first")
-    with open_history(admin) as history:
-        _check_still_valid(history, plan)
     now = time.time()
     undo = UUID(int=new_action(now, SystemRandom()))
     first_oid = steps[0].oid

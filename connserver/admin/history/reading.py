@@ -235,6 +235,10 @@ class HistoryReader:
             if len(rows) < PAGE_ROWS:
                 return
 
+    def body_of(self, entity: int) -> int:
+        """Return the body to which an entity was last handed over, or else its own id."""
+        return int((fields_of(self.stored_image(locator_id(entity))) or {}).get("body", entity))
+
     def bodies_of(self, entity: int) -> list[int]:
         """Return the bodies that an entity has had away from its home."""
         # Locators have no history, but an entity can have only one id in each partition.
