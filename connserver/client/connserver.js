@@ -1351,11 +1351,11 @@ class AvatarInputs {
 
   /** The route that the server will have made of `route` after the pending inputs. */
   predict(route, speed, map) {
-    const isFree = (i, j) => map.isFree(i, j) !== false;
+    const n = map.resolution, isFree = (i, j) => map.isFree(i / n, j / n) !== false;
     for (const { method, args, time } of this.#pending) {
       if (method !== STEER) continue;
       const start = max(time, route.start), [x, y] = route.position(start).map(value => toHundredths(value) / 100);
-      const points = slide(isFree, x, y, args.dx, args.dy, speed * STEER_S);
+      const points = slide(isFree, x * n, y * n, args.dx, args.dy, speed * STEER_S * n).map(value => value / n);
       route = new Route([Math.round(start * 1000), Math.round(speed * 100), ...points.map(toHundredths)]);
     }
     return route;
@@ -1395,8 +1395,10 @@ function applyPatch(map, chunks, [x, y, size, solid, layers]) {
 class WorldMap {
   #chunks;
 
-  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets, editable = false }, chunks) {
-    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable });
+  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets, editable = false, scene }, chunks) {
+    const { resolution = 1, origin = [0, 0, 0] } = scene ?? {};
+    width /= resolution, height /= resolution;
+    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable, resolution, origin });
     this.tilesets = tilesets.map(({ first_id: firstId, tile_size: tileSize, ...others }) => ({ ...others, firstId, tileSize }));
     this.#chunks = chunks;
   }
@@ -1408,6 +1410,7 @@ class WorldMap {
   /** Whether a point is walkable, or undefined until its chunk has loaded. */
   isFree(x, y) {
     if (!this.#contains(x, y)) return false;
+    x *= this.resolution, y *= this.resolution;
     const chunk = this.#chunkAt(x, y);
     return chunk && !(chunk.solid[y & 31] >>> (x & 31) & 1);
   }
@@ -1417,7 +1420,9 @@ class WorldMap {
     const index = typeof layer === "string" ? this.layers.indexOf(layer) : layer;
     if (this.layers[index] === undefined)
       throw new RangeError(`the map ${this.name} has no layer ${layer}; its layers are ${this.layers.join(", ")}`);
-    return this.#contains(x, y) ? this.#chunkAt(x, y)?.layers[index][(y & 31) * CHUNK_TILES + (x & 31)] : 0;
+    if (!this.#contains(x, y)) return 0;
+    x *= this.resolution, y *= this.resolution;
+    return this.#chunkAt(x, y)?.layers[index][(y & 31) * CHUNK_TILES + (x & 31)];
   }
 }
 
@@ -1433,9 +1438,11 @@ class ChunkLoader {
   }
 
   loadAround(map, [x, y], sight) {
-    const reach = min(max(CHUNK_REACH_TILES, 2 * sight), MAX_CHUNK_REACH_TILES), { chunks } = this, missing = [];
-    for (let cy = max(0, y - reach) >> 5; cy <= min(map.height - 1, y + reach) >> 5; cy++)
-      for (let cx = max(0, x - reach) >> 5; cx <= min(map.width - 1, x + reach) >> 5; cx++) {
+    const n = map.resolution;
+    x *= n, y *= n;
+    const reach = min(max(CHUNK_REACH_TILES, 2 * sight * n), MAX_CHUNK_REACH_TILES), { chunks } = this, missing = [];
+    for (let cy = max(0, y - reach) >> 5; cy <= min(map.height * n - 1, y + reach) >> 5; cy++)
+      for (let cx = max(0, x - reach) >> 5; cx <= min(map.width * n - 1, x + reach) >> 5; cx++) {
         const key = chunkKey(map, cx, cy), chunk = chunks.get(key);
         if (chunks.delete(key)) chunks.set(key, chunk);
         else if (!this.#loading.has(key)) missing.push([cx, cy]);

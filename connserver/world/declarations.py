@@ -11,6 +11,7 @@ from connserver.plugin.fixed_options import ChangeableOption
 from connserver.plugin.source_lines import SourceLine
 from connserver.world.context import running
 from connserver.world.maps import TileMap
+from connserver.world.maps.scene import Scene
 from connserver.world.state import WorldState
 
 HANDOVER_MARGIN: Final = 4.0
@@ -112,6 +113,30 @@ class FixedZoneGrid(ChangeableOption):
             f"{(columns - 1) * size + 1} to {columns * size} and a height of {(rows - 1) * size + 1} to "
             f"{rows * size} tiles, or give the map a new name, which leaves its "
             "entities behind"
+        )
+
+
+@dataclass(frozen=True)
+class FixedScene(ChangeableOption):
+    """Keeps a new navigation mesh from shifting the scene under stored positions and changed tiles."""
+
+    world: WorldDeclaration
+    map_name: str
+    scene: Scene
+
+    def stored(self) -> Any:
+        """Return the origin's x and z, and the resolution if stored tiles can depend on it."""
+        return [*self.scene.origin[::2], self.scene.resolution if self.world.editable else None]
+
+    def objection(self, stored: Any, now: float) -> str:
+        """Refuse another origin, and another resolution of an editable map."""
+        x, z, resolution = stored
+        if (x, z) == self.scene.origin[::2] and resolution in (None, self.scene.resolution):
+            return ""
+        options = f"origin=({x}, {z})" + (f" and resolution={resolution}" if resolution else "")
+        return (
+            f"world {self.world.name}: what is stored on the map {self.map_name!r} would move in the scene; "
+            f"load it with {options}, or give the map a new name, which leaves its entities behind"
         )
 
 

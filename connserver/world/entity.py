@@ -355,12 +355,12 @@ class Entity(Object):
         self.area_ids = area_ids(tiles, x, y)
 
     def _is_obstacle(self, target: Position) -> bool:
-        """Whether a target is a blocking entity, or a solid tile of an editable world."""
+        """Whether a target is a blocking entity, or a solid tile of the same size in an editable world."""
         if isinstance(target, Entity):
             return target._is_blocking()
         (x, y), tiles = _point_of(target), self.tiles
-        is_inside = 0 <= x < tiles.width and 0 <= y < tiles.height
-        return self.DECLARATION.world.editable and is_inside and not tiles.is_free(x, y)
+        is_square = tiles.resolution == 1 and 0 <= x < tiles.width and 0 <= y < tiles.height
+        return self.DECLARATION.world.editable and is_square and not tiles.is_free(x, y)
 
     def _sees_between_squares(self, other: Position) -> bool:
         """Like `can_see`, without the square of an obstacle at either end. False if there is none."""

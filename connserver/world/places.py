@@ -87,7 +87,7 @@ def out_of_wall(tiles: TileMap, x: float, y: float) -> Point:
 
 def is_known_around(tiles: TileMap, x: float, y: float, reach: float) -> bool:
     """Whether all tiles within a distance along each axis are known."""
-    steps = ceil(2 * reach / CHUNK_TILES) or 1
+    steps = ceil(2 * reach * tiles.resolution / CHUNK_TILES) or 1
     offsets = [reach * (2 * step / steps - 1) for step in range(steps + 1)]
     columns = {min(max(x + offset, 0), tiles.width - 0.01) for offset in offsets}
     rows = {min(max(y + offset, 0), tiles.height - 0.01) for offset in offsets}

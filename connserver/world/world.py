@@ -23,6 +23,7 @@ from connserver.world.declarations import (
     AVATAR_OF,
     HANDOVER_MARGIN,
     EntityDeclaration,
+    FixedScene,
     FixedWorld,
     FixedZoneGrid,
     FlightDeclaration,
@@ -290,7 +291,12 @@ class World(Generic[S]):
         self._plugin.kind(declared.name, schema=schema, undo=undo, fixed=fixed)(cls)
 
     def _zone_grids(self) -> dict[str, object]:
-        return {f"{self.name}:{name}": FixedZoneGrid(self._declared, name) for name in self.maps}
+        fixed: dict[str, object] = {}
+        for name, tiles in self.maps.items():
+            fixed[f"{self.name}:{name}"] = FixedZoneGrid(self._declared, name)
+            if scene := tiles.contents.scene:
+                fixed[f"{self.name}:{name}:scene"] = FixedScene(self._declared, name, scene)
+        return fixed
 
     def _add_handlers(self, avatar: type[Avatar]) -> None:
         """Declare the method with which clients load the maps, and the handlers for users' data."""
@@ -303,7 +309,7 @@ class World(Generic[S]):
                 )
             tiles = self.maps.get(map)
             if tiles is None or not (
-                0 <= x * CHUNK_TILES < tiles.width and 0 <= y * CHUNK_TILES < tiles.height
+                0 <= x * CHUNK_TILES < tiles.contents.width and 0 <= y * CHUNK_TILES < tiles.contents.height
             ):
                 raise Refused("no_chunk", f"world {self.name} has no such map, or the chunk is outside it")
             return {**tiles.chunk(x, y), "digest": digests[map]}

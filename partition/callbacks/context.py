@@ -212,7 +212,7 @@ class RunContext(Context):
         """Return the map of a place in an editable world."""
         zones = self._environment.zones
         assert zones is not None, "only a group runs worlds"
-        return zones.terrains.open(self, world, place)
+        return zones.terrains.open(self, world, place).in_units
 
     def world_state(self, world: str) -> WorldState:
         """See `World.state`."""

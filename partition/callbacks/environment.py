@@ -59,10 +59,16 @@ class People(Protocol):
         """Copies of the entries of a room's fast field, as its clients drew them at a time."""
 
 
+class Terrain(Protocol):
+    """The map of one place in an editable world."""
+
+    in_units: TileMap
+
+
 class Terrains(Protocol):
     """The maps of a group's editable worlds."""
 
-    def open(self, context: RunContext, world: str, place: str) -> TileMap:
+    def open(self, context: RunContext, world: str, place: str) -> Terrain:
         """Return the map of a place for a callback."""
 
 

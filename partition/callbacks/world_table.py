@@ -116,6 +116,7 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
         features = {
             "editable or generated maps": self.declared.editable,
             "projectiles": any(kind.flight for kind in self.kinds),
+            "3D maps": any(tiles.contents.scene for tiles in self.declared.maps.values()),
             "world-wide state": self.state is not None,
             "on_arrive": any("arrival" in kind.hooks for kind in self.kinds),
         }

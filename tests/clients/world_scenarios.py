@@ -7,6 +7,7 @@ vectors" in docs/reference/netcode.md, there are these steps:
 * `reply`: answer the unanswered requests for this method with `fields`.
 * `join_world`, `join`, `call`, `stop`, `leave`: call this method.
 * `position`: read the tile there.
+* `walk_to_scene`: walk to a scene position. `scene`: read those of the entities.
 
 The notifications `state` and `tracked` have their values, the latter as `[map, instance, x, y]` by ID.
 
@@ -161,7 +162,37 @@ PUSHED: list[Step] = [
 ]
 """Tiles, state and tracked entities in frames. The JavaScript and Python libraries play these steps too."""
 
+
+def on_hills() -> list[Step]:
+    """Orcs stand on a slope, beside a gap, at the corner of a cliff, and in the gap."""
+    heights = [100, 1, 200, 1, 0, 30, 300, 1, 500, 1, 0, 32, 900, 1, 0, 957]
+    points = {"slope": (6440, 30), "edge": (6490, 50), "corner": (6490, 90), "gap": (6600, 50)}
+    near = {name: [1, [NOW * 1000, 0, *point], 10] for name, point in points.items()}
+    me = [0, [NOW * 1000, 400, 6425, 25, 6825, 25], "Ann"]
+    scene = {"origin": [-16, -2, 32], "resolution": 2}
+    orcs = {
+        "slope": [48.4, -0.47, 32.3],
+        "edge": [48.9, 1.5, 32.5],
+        "corner": [48.9, 3, 32.9],
+        "gap": [50, -2, 32.5],
+    }
+    first = whole({"self": me, "near": near}, width=160, height=32, scene=scene)
+    return [
+        *log_in(),
+        *join(first, [*ARRIVED, *(["enter", name] for name in near)]),
+        {
+            "reply": "realm.chunk",
+            "fields": {"digest": "d1", "solid": [0] * 32, "layers": [heights]},
+            "loaded": [[128, 0], [96, 0]],
+        },
+        {"scene": {**orcs, "me": [48.25, -1, 32.25]}},
+        {"at": 100.5, "scene": {**orcs, "me": [50.25, -1, 32.25]}},
+        {"walk_to_scene": [4, 9, 35], "sent": [[ZONE, 1, "avatar.walk", {"x": 20, "y": 3}, NOW + 0.3]]},
+    ]
+
+
 SCENARIOS: dict[str, list[Step]] = {
+    "positions in a 3D scene": on_hills(),
     **{scenario["name"]: from_vectors(scenario) for scenario in VECTORS["worlds"]},
     "frames carry tiles, state and tracked entities": [*IN_WORLD, *PUSHED],
     "the first frame's state is reported": [
@@ -321,7 +352,9 @@ def by_type(told: Sequence[list[str]]) -> list[list[list[str]]]:
 def check_results(results: Sequence[Sequence[Step]], scenarios: dict[str, list[Step]] = SCENARIOS) -> None:
     for (name, steps), actual_steps in zip(scenarios.items(), results, strict=True):
         for index, (step, actual) in enumerate(zip(steps, actual_steps, strict=True)):
-            expected = {key: step[key] for key in ("asked", "loaded", "draw", "tile", "claim") if key in step}
+            expected = {
+                key: step[key] for key in ("asked", "loaded", "draw", "tile", "scene", "claim") if key in step
+            }
             expected |= {"sent": step.get("sent", []), "told": by_type(step.get("told", []))}
             found = {key: actual[key] for key in expected} | {"told": by_type(actual["told"])}
             assert is_close(found, expected), f"{name}, step {index}: {found} instead of {expected}"

@@ -105,11 +105,11 @@ export class AvatarInputs {
 
   /** The route that the server will have made of `route` after the pending inputs. */
   predict(route, speed, map) {
-    const isFree = (i, j) => map.isFree(i, j) !== false;
+    const n = map.resolution, isFree = (i, j) => map.isFree(i / n, j / n) !== false;
     for (const { method, args, time } of this.#pending) {
       if (method !== STEER) continue;
       const start = max(time, route.start), [x, y] = route.position(start).map(value => toHundredths(value) / 100);
-      const points = slide(isFree, x, y, args.dx, args.dy, speed * STEER_S);
+      const points = slide(isFree, x * n, y * n, args.dx, args.dy, speed * STEER_S * n).map(value => value / n);
       route = new Route([Math.round(start * 1000), Math.round(speed * 100), ...points.map(toHundredths)]);
     }
     return route;

@@ -35,8 +35,10 @@ export function applyPatch(map, chunks, [x, y, size, solid, layers]) {
 export class WorldMap {
   #chunks;
 
-  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets, editable = false }, chunks) {
-    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable });
+  constructor({ name, instance, digest, width, height, tile_size: tileSize, layers, tilesets, editable = false, scene }, chunks) {
+    const { resolution = 1, origin = [0, 0, 0] } = scene ?? {};
+    width /= resolution, height /= resolution;
+    Object.assign(this, { name, instance, digest, width, height, tileSize, layers, editable, resolution, origin });
     this.tilesets = tilesets.map(({ first_id: firstId, tile_size: tileSize, ...others }) => ({ ...others, firstId, tileSize }));
     this.#chunks = chunks;
   }
@@ -48,6 +50,7 @@ export class WorldMap {
   /** Whether a point is walkable, or undefined until its chunk has loaded. */
   isFree(x, y) {
     if (!this.#contains(x, y)) return false;
+    x *= this.resolution, y *= this.resolution;
     const chunk = this.#chunkAt(x, y);
     return chunk && !(chunk.solid[y & 31] >>> (x & 31) & 1);
   }
@@ -57,7 +60,9 @@ export class WorldMap {
     const index = typeof layer === "string" ? this.layers.indexOf(layer) : layer;
     if (this.layers[index] === undefined)
       throw new RangeError(`the map ${this.name} has no layer ${layer}; its layers are ${this.layers.join(", ")}`);
-    return this.#contains(x, y) ? this.#chunkAt(x, y)?.layers[index][(y & 31) * CHUNK_TILES + (x & 31)] : 0;
+    if (!this.#contains(x, y)) return 0;
+    x *= this.resolution, y *= this.resolution;
+    return this.#chunkAt(x, y)?.layers[index][(y & 31) * CHUNK_TILES + (x & 31)];
   }
 }
 
@@ -73,9 +78,11 @@ export class ChunkLoader {
   }
 
   loadAround(map, [x, y], sight) {
-    const reach = min(max(CHUNK_REACH_TILES, 2 * sight), MAX_CHUNK_REACH_TILES), { chunks } = this, missing = [];
-    for (let cy = max(0, y - reach) >> 5; cy <= min(map.height - 1, y + reach) >> 5; cy++)
-      for (let cx = max(0, x - reach) >> 5; cx <= min(map.width - 1, x + reach) >> 5; cx++) {
+    const n = map.resolution;
+    x *= n, y *= n;
+    const reach = min(max(CHUNK_REACH_TILES, 2 * sight * n), MAX_CHUNK_REACH_TILES), { chunks } = this, missing = [];
+    for (let cy = max(0, y - reach) >> 5; cy <= min(map.height * n - 1, y + reach) >> 5; cy++)
+      for (let cx = max(0, x - reach) >> 5; cx <= min(map.width * n - 1, x + reach) >> 5; cx++) {
         const key = chunkKey(map, cx, cy), chunk = chunks.get(key);
         if (chunks.delete(key)) chunks.set(key, chunk);
         else if (!this.#loading.has(key)) missing.push([cx, cy]);

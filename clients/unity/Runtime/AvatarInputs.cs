@@ -166,8 +166,9 @@ namespace ConnServer
                 double x = Hundredths(from.X) / 100, y = Hundredths(from.Y) / 100;
                 int dx = Math.Sign(input.Args.GetNumber("dx")), dy = Math.Sign(input.Args.GetNumber("dy"));
                 var numbers = new List<object> { Round(start * 1000), Round(speed * 100) };
-                foreach (double coordinate in Sliding.Slide(map.IsSolid, x, y, dx, dy, speed * SteerS))
-                    numbers.Add(Hundredths(coordinate));
+                int n = map.Resolution;
+                foreach (double coordinate in Sliding.Slide(map.IsSolid, x * n, y * n, dx, dy, speed * SteerS * n))
+                    numbers.Add(Hundredths(coordinate / n));
                 route = new Route(numbers);
             }
             return route;

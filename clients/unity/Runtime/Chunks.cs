@@ -109,7 +109,8 @@ namespace ConnServer
 
         public void LoadAround(WorldMap map, Point center, double sight)
         {
-            double reach = Timeline.Clamp(2 * sight, ChunkReachTiles, MaxChunkReachTiles);
+            center *= map.Resolution;
+            double reach = Timeline.Clamp(2 * sight * map.Resolution, ChunkReachTiles, MaxChunkReachTiles);
             while (FindNearestMissing(map, center, reach, out int column, out int row)
                 && loading.Count < ChunksInFlight && Shares.Clock() >= retryAt)
                 Load(map, column, row);

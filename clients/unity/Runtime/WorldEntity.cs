@@ -20,6 +20,7 @@ namespace ConnServer
         internal object Departure;
 
         readonly WorldView world;
+        float groundHeight;
 
         internal WorldEntity(string id, WorldView world)
         {
@@ -39,6 +40,22 @@ namespace ConnServer
         public bool IsMoving => Trajectory.IsMoving(DrawnAt);
         /// <summary>The direction of its current or last movement, in radians: 0 is right, and π/2 is down.</summary>
         public double Direction => Trajectory.Direction(DrawnAt);
+
+        /// <summary>
+        /// Where to draw it in the scene of a 3D map. In Unity, it converts to a <c>Vector3</c>. Over a gap, the
+        /// entity keeps its last height.
+        /// </summary>
+        public ScenePoint ScenePosition
+        {
+            get
+            {
+                var at = Trajectory.Position(DrawnAt);
+                ScenePoint point = world.CurrentMap.ToScene(at.X, at.Y), origin = world.CurrentMap.Origin;
+                if (point.Y > origin.Y || !world.CurrentMap.HasHeights)
+                    groundHeight = point.Y - origin.Y;
+                return new ScenePoint(point.X, origin.Y + groundHeight, point.Z);
+            }
+        }
 
         double DrawnAt => this == world.Me ? world.Time : world.RenderTime;
 

@@ -4,7 +4,7 @@ using System.Collections.Generic;
 namespace ConnServer
 {
     /// <summary>The map that the player's avatar is on. The chunks around the avatar load automatically.</summary>
-    public sealed class WorldMap
+    public sealed partial class WorldMap
     {
         public readonly string Name;
         /// <summary>The name of the instance; empty for the shared copy of the map.</summary>
@@ -46,6 +46,7 @@ namespace ConnServer
             IsEditable = description.GetFlag("editable");
             Version = IsEditable ? 0 : chunks.VersionOf(Digest);
             this.chunks = chunks;
+            ReadScene(description);
         }
 
         /// <summary>Whether a tile is inside the map, and its chunk has loaded.</summary>

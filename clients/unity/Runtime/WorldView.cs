@@ -108,6 +108,10 @@ namespace ConnServer
             return Input(AvatarInputs.Walk, new Map { ["x"] = x, ["y"] = y });
         }
 
+        /// <summary>Walks to a position in the scene of a 3D map, such as the hit of a click's ray.</summary>
+        /// <returns>The input's number.</returns>
+        public long WalkTo(ScenePoint point) => WalkTo(point.X - CurrentMap.Origin.X, point.Z - CurrentMap.Origin.Z);
+
         /// <summary>Stops the avatar, whether it is steered or walking to a point.</summary>
         public void Stop()
         {

@@ -26,7 +26,8 @@ class WorldMap:
     """The map that the avatar is on, from `World.map`. The chunks around the avatar load automatically.
 
     * `name`, `instance`: the names of the map and of its instance, which is "" for the shared copy.
-    * `width`, `height`: the size in tiles.
+    * `width`, `height`: the size in tiles, or on a 3D map in the scene's units.
+    * `resolution`, `origin`: a 3D map's tiles per unit, and the scene position of its corner.
     * `editable`: whether tiles can change. Only those near the avatar are then known.
     * `tile_size`, `layers`, `tilesets`, `digest`: as in [Map data](protocol.md#map-data).
 
@@ -40,8 +41,10 @@ class WorldMap:
         self.name: str = description["name"]
         self.instance: str = description["instance"]
         self.digest: str = description["digest"]
-        self.width: int = description["width"]
-        self.height: int = description["height"]
+        self.resolution: int = description.get("scene", {}).get("resolution", 1)
+        self.origin: list[int] = description.get("scene", {}).get("origin", [0, 0, 0])
+        self.width: int = description["width"] // self.resolution
+        self.height: int = description["height"] // self.resolution
         self.tile_size: list[int] = description["tile_size"]
         self.layers: list[str] = description["layers"]
         self.tilesets: list[Message] = description["tilesets"]
@@ -74,6 +77,7 @@ class WorldMap:
         return 0 <= x < self.width and 0 <= y < self.height
 
     def _locate(self, x: float, y: float) -> tuple[Chunk | None, int, int]:
+        x, y = x * self.resolution, y * self.resolution
         (cx, column), (cy, row) = divmod(int(x), CHUNK_TILES), divmod(int(y), CHUNK_TILES)
         return self._chunks.get(("" if self.editable else self.digest, cx, cy)), column, row
 
@@ -91,9 +95,11 @@ class ChunkLoader:
         self._retry_at = 0.0
 
     def load_around(self, tiles: WorldMap, x: float, y: float, sight: float) -> None:
+        x, y, sight = x * tiles.resolution, y * tiles.resolution, sight * tiles.resolution
+        columns, rows = tiles.width * tiles.resolution, tiles.height * tiles.resolution
         reach = min(max(CHUNK_REACH_TILES, 2 * sight), MAX_CHUNK_REACH_TILES)
         missing = []
-        for cx, cy in product(_span(x, reach, tiles.width), _span(y, reach, tiles.height)):
+        for cx, cy in product(_span(x, reach, columns), _span(y, reach, rows)):
             if (key := (tiles.digest, cx, cy)) in self.chunks:
                 self.chunks.move_to_end(key)
             elif key not in self.loading.values():

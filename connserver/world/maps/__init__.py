@@ -1,8 +1,8 @@
 """The geometry of a world: tiles, collision, pathfinding and areas. Start with `tile_map.py`.
 
 Coordinates are in tiles: tile (i, j) covers [i, i+1) × [j, j+1), and y points down. This package can be
-imported without the `world` extra. Only `pathfinding`, `layers`, `generated` and `tiled` import its
-libraries, and `TileMap` imports those modules when a map is created.
+imported without the `world` extra. Only `pathfinding`, `layers`, `generated`, `tiled` and `navmesh` import
+its libraries, and `TileMap` imports those modules when a map is created. `scene_queries` scales 3D maps.
 
 Invariant: these maps are immutable, and a route never enters a solid tile. Workers lay the changes of
 editable worlds over them.
@@ -18,6 +18,7 @@ from connserver.world.maps.contents import (
 )
 from connserver.world.maps.new_chunk import NewChunk
 from connserver.world.maps.objects import MapObject
+from connserver.world.maps.scene import Marker
 from connserver.world.maps.tile_map import TileMap
 
 __all__ = [
@@ -28,6 +29,7 @@ __all__ = [
     "MapError",
     "MapObject",
     "MapWarning",
+    "Marker",
     "NewChunk",
     "TileMap",
 ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, TypedDict
+from typing import TYPE_CHECKING, Final, NotRequired, TypedDict
 
 from connserver.world.maps.chunks import (
     CHUNK_AREA,
@@ -18,6 +18,7 @@ from connserver.world.maps.chunks import (
 )
 from connserver.world.maps.chunks import CHUNK_TILES as CHUNK_TILES
 from connserver.world.maps.objects import MapObject, Properties
+from connserver.world.maps.scene import Scene
 
 if TYPE_CHECKING:
     from connserver.world.maps.layers import Layer
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 MAX_MAP_TILES: Final = 4096
 """The largest width and height of a map."""
 MAX_OBJECTS: Final = 100_000
+MAX_FILE_BYTES: Final = 32 << 20
 
 
 class MapError(ValueError):
@@ -54,6 +56,13 @@ class TilesetDescription(TypedDict):
     spacing: int
 
 
+class SceneDescription(TypedDict):
+    """The scene position of a 3D map's corner, and its tiles per unit."""
+
+    origin: list[int]
+    resolution: int
+
+
 class MapDescription(TypedDict):
     """What a client needs besides chunks to draw a map. `digest` changes whenever a chunk does."""
 
@@ -63,6 +72,7 @@ class MapDescription(TypedDict):
     layers: list[str]
     tilesets: list[TilesetDescription]
     digest: str
+    scene: NotRequired[SceneDescription]
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +93,8 @@ class Contents:
     """The rule for the tiles that handlers set or `generate` makes."""
     generate: Callable[[str, ChunkKey], Ground] | None = None
     """Makes a chunk of an instance, if the map is generated."""
+    scene: Scene | None = None
+    """Set for a 3D map, whose objects are in scene units rather than tiles."""
 
     def cut(self, key: ChunkKey) -> ChunkTiles:
         """Return a chunk of a map that is not generated."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import floor, inf
 
 from connserver.world.maps.grid import TOUCH
-from connserver.world.maps.tile_map import TileMap
+from connserver.world.maps.tile_map import TileMap, in_tiles
 
 
 def first_wall(
@@ -13,8 +13,11 @@ def first_wall(
 ) -> tuple[float, tuple[float, float]] | None:
     """Return the fraction of a line before its first opaque tile, and the center of that tile.
 
-    As for `TileMap.line_of_sight`, touching a corner counts, and everything outside the map is opaque.
+    As for `TileMap.line_of_sight`, touching a corner counts, and everything outside the map is opaque. The
+    hills of a 3D map are not walls.
     """
+    tiles, n = in_tiles(tiles), tiles.resolution
+    x0, y0, x1, y1 = x0 * n, y0 * n, x1 * n, y1 * n
     if tiles.line_of_sight(x0, y0, x1, y1):
         return None
     column, step_x, next_x, per_column = _borders(x0, x1)
@@ -24,7 +27,7 @@ def first_wall(
         for column, row in touched:
             x, y = column + 0.5, row + 0.5
             if not tiles.line_of_sight(x, y, x, y):
-                return fraction, (x, y)
+                return fraction, (x / n, y / n)
         fraction, touched = min(next_x, next_y), []
         if next_x <= fraction + TOUCH:
             touched.append((column + step_x, row))

@@ -13,15 +13,19 @@ from typing import Any, Final, NoReturn, Self, cast
 
 from connserver.world.maps.area_keys import AreaKeys
 from connserver.world.maps.areas import AreaIndex
-from connserver.world.maps.contents import Chunk, Contents, MapDescription, check_size
+from connserver.world.maps.contents import Chunk, Contents, MapDescription, MapError, check_size
 from connserver.world.maps.extra import import_libraries
 from connserver.world.maps.grid import Grid
 from connserver.world.maps.new_chunk import NewChunk
 from connserver.world.maps.objects import MapObject, Properties
+from connserver.world.maps.scene import Marker
+from connserver.world.maps.scene_queries import SceneQueries
 from connserver.world.maps.sliding import slide
 
 CACHED_CHUNKS: Final = 256
 WAY_OUT_TILES: Final = 32
+MESH_SUFFIXES: Final = (".tres", ".tscn", ".res", ".scn", ".obj")
+"""Godot's binary formats are included so that their error says how to convert them."""
 
 
 class TileMap:
@@ -32,6 +36,9 @@ class TileMap:
     tile (0, 0) has in Tiled, which is negative if an infinite map extends up or to the left. `objects` lists
     its `MapObject`s, and `properties` are the map's custom properties. `layers` has the names of its tile
     layers. See [Maps](../maps.md).
+
+    On a [3D map](../3d.md), coordinates, distances, `width` and `height` are in the scene's units instead,
+    and each unit has `resolution` tiles.
 
     Example:
 
@@ -52,6 +59,7 @@ class TileMap:
         self.layers: Final = tuple(layer.name for layer in contents.layers)
         self.width: Final = contents.width
         self.height: Final = contents.height
+        self.resolution: Final = contents.scene.resolution if contents.scene else 1
         self.tile_size: Final = contents.tile_size
         self.origin: Final = contents.origin
         self.objects: Final[Sequence[MapObject]] = tuple(contents.objects)
@@ -68,16 +76,45 @@ class TileMap:
         self._description = _describe(contents)
 
     @classmethod
-    def load(cls, path: str | os.PathLike[str], *, collision: str | Sequence[str] | None = None) -> Self:
-        """Read an orthogonal map of the Tiled editor, as TMX or JSON. Raises `MapError` if it is invalid.
+    def load(
+        cls,
+        path: str | os.PathLike[str],
+        *,
+        collision: str | Sequence[str] | None = None,
+        markers: Sequence[Marker] = (),
+        resolution: int = 2,
+        origin: tuple[int, int] | None = None,
+        heights: tuple[float, float] | None = None,
+        mirror_x: bool = False,
+        eye_height: float = 1.5,
+    ) -> Self:
+        """Read a map of the Tiled editor, or a navigation mesh. Raises `MapError` if it is invalid.
 
         `collision` names the layers whose tiles and objects are solid. By default, those are the layers
         named `collision` or `walls`, whatever has a true `solid` or `collides` property, and tiles with
         collision shapes. The property `opaque = false` lets sight through something solid.
+
+        The other options are for a [navigation mesh](../3d.md), in a `.tres`, `.tscn` or `.obj` file:
+
+        * `markers`: start points, spawn points and areas, in addition to those of a `.tscn` file.
+        * `resolution`: 1, 2 or 4 tiles per unit.
+        * `origin`: the scene's x and z at the map's (0, 0). By default, the mesh's lowest ones, rounded down
+          to multiples of 16.
+        * `heights`: the lowest and highest y to load, which selects one floor with its markers.
+        * `mirror_x`: reverses an exporter's negation of x.
+        * `eye_height`: how far above the ground a line of sight begins and ends.
         """
         import_libraries()
+        from connserver.world.maps.navmesh import MeshOptions, read_navmesh
         from connserver.world.maps.tiled import read_tiled
 
+        options = MeshOptions(markers, resolution, origin, heights, mirror_x, eye_height)
+        if Path(path).suffix.lower() in MESH_SUFFIXES:
+            if collision is not None:
+                raise MapError(f"{path}: a navigation mesh has no layers to choose from; omit `collision`")
+            return cast(Self, in_units(cls(read_navmesh(Path(path), options))))
+        if options != MeshOptions():
+            raise MapError(f"{path}: only a .tres, .tscn or .obj file takes options other than `collision`")
         return cls(read_tiled(Path(path), [collision] if isinstance(collision, str) else collision))
 
     @classmethod
@@ -141,7 +178,7 @@ class TileMap:
         """
         from connserver.world.maps.generated import generate_all
 
-        return TileMap(generate_all(self.contents, instance))
+        return in_units(TileMap(generate_all(self.contents, instance)))
 
     def tile(self, layer: str | int, x: float, y: float) -> int:
         """Return the ID of the tile at a point, or 0 if there is none. `layer` is a name or an index."""
@@ -191,7 +228,7 @@ class TileMap:
         return self._solid.is_clear(x0, y0, x1, y1)
 
     def line_of_sight(self, x0: float, y0: float, x1: float, y1: float) -> bool:
-        """Whether the straight line is inside the map and touches no opaque tile."""
+        """Whether the straight line is inside the map and touches no opaque tile, nor a 3D map's ground."""
         return self._opaque.is_clear(x0, y0, x1, y1)
 
     def find_path(
@@ -213,6 +250,17 @@ class TileMap:
         """
         return slide(self._solid, x, y, dx, dy, distance)
 
+    def to_scene(self, x: float, y: float) -> tuple[float, float, float]:
+        """Return the scene position of the ground at a point, with y up. On a flat map, it is (x, 0, y).
+
+        Where there is no ground, the height is below the whole map.
+        """
+        return x, 0.0, y
+
+    def from_scene(self, x: float, y: float, z: float) -> tuple[float, float]:
+        """Return the point of the map that is above or below a scene position."""
+        return x, z
+
     def objects_at(self, x: float, y: float) -> Sequence[MapObject]:
         """Return the objects that contain a point of the map."""
         return self.area_index.at(x, y)
@@ -224,6 +272,20 @@ class TileMap:
     def describe(self) -> MapDescription:
         """Return the size, layer names and tilesets for clients, and a digest of the tiles."""
         return deepcopy(self._description)
+
+
+class SceneMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the final attributes itself
+    """A 3D map."""
+
+
+def in_units(grid: TileMap) -> TileMap:
+    """Return the map that takes the positions of entities, for one that works in tiles."""
+    return SceneMap(grid, grid.contents.scene) if grid.contents.scene else grid
+
+
+def in_tiles(tiles: TileMap) -> TileMap:
+    """Reverse `in_units`."""
+    return tiles._grid if isinstance(tiles, SceneMap) else tiles
 
 
 class _NoTiles:
@@ -248,7 +310,9 @@ def _describe(contents: Contents) -> MapDescription:
     for layer in contents.layers:
         digest.update(bytes([layer.ids.itemsize]))
         digest.update(layer.ids.data)
-    return {
+    if scene := contents.scene:
+        digest.update(f"{scene.origin} {scene.resolution}".encode())
+    description: MapDescription = {
         "width": contents.width,
         "height": contents.height,
         "tile_size": list(contents.tile_size),
@@ -256,3 +320,6 @@ def _describe(contents: Contents) -> MapDescription:
         "tilesets": list(contents.tilesets),
         "digest": digest.hexdigest()[:16],
     }
+    if scene:
+        description["scene"] = {"origin": list(scene.origin), "resolution": scene.resolution}
+    return description

@@ -108,7 +108,7 @@ class Flights:
         world, place = zone.world, zone.region.place
         tiles = world.declared.maps[split_place(place)[0]]
         if world.declared.editable:
-            tiles = self._zones.terrains.get(world, place)
+            tiles = self._zones.terrains.get(world, place).in_units
         unheard = self._ghosts.unheard_neighbors(zone)
         for flight in list(zone.flights.values()):
             entry = flight.entry
@@ -191,7 +191,7 @@ def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tup
             continue
         if entry.id in (launch.shooter, launch.spared):
             continue
-        if wall is not None and until < first_time and _is_same_tile(route.position(now), wall):
+        if wall is not None and until < first_time and _is_in_wall(tiles, route.position(now), wall):
             first_time, first = until, entry  # it blocks that tile
         for time, point, position in contacts(course, entry, radius, since, until):
             if time < first_time and _is_exposed(tiles, flight, point, position):
@@ -202,9 +202,14 @@ def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tup
 def _is_exposed(tiles: TileMap, flight: Flight, point: Point, target: Point) -> bool:
     """Whether no wall is between a projectile and an entity in its radius, but the shooter or the entity."""
     found = first_wall(tiles, *point, *target)
-    if found is None or _is_same_tile(found[1], target):
+    if found is None or _is_in_wall(tiles, target, found[1]):
         return True
     return flight.in_open_from > -inf and _is_same_tile(found[1], flight.course.origin)
+
+
+def _is_in_wall(tiles: TileMap, point: Point, wall: Point) -> bool:
+    # On a 3D map, a wall can be thinner than the unit square, whose rest is then behind it.
+    return _is_same_tile(point, wall) and not tiles.line_of_sight(*point, *point)
 
 
 def _is_same_tile(point: Point, other: Point) -> bool:

@@ -357,11 +357,11 @@ def _spawn(zone: Zone, points: list[tuple[str, SpawnPoint]], ctx: RunContext) ->
 
 def _has_room(terrain: Terrain, x: float, y: float) -> bool:
     """Whether a point is free, or the map's author has put it into a wall, beside which it then spawns."""
-    if terrain.is_free(x, y):
+    if terrain.in_units.is_free(x, y):
         return True
-    contents = terrain.contents
-    is_in_wall = contents.generate is None and contents.solid[int(y) * contents.width + int(x)]
-    return bool(is_in_wall) and terrain.nearest_free(x, y) is not None
+    contents, n = terrain.contents, terrain.resolution
+    is_in_wall = contents.generate is None and contents.solid[int(y * n) * contents.width + int(x * n)]
+    return bool(is_in_wall) and terrain.in_units.nearest_free(x, y) is not None
 
 
 def _zone_of(spawn_point: str) -> str:

@@ -136,11 +136,12 @@ class TileStream:
 
     def _move_window(self, client: ClientTiles, x: float, y: float) -> tuple[bytes, ...]:
         reach = REACH_SIGHTS * self._terrain.world.declared.sight + REACH_TILES
-        keys = list(self._terrain.keys_within(x - reach, y - reach, x + reach, y + reach))
+        keys = list(self._terrain.keys_near(x, y, reach))
         client.x, client.y = x, y
         if keys == client.keys:
             return ()
-        center = x / CHUNK_TILES - 0.5, y / CHUNK_TILES - 0.5
+        side = CHUNK_TILES / self._terrain.resolution
+        center = x / side - 0.5, y / side - 0.5
         sent = set(client.keys).difference(client.missing)
         client.missing = sorted((key for key in keys if key not in sent), key=lambda key: dist(key, center))
         client.keys, client.window = keys, (*keys[0], *keys[-1]) if keys else ClientTiles().window

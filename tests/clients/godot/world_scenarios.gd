@@ -62,6 +62,11 @@ func _play_step(step: Dictionary) -> Dictionary:
 	_client._link._connection.sent.clear()
 	if "draw" in step:
 		_result.draw = _draw()
+	if "scene" in step:
+		_result.scene = {}
+		for id: String in _world.entities:
+			var point := _world.entities[id].scene_position
+			_result.scene[id] = [point.x, point.y, point.z]
 	if "position" in step:
 		_result.tile = _read_tile(Vector2i(step.position[0], step.position[1]))
 	return _result
@@ -85,6 +90,9 @@ func _act(step: Dictionary) -> void:
 		_world.steer(Vector2(step.steer[0], step.steer[1]))
 	elif "walk_to" in step:
 		_world.walk_to(Vector2(step.walk_to[0], step.walk_to[1]))
+	elif "walk_to_scene" in step:
+		var goal: Array = step.walk_to_scene
+		_world.walk_to(_world.map.from_scene(Vector3(goal[0], goal[1], goal[2])))
 	elif "input" in step:
 		_world.input(step.input, step.args)
 	elif "stop" in step:

@@ -65,6 +65,8 @@ const SCENARIOS = {
   "a wall is built ahead of a pending steer": [
     receive(100, whole({ self }, { tiles: [[0, 0, 32, chunk(31).solid, chunk(31).layers]] }, { editable: true })), steer(100.1, 1, 0),
     receive(100.25, frame({}, { tiles: [[12, 10, 1, [1], [[5, 1]]]] })), ...draws(100.2, 7)],
+  "a wall on a 3D map": [receive(100, whole({ self }, {}, { scene: { origin: [-16, -2, 32], resolution: 2 } })),
+    { at: 100.05, chunk: chunk(24) }, steer(100.1, 1, 1), ...draws(100.2, 9, 0.2)],
 };
 
 async function record([start, ...steps], rtt) {

@@ -130,8 +130,9 @@ func predict(route: Route, speed: float, map: ConnServerWorldMap) -> Route:
 		var y := _hundredths(route.coordinate(start, 1)) / 100
 		var direction := Vector2i(input.args.get("dx", 0), input.args.get("dy", 0)).sign()
 		var numbers := PackedFloat64Array([roundf(start * 1000), roundf(speed * 100)])
-		for coordinate in Slide.slide(is_free, x, y, direction, speed * Constants.STEER_S):
-			numbers.append(_hundredths(coordinate))
+		var n := map.resolution
+		for coordinate in Slide.slide(is_free, x * n, y * n, direction, speed * Constants.STEER_S * n):
+			numbers.append(_hundredths(coordinate / n))
 		route = Route.new(numbers)
 	return route
 

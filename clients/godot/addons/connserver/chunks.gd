@@ -57,6 +57,8 @@ func apply_patch(patch: Array) -> bool:
 
 
 func load_around(map: ConnServerWorldMap, center: Vector2, sight: float) -> void:
+	center *= map.resolution
+	sight *= map.resolution
 	var radius := clampf(2 * sight, Constants.CHUNK_REACH_TILES, Constants.MAX_CHUNK_REACH_TILES)
 	var reach := Vector2.ONE * radius
 	var first := _key(map._version, Vector2i(center - reach).maxi(0))

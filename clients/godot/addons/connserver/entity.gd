@@ -17,6 +17,13 @@ var fields := {}
 var position: Vector2:
 	get:
 		return _trajectory.position(_drawn_at())
+## Where to draw it in the scene of a 3D map. Over a gap, the entity keeps its last height.
+var scene_position: Vector3:
+	get:
+		var point := _map.to_scene(position)
+		if point.y > _map.origin.y or not _map._has_heights:
+			_ground_height = point.y - _map.origin.y
+		return Vector3(point.x, _map.origin.y + _ground_height, point.z)
 ## Whether it is walking.
 var moving: bool:
 	get:
@@ -27,6 +34,8 @@ var direction: float:
 		return _trajectory.direction(_drawn_at())
 
 var _clock: WorldClock
+var _map: ConnServerWorldMap
+var _ground_height := 0.0
 var _is_avatar := false
 var _route: Route  # the newest from the server
 var _trajectory: Trajectory

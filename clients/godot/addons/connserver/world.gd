@@ -325,6 +325,7 @@ func _set_row(id: String, row: Array, is_avatar: bool, is_new_place: bool) -> bo
 	entity.kind = kind.name
 	entity._leaves_at = INF
 	entity._is_avatar = is_avatar
+	entity._map = map
 	if is_new_route:
 		_set_route(entity, Route.new(numbers), is_placed)
 	return (entity._set_fields(kind.fields, row.slice(2)) or is_new_route) and is_known

@@ -3,6 +3,7 @@ extends RefCounted
 ## The map that the player's avatar is on. The chunks around the avatar load automatically.
 
 const Chunks := preload("chunks.gd")
+const Heights := preload("heights.gd")
 ## What [method tile] returns until the chunk has loaded.
 const NOT_LOADED := -1
 
@@ -22,9 +23,14 @@ var layers: PackedStringArray
 ## Dictionaries with [code]name[/code], [code]first_id[/code], [code]image[/code],
 ## [code]columns[/code], [code]tile_size[/code], [code]margin[/code] and [code]spacing[/code].
 var tilesets: Array
+## Tiles per unit of position: 1, except on a 3D map.
+var resolution := 1
+## The scene position of a 3D map's corner, below all its ground.
+var origin := Vector3.ZERO
 
 var _chunks: Chunks
 var _version: int
+var _has_heights: bool
 
 
 func _init(description: Dictionary, chunks: Chunks) -> void:
@@ -38,6 +44,22 @@ func _init(description: Dictionary, chunks: Chunks) -> void:
 	tilesets = description.tilesets
 	_chunks = chunks
 	_version = 0 if editable else chunks.version_of(digest)
+	_has_heights = "scene" in description
+	if _has_heights:
+		var scene: Dictionary = description.scene
+		resolution = int(scene.resolution)
+		origin = Vector3(scene.origin[0], scene.origin[1], scene.origin[2])
+
+
+## The scene position of the ground at a point, such as that of an event. Where there is no ground or it
+## has not loaded, the height is that of [member origin].
+func to_scene(point: Vector2) -> Vector3:
+	return origin + Vector3(point.x, Heights.at(self, point * resolution) if _has_heights else 0.0, point.y)
+
+
+## The point of the map at a scene position, for [method ConnServerWorld.walk_to].
+func from_scene(point: Vector3) -> Vector2:
+	return Vector2(point.x - origin.x, point.z - origin.z)
 
 
 ## Whether a tile is inside the map, and its chunk has loaded.

@@ -9,12 +9,11 @@ from xml.parsers.expat import ExpatError
 
 import msgspec
 
-from connserver.world.maps.contents import MapError
+from connserver.world.maps.contents import MAX_FILE_BYTES, MapError
 from connserver.world.maps.tiled.legacy_json import modernize
 from connserver.world.maps.tiled.schema import Map, Template, Tileset
 from connserver.world.maps.tiled.tmx import parse_xml, translate
 
-MAX_FILE_BYTES: Final = 32 << 20
 RESAVE: Final = "open it in a current version of Tiled and save it again"
 
 Record = TypeVar("Record", Map, Tileset, Template)

@@ -16,14 +16,13 @@ from connserver.cluster.messages import Image
 from connserver.protocol.model import pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
-from connserver.world.maps.chunks import Blocker, ChunkKey, pack_blockers, read_blockers
+from connserver.world.maps.chunks import CHUNK_TILES, Blocker, ChunkKey, pack_blockers, read_blockers
 from connserver.world.stored_chunk import StoredChunk, chunk_kind
 from partition.callbacks.effects import SYSTEM_CALLER, Outcome
 from partition.callbacks.tile_access import ChunkName
 from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
 from partition.group.messaging.operations import SetBlockers
-from partition.group.worlds.terrain.routes import tile_at
 from partition.group.worlds.terrain.terrain import locate
 
 if TYPE_CHECKING:
@@ -31,9 +30,11 @@ if TYPE_CHECKING:
 
 
 def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
-    """Return the tiles that an entity covers, by chunk."""
-    key, index = locate(*tile_at(read_route(entity.route).destination))
-    return {key: (entity.DECLARATION.name, [index])}
+    """Return the tiles that an entity covers, by chunk: those of its unit square."""
+    (x, y), n = read_route(entity.route).destination, entity.DECLARATION.world.maps[entity.map].resolution
+    key, first = locate(int(x) * n, int(y) * n)
+    indexes = [first + row * CHUNK_TILES + column for row in range(n) for column in range(n)]
+    return {key: (entity.DECLARATION.name, indexes)}
 
 
 class BlockerReports:

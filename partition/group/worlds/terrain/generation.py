@@ -125,7 +125,7 @@ class Generation:
             if (terrain := terrains.get((world, place))) is None:
                 continue
             for x, y in zone.avatar_positions(self._core.turn.world_time):
-                for key in terrain.keys_within(x - reach, y - reach, x + reach, y + reach):
+                for key in terrain.keys_near(x, y, reach):
                     if (known := distances.get((world, place, key))) is not None:
                         dx, dy = x - (key[0] + 0.5) * CHUNK_TILES, y - (key[1] + 0.5) * CHUNK_TILES
                         distances[world, place, key] = min(known, max(abs(dx), abs(dy)))

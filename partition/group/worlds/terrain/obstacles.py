@@ -93,7 +93,7 @@ class Obstacles:
     def _index(self, watch: Watch) -> None:
         route = watch.route = watch.entry.route
         bounds = route.bounds()
-        (left, top), (right, bottom) = tile_at(bounds[:2]), tile_at(bounds[2:])
+        (left, top), (right, bottom) = tile_at(watch.terrain, bounds[:2]), tile_at(watch.terrain, bounds[2:])
         left, top, right, bottom = watch.bounds = left - 1, top - 1, right + 1, bottom + 1
         span = left // CHUNK_TILES, top // CHUNK_TILES, right // CHUNK_TILES, bottom // CHUNK_TILES
         if span != watch.span:
@@ -165,7 +165,7 @@ class Obstacles:
         if entity.route != entry.route.data:
             return  # `on_leave` has moved it, and it is being parked
         route, intent, own_time = entry.route, entity.cs_intent, entity._own_time(changed_at)
-        repair = Repair(terrain, entry.kind, route, intent, entity.speed, now)
+        repair = Repair(terrain.in_units, entry.kind, route, intent, entity.speed, now)
         if repair.keep_if_clear():
             watch.is_verified = True
         else:

@@ -87,7 +87,7 @@ class Repair(Struct):
             route = self.route
             if collision_time(self.tiles, route, route.start, min(time, route.end)) is None:
                 return
-            self.route = part_of(route, max(start, route.start), route.end)
+            self.route = part_of(self.tiles, route, max(start, route.start), route.end)
 
     def _slide_again(self, time: float, is_interrupted: bool) -> None:
         _, dx, dy, until = self.intent.split()
@@ -109,7 +109,7 @@ class Repair(Struct):
     def _leave_wall(self, point: Point, time: float, closed: Container[Tile]) -> None:
         route, tiles, free = self.route, self.tiles, None
         # An avatar that logs in inside a wall may be on either side of it.
-        if tile_at(point) in closed or not self.kind.is_avatar or is_small_obstacle(tiles, point):
+        if tile_at(tiles, point) in closed or not self.kind.is_avatar or is_small_obstacle(tiles, point):
             back = STEP_BACK_TILES if time < route.end else TOLERANCE
             toward = route.position(min(time, route.end) - back / route.speed) if route.speed else point
             free = step_out(tiles, point, closed, toward)

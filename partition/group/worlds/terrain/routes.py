@@ -53,10 +53,11 @@ def _corner_times(route: Route, since: float, until: float) -> list[float]:
     return [since, *(time for time, _ in route.corners() if since < time < until), until]
 
 
-def part_of(route: Route, since: float, until: float) -> Route:
+def part_of(tiles: TileMap, route: Route, since: float, until: float) -> Route:
     """Return the part of a route between two times."""
     points = map(route.position, _corner_times(route, since, max(since, until)))
-    rounded = [to_hundredths(coordinate) / PRECISION for point in points for coordinate in point]
+    n = tiles.resolution
+    rounded = [to_hundredths(coordinate * n) / (PRECISION * n) for point in points for coordinate in point]
     return read_route(pack_route(since, route.speed, rounded))
 
 
@@ -65,7 +66,9 @@ def cut_before_wall(tiles: TileMap, route: Route, since: float) -> Route:
     time = collision_time(tiles, route, since, route.end)
     if time is None:
         return route
-    return part_of(route, route.start, max(since, time - WALL_DISTANCE / route.speed))
+    return part_of(
+        tiles, route, route.start, max(since, time - WALL_DISTANCE / tiles.resolution / route.speed)
+    )
 
 
 def standing_at(point: Point, time: float, speed: float) -> Route:
@@ -78,11 +81,13 @@ def step_out(tiles: TileMap, point: Point, closed: Container[Tile], toward: Poin
 
     Among the closest in steps, it is the nearest to `toward`. No step is diagonal or crosses an older wall.
     """
-    frontier = {tile_at(point)}
+    frontier = {tile_at(tiles, point)}
     visited = set(frontier)
     while frontier:
         sides = {side for tile in frontier for side in _sides_of(tile)} - visited
-        if exits := [near for side in sorted(sides) if tiles.is_free(*(near := _nearest_in(side, point)))]:
+        if exits := [
+            near for side in sorted(sides) if tiles.is_free(*(near := _nearest_in(tiles, side, point)))
+        ]:
             return min(exits, key=partial(dist, toward))
         visited |= sides
         frontier = {side for side in sides if side in closed}
@@ -91,19 +96,20 @@ def step_out(tiles: TileMap, point: Point, closed: Container[Tile], toward: Poin
 
 def is_small_obstacle(tiles: TileMap, point: Point) -> bool:
     """Whether a short path leads around the solid tile at a point, so that it has no inside and outside."""
-    sides = [_nearest_in(side, point) for side in _sides_of(tile_at(point))]
+    sides = [_nearest_in(tiles, side, point) for side in _sides_of(tile_at(tiles, point))]
     free = [side for side in sides if tiles.is_free(*side)]
     is_thin = len(free) > 2 or free in (sides[:2], sides[2:])
     return is_thin and all(tiles.find_path(*free[0], *side, SMALL_OBSTACLE_TILES) for side in free[1:])
 
 
-def tile_at(point: Point) -> Tile:
+def tile_at(tiles: TileMap, point: Point) -> Tile:
     """Return the tile that contains a point."""
-    return floor(point[0]), floor(point[1])
+    return floor(point[0] * tiles.resolution), floor(point[1] * tiles.resolution)
 
 
-def _nearest_in(tile: Tile, point: Point) -> Point:
-    return clamp_into(point[0], tile[0]), clamp_into(point[1], tile[1])
+def _nearest_in(tiles: TileMap, tile: Tile, point: Point) -> Point:
+    n = tiles.resolution
+    return clamp_into(point[0] * n, tile[0]) / n, clamp_into(point[1] * n, tile[1]) / n
 
 
 def _sides_of(tile: Tile) -> list[Tile]:

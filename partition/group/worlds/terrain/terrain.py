@@ -28,7 +28,7 @@ from connserver.world.maps.chunks import (
     read_blockers,
 )
 from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Grid
-from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap
+from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap, in_tiles, in_units
 from connserver.world.places import split_place
 from partition.callbacks.world_table import WorldKind
 from partition.group.worlds.terrain.replicas import ChunkData
@@ -63,7 +63,7 @@ class Terrain(TileMap):
     def __init__(self, terrains: Terrains, world: WorldKind, place: str) -> None:
         from connserver.world.maps.pathfinding import Pathfinder
 
-        vars(self).update(vars(world.declared.maps[split_place(place)[0]]))
+        vars(self).update(vars(in_tiles(world.declared.maps[split_place(place)[0]])))
         area = self.width * self.height
         self._cells = [bytearray(area) if area <= SMALL_MAP_AREA else mmap(-1, area) for _ in range(2)]
         self._solid, self._opaque = (Grid(self.width, self.height, cells) for cells in self._cells)
@@ -71,6 +71,8 @@ class Terrain(TileMap):
         self._terrains = terrains
         self.world = world
         self.place = place
+        self.in_units = in_units(self)
+        """The map for the positions of entities. The terrain itself works in tiles, which differ in 3D."""
         self.draft: TileDraft | None = None
         """That of the running handler, once it has asked for this map."""
         self.generating: set[ChunkKey] = set()
@@ -130,6 +132,11 @@ class Terrain(TileMap):
             self._loaded_spans.clear()
             self._snapshots.pop(key, None)
             del self.loaded[key]
+
+    def keys_near(self, x: float, y: float, reach: float) -> Iterator[ChunkKey]:
+        """Yield the chunks within reach of an entity's position, along both axes."""
+        n = self.resolution
+        return self.keys_within((x - reach) * n, (y - reach) * n, (x + reach) * n, (y + reach) * n)
 
     def keys_within(self, left: float, top: float, right: float, bottom: float) -> Iterator[ChunkKey]:
         """Yield the chunks of the map that a rectangle overlaps."""

@@ -78,7 +78,8 @@ class Terrains:
     def id_of(self, terrain: Terrain, key: ChunkKey) -> int:
         """Return the ID of a chunk's object."""
         world, (x, y) = terrain.world, key
-        region = region_at(world.declared, terrain.place, x * CHUNK_TILES, y * CHUNK_TILES)
+        side = CHUNK_TILES // terrain.resolution
+        region = region_at(world.declared, terrain.place, x * side, y * side)
         assert region is not None
         return record_id("cs.chunk", f"{world.name}:{terrain.place}:{x},{y}", region.address)
 
@@ -142,7 +143,7 @@ class Terrains:
             if (terrain := self.loaded.get((zone.world.name, zone.region.place))) is not None:
                 keys, reach = needed.setdefault(terrain, set()), zone.world.declared.ghost_range + KEPT_TILES
                 for x, y in zone.avatar_positions(now):
-                    keys.update(terrain.keys_within(x - reach, y - reach, x + reach, y + reach))
+                    keys.update(terrain.keys_near(x, y, reach))
         self.loaded = {key: terrain for key, terrain in self.loaded.items() if terrain in needed}
         for terrain, keys in needed.items():
             terrain.keep_only(keys)

@@ -61,6 +61,8 @@ sealed class WorldScenario
         result["claim"] = unanswered.FindLast(request => request.ContainsKey("claim"))?["claim"];
         if (step.ContainsKey("draw"))
             result["draw"] = Draw();
+        if (step.ContainsKey("scene"))
+            result["scene"] = ScenePositions();
         if (step.Get("position") is List<object> position)
             result["tile"] = ReadTile((int)(double)position[0], (int)(double)position[1]);
         object copy = Map.Copy(result);
@@ -88,6 +90,8 @@ sealed class WorldScenario
             World.Steer((double)direction[0], (double)direction[1]);
         else if (step.Get("walk_to") is List<object> goal)
             World.WalkTo((double)goal[0], (double)goal[1]);
+        else if (step.Get("walk_to_scene") is List<object> hit)
+            World.WalkTo(new ScenePoint((float)(double)hit[0], (float)(double)hit[1], (float)(double)hit[2]));
         else if (step.Get("input") is string method)
             World.Input(method, step.GetMap("args"));
         else if (step.ContainsKey("stop"))
@@ -168,6 +172,14 @@ sealed class WorldScenario
             };
         }
         return drawn;
+    }
+
+    Map ScenePositions()
+    {
+        var points = new Map();
+        foreach (var entity in World.Entities)
+            points[entity.Id] = new double[] { entity.ScenePosition.X, entity.ScenePosition.Y, entity.ScenePosition.Z };
+        return points;
     }
 
     object ReadTile(int x, int y)

@@ -1,0 +1,38 @@
+"""Reads the vertices and faces of a Wavefront OBJ file."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+from connserver.world.maps.contents import MapError
+from connserver.world.maps.navmesh.mesh import MAX_VERTICES, Mesh, check_counts, read_source, triangulate
+
+_STATEMENT: Final = re.compile(r"^[ \t]*([vf])[ \t]([^\n#]*)", re.MULTILINE)
+
+
+def read_obj(path: Path) -> Mesh:
+    """Return the faces of all objects and groups, whichever way they are wound."""
+    text, triangles = read_source(path), 0
+    coordinates: list[float] = []
+    faces: list[list[int]] = []
+    for statement in _STATEMENT.finditer(text):
+        # C# writes decimal commas in many locales, and Unicode's minus sign in some.
+        words = statement[2].replace(",", ".").replace("\N{MINUS SIGN}", "-").split(maxsplit=MAX_VERTICES)
+        vertices = len(coordinates) // 3
+        triangles += max(1, len(words) - 2) if statement[1] == "f" else 0
+        check_counts(vertices, triangles)
+        try:
+            if statement[1] == "v":
+                x, y, z = map(float, words[:3])
+                coordinates += x, y, z
+            else:
+                indexes = [int(word.partition("/")[0]) for word in words]
+                faces.append([vertices + index if index < 0 else index - 1 for index in indexes])
+        except ValueError:
+            line = text.count("\n", 0, statement.start()) + 1
+            raise MapError(
+                f"line {line} is not valid ({statement[0]!r:.80}); export the mesh again"
+            ) from None
+    return Mesh(triangulate(coordinates, faces))

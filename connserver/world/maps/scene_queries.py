@@ -1,0 +1,134 @@
+"""The queries of the map of a 3D scene, whose positions are in scene units although its tiles are smaller."""
+
+from __future__ import annotations
+
+from math import ceil, floor, hypot
+from typing import TYPE_CHECKING, Final
+
+from connserver.protocol.routes import PRECISION, to_units
+from connserver.world.maps.grid import MAX_SEARCH_TILES
+from connserver.world.maps.objects import Point
+from connserver.world.maps.scene import HEIGHT_STEPS, Scene, ScenePoint
+
+if TYPE_CHECKING:
+    from connserver.world.maps.tile_map import TileMap
+
+_SHARED: Final = (
+    "contents", "layers", "tile_size", "origin", "objects", "properties", "area_keys", "area_index", "_chunk",
+    "_description",
+)  # fmt: skip
+"""Not the grids, so that a query that is missing here fails instead of mixing units."""
+
+
+class SceneQueries:
+    """Scales the queries of a map that works in tiles, and adds heights. Objects are in units already."""
+
+    def __init__(self, grid: TileMap, scene: Scene) -> None:
+        self._grid = grid
+        self._scene = scene
+        self._heights = grid.contents.layers[0].ids
+        self.resolution = scene.resolution
+        self.width, self.height = grid.width // scene.resolution, grid.height // scene.resolution
+        vars(self).update({name: getattr(grid, name) for name in _SHARED})
+
+    def __repr__(self) -> str:
+        return f"<TileMap of {self.width} × {self.height} units at resolution {self.resolution}>"
+
+    def _contains(self, x: float, y: float) -> bool:
+        return 0 <= x < self.width and 0 <= y < self.height
+
+    def to_scene(self, x: float, y: float) -> ScenePoint:
+        left, base, top = self._scene.origin
+        return (
+            left + x,
+            base + self._height_at(x * self.resolution, y * self.resolution) / HEIGHT_STEPS,
+            top + y,
+        )
+
+    def from_scene(self, x: float, y: float, z: float) -> Point:
+        left, _, top = self._scene.origin
+        return x - left, z - top
+
+    def _height_at(self, x: float, y: float) -> float:
+        """Interpolate the IDs between the centers of tiles, as docs/reference/netcode.md specifies."""
+        if not self._grid._contains(x, y) or not (
+            own := self._height_id(column := floor(x), row := floor(y))
+        ):
+            return 0.0
+        u, v = x - column - 0.5, y - row - 0.5
+        next_column, next_row = column + (1 if u > 0 else -1), row + (1 if v > 0 else -1)
+        beside, ahead = self._height_id(next_column, row), self._height_id(column, next_row)
+        diagonal = (beside or ahead) and self._height_id(next_column, next_row)
+        u, v = abs(u), abs(v)
+        parts = (own, (1 - u) * (1 - v)), (beside, u * (1 - v)), (ahead, (1 - u) * v), (diagonal, u * v)
+        return sum(tile * weight for tile, weight in parts) / sum(weight for tile, weight in parts if tile)
+
+    def _height_id(self, column: int, row: int) -> int:
+        return int(self._heights.item(row, column)) if self._grid._contains(column, row) else 0
+
+    def line_of_sight(self, x0: float, y0: float, x1: float, y1: float) -> bool:
+        n, height = self.resolution, self._heights.item
+        x0, y0, x1, y1 = x0 * n, y0 * n, x1 * n, y1 * n
+        if not self._grid.line_of_sight(x0, y0, x1, y1):
+            return False
+        first, last = height(floor(y0), floor(x0)), height(floor(y1), floor(x1))
+        first, last = first or last, last or first  # an end over water has no ground
+        steps, eye = ceil(hypot(x1 - x0, y1 - y0)) or 1, first + self._scene.eye_height * HEIGHT_STEPS
+        dx, dy, rise = (x1 - x0) / steps, (y1 - y0) / steps, (last - first) / steps
+        for step in range(1, steps):
+            if height(floor(y0 + dy * step), floor(x0 + dx * step)) > eye + rise * step:
+                return False
+        return True
+
+    def tile(self, layer: str | int, x: float, y: float) -> int:
+        return self._grid.tile(layer, x * self.resolution, y * self.resolution)
+
+    def set_tile(self, layer: str | int, x: float, y: float, tile: int) -> None:
+        if self._grid._layer_index(layer) == 0:
+            raise ValueError("set_tile: the heights of a 3D map cannot change; build on its layer 'walls'")
+        if not self._contains(x, y):
+            raise ValueError(f"({x}, {y}) is outside the map, which has {self.width} × {self.height} units")
+        self._grid.set_tile(layer, x * self.resolution, y * self.resolution, tile)
+
+    def is_known(self, x: float, y: float) -> bool:
+        return self._grid.is_known(x * self.resolution, y * self.resolution)
+
+    def is_free(self, x: float, y: float) -> bool:
+        return self._grid.is_free(x * self.resolution, y * self.resolution)
+
+    def nearest_free(self, x: float, y: float, max_distance: float = 8) -> Point | None:
+        n = self.resolution
+        point = self._grid.nearest_free(x * n, y * n, self._search_tiles(max_distance))
+        return point and (point[0] / n, point[1] / n)
+
+    def way_out(self, x: float, y: float) -> Point | None:
+        n = self.resolution
+        point = self._grid.way_out(x * n, y * n)
+        return point and (point[0] / n, point[1] / n)
+
+    def is_clear(self, x0: float, y0: float, x1: float, y1: float) -> bool:
+        n = self.resolution
+        return self._grid.is_clear(x0 * n, y0 * n, x1 * n, y1 * n)
+
+    def find_path(
+        self, x0: float, y0: float, x1: float, y1: float, max_distance: float = 48
+    ) -> list[float] | None:
+        reach = self._search_tiles(max_distance)
+        if not (self._contains(x0, y0) and self._contains(x1, y1)):
+            return None
+        # The ends are rounded first, because rounding a line that grazes a corner can move it inside.
+        x0, y0, x1, y1 = [to_units(end) * self.resolution / PRECISION for end in (x0, y0, x1, y1)]
+        route = self._grid.find_path(x0, y0, x1, y1, reach)
+        return route and self._route_in_units(route)
+
+    def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
+        n = self.resolution
+        return self._route_in_units(self._grid.slide(x * n, y * n, dx, dy, distance * n))
+
+    def _route_in_units(self, route: list[float]) -> list[float]:
+        return [to_units(coordinate / self.resolution) / PRECISION for coordinate in route]
+
+    def _search_tiles(self, max_distance: float) -> float:
+        if not 0 <= max_distance <= (limit := MAX_SEARCH_TILES // self.resolution):
+            raise ValueError(f"max_distance is {max_distance}, but must be between 0 and {limit} on this map")
+        return max_distance * self.resolution
