@@ -7,7 +7,8 @@ from unittest.mock import patch
 import pytest
 
 from connserver import Context
-from connserver.admin.history import selection
+from connserver.admin.history import payments, selection
+from connserver.admin.history.change import fields_of
 from connserver.admin.history.plan import Options
 from connserver.admin.history.records import summarize
 from connserver.admin.objects import delete_object
@@ -15,11 +16,12 @@ from connserver.cli.undo import MAX_ROWS, print_plan
 from connserver.cluster.admin_api.players import EraseUser
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClusterError
-from connserver.protocol.ids import named_id
+from connserver.protocol.ids import named_id, parse_oid
 from connserver.world import Entity, TileMap, nearby
 from partition.archive.purge import HistoryPurge, KindNames
 from tests.support.builders import GRASS, WALL, WOOD, enter, quarry, walls
 from tests.support.realm import field
+from tests.support.recorded import reading
 from tests.support.undo import moment, operated
 
 pytestmark = pytest.mark.integration
@@ -194,6 +196,33 @@ def test_a_timer_that_was_set_in_an_earlier_zone_counts_as_a_later_change(site):
     plan = site.plan(Options(excluded=frozenset({nap[0].action})))
     assert "has a different timer nap now" in plan.stays[1].reason
     assert site.undo(Options()) == [] and not site.plan().objects
+
+
+def test_an_avatar_does_not_repay_with_what_was_bought_in_another_zone(site):
+    site.loot(site.put_chest(site.ann, (40, 10), 8), 8)
+    site.world.put(site.mal, wood=0)
+    site.world.place(site.mal, ZONES[1])
+    site.game.ask(site.mal, lambda me, ctx: setattr(me, "wood", 20))
+    site.world.place(site.mal, ZONES[2])
+    (purchase,) = site.plan().undone[0]
+    with patch.object(payments, "is_payment", lambda action: action == purchase.action.bytes):
+        assert site.plan().stays[1].reason.endswith("apart from what was paid for later")
+
+
+def test_the_history_of_an_avatar_spans_its_removal(site, postgres):
+    oid, wood = site.mal.me["id"], iter(range(20, 30))
+    for points in (ZONES, ZONES[::-1]):
+        for point in points:
+            site.world.place(oid, point)
+            site.world.put(oid, wood=next(wood))
+            site.world.advance(0.1)
+        delete_object(site.undos.admin, oid)
+        site.world.advance(0.1)
+        enter(site.world, "mal")
+    with reading(postgres) as history:
+        states = [fields_of(change.after) for change in history.last_changes(parse_oid(oid), 50)[0]]
+    expected = [WOOD, 20, 21, 22, 23, None, WOOD, 24, 25, 26, 27, None, WOOD]
+    assert [state and state["wood"] for state in states] == expected
 
 
 def test_entities_stay_until_an_upgrade_is_finished(site):
