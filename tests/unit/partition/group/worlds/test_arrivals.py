@@ -11,6 +11,7 @@ START, NEAR, ACROSS = (28.5, 5.5), (24.5, 5.5), (40.5, 5.5)
 @pytest.mark.parametrize("goal", [START, NEAR, (36.01, 5.5), ACROSS])
 @pytest.mark.parametrize("outage_s", [None, 0, 30])
 @pytest.mark.parametrize("editable", [False, True])
+@pytest.mark.slow(after=1)
 def test_an_entity_arrives_once_without_a_player(goal, outage_s, editable):
     yard = Yard(editable=editable)
     wolf = yard.walker(START, goal)
@@ -44,6 +45,7 @@ def test_a_patrol_continues_after_a_crash_at_any_commit():
         lambda yard, hero: (hero.leave(), yard.advance(1.1), yard.world.login("bob").world("land")),
     ],
 )
+@pytest.mark.slow(after=1)
 def test_a_click_arrives_unless_it_is_interrupted(interrupt):
     yard = Yard()
     hero = yard.join(START)

@@ -80,6 +80,7 @@ def test_a_gate_opens_while_its_chunk_is_lent():
         lambda yard, tower: yard.client_in(1).call("game.demolish", tower=tower),
     ],
 )
+@pytest.mark.slow(after=1)
 def test_a_tile_is_free_when_its_last_blocker_is_removed(remove):
     yard = Yard()
     for tower in [spawn_across_border(yard, yard.Tower) for _ in range(2)]:

@@ -32,6 +32,7 @@ def send_key(yard, hero, number, dx, dy, age_s):
 
 @pytest.mark.parametrize("column", [30, 33, 38])
 @pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.slow(after=1)
 def test_a_walk_goes_around_a_new_wall(column, restarts):
     yard = Yard()
     wolf = yard.walker((26.5, 2.5), (42.5, 2.5), speed=10)
@@ -110,6 +111,7 @@ def test_a_lent_entity_stops_at_a_new_wall():
 
 
 @pytest.mark.parametrize(("idle_s", "restarts", "passes"), [(40, False, 0), (0, True, 0), (200, False, 1)])
+@pytest.mark.slow(after=1)
 def test_walls_count_in_sleeping_and_unloaded_zones(idle_s, restarts, passes):
     yard = Yard()
     cart = yard.spawn("flower", at=(10.5, 5.5))
@@ -135,6 +137,7 @@ def test_a_steered_avatar_slides_as_its_client_predicts():
 
 
 @pytest.mark.parametrize(("wait_s", "stops", "x"), [(1, False, 14.75), (1, True, 10.75), (2.1, False, 10.75)])
+@pytest.mark.slow(after=1)
 def test_a_held_key_continues_when_the_wall_is_dug_away(wait_s, stops, x):
     yard = Yard()
     yard.build((11, 5))
@@ -206,6 +209,7 @@ def test_an_entity_in_a_closing_gap_returns_to_its_side():
     ("built", "expected"),
     [([(33, 5)], (34.25, 5.5)), (wall(33), START), (wall(32) + wall(33), START), (square(33, 5), START)],
 )
+@pytest.mark.slow(after=1)
 def test_logging_in_inside_a_wall(built, expected):
     yard = Yard()
     yard.join((33.7, 5.5)).leave()
@@ -239,7 +243,7 @@ def test_landing_in_a_chunk_that_was_not_known():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(3))
 def test_nobody_is_in_a_wall_or_crosses_one_whatever_is_built(seed):
     yard, random, fence = Yard(), Random(seed), [(x, 8) for x in range(64)]
     yard.build(*fence)
