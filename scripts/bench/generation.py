@@ -77,7 +77,7 @@ class Strollers:
         bots.input(bot, b'"realm.stroll",{}', due)
         return INPUT_PERIOD_S
 
-    def observe(self, frame: Frame) -> None:
+    def observe(self, bot: Bot, frame: Frame) -> None:
         """See `Game`."""
         self.frames.append(frame.t)
 

@@ -15,11 +15,11 @@ from tests.support.builders import GRASS, WALL, WATER, enter, quarry
 from tests.support.realm import field
 
 
-def game_of(make, **options):
+def game_of(make, *, blocks=False, **options):
     tiles = TileMap.generated(make, 320, 32, solid={WALL}, start=(30, 10)) if callable(make) else make
     game = quarry(tiles, hz=2, **options)
 
-    @game.world.entity("bush", respawn_s=3)
+    @game.world.entity("bush", respawn_s=3, blocks=blocks)
     class Bush(Entity):
         berries: list[int] = []  # noqa: RUF012
 
@@ -62,9 +62,9 @@ def visit(world, view, x, **place):
     world.advance(2)
 
 
-@pytest.mark.parametrize("zone_size", [41, 320])
-def test_points_fill_once_when_a_player_comes_near_and_respawn(zone_size):
-    game, world, ann = start(meadow(28, 163, 164), 2, zone_size=zone_size)
+@pytest.mark.parametrize(("zone_size", "blocks"), [(41, False), (41, True), (320, False)])
+def test_points_fill_once_when_a_player_comes_near_and_respawn(zone_size, blocks):
+    game, world, ann = start(meadow(28, 163, 164), 2, zone_size=zone_size, blocks=blocks)
     assert bushes(world).keys() == {28}
     visit(world, ann, 162)
     before = bushes(world)
@@ -82,16 +82,18 @@ def test_points_fill_once_when_a_player_comes_near_and_respawn(zone_size):
     assert not world.incidents
 
 
-def test_an_edited_generator_changes_only_untouched_chunks():
-    _, world, ann = start(meadow(28, 36), zone_size=320)
+@pytest.mark.parametrize("blocks", [False, True])
+def test_an_edited_generator_changes_only_untouched_chunks(blocks):
+    _, world, ann = start(meadow(28, 36), zone_size=320, blocks=blocks)
     kept = bushes(world)[28]
     ann.call("quarry.build", x=1, y=1)
-    game = game_of(meadow(27, 37, tile=WATER), zone_size=320)
+    game = game_of(meadow(27, 37, tile=WATER), zone_size=320, blocks=blocks)
     world.use([game.plugin])
     world.advance(1)
     assert (bushes(world).keys(), bushes(world)[28]) == ({28, 37}, kept)
     assert game.ask(ann, lambda me, ctx: [me.tiles.tile(0, x, 0) for x in (0, 32)]) == [GRASS, WATER]
-    world.put(*world.all("quarry-chunk"), ground=b"", changes=b"")
+    for chunk in world.all("quarry-chunk"):
+        world.put(chunk, ground=b"", changes=b"")
     world.advance(1)
     assert bushes(world).keys() == {27, 37}
 
@@ -200,6 +202,22 @@ def test_ticks_and_calls_go_on_while_the_thread_works(gate):
     gate.set()
     finish(world)
     assert bushes(world).keys() == {200}
+
+
+def test_a_walk_survives_a_failover_and_a_teleport_into_unknown_rock_ends_beside_it(gate):
+    game, world, ann = start(gated(gate, meadow(tile=WALL)))
+    ben = enter(world, "ben")
+    game.ask(ann, lambda me, ctx: me.walk_to(50, 10))
+    world.advance(1)
+    terrains_of(world).loaded.clear()
+    terrains_of(world).generation.uses_thread = True
+    world._cluster.groups[0].worlds.load()
+    game.ask(ben, lambda me, ctx: me.teleport((192.9, 0.5)))
+    world.advance(2)
+    gate.set()
+    finish(world)
+    finish(world)
+    assert (world.fields(ann)["x"], int(world.fields(ben)["x"]), world.incidents) == (50, 193, {})
 
 
 def test_the_chunk_under_an_avatar_comes_first(gate, monkeypatch):
