@@ -46,9 +46,9 @@ class FeatureLevel(IntEnum):
     """The input stream, compact updates made by workers, and snapshots of large transient fields."""
     CLUSTER_TIME = 7
     """Transactions over several objects, durable jobs, nested replies, sweeps through entities' homes, claims
-    on avatars, world-wide state, tracking, the preloading of plugin versions, plugins above 32 MiB, and
-    paced, partial heartbeats. The cluster's clock came with this level, but its readings are sent at any
-    level."""
+    on avatars, world-wide state, tracking, changed tiles, projectiles, the undo of entities, the preloading
+    of plugin versions, plugins above 32 MiB, and paced, partial heartbeats. The cluster's clock came with
+    this level, but its readings are sent at any level."""
 
 
 KNOWN: Final = max(FeatureLevel)

@@ -58,7 +58,7 @@ class Terrains:
         self._unload_at = self._core.turn.world_time + UNLOAD_INTERVAL_S
         worlds = self._dispatcher.plugins.worlds.values()
         kinds = [chunk_kind(world.name) for world in worlds if world.declared.editable]
-        self._core.outcomes.image_listeners = dict.fromkeys(kinds, self.replicas.on_stored)
+        self._core.outcomes.image_listeners |= dict.fromkeys(kinds, self.replicas.on_stored)
 
     def get(self, world: WorldKind, place: str) -> Terrain:
         """Return the terrain of a place in an editable world."""
@@ -94,23 +94,20 @@ class Terrains:
             return former
         if not data.blockers:
             self.blockers.restore(oid, ChunkName(terrain.world.name, terrain.place, *key))
-        rule, base = terrain.contents.tile_flags, former and former.base
+        rule, changes = terrain.contents.tile_flags, {}
+        base = former.base if former is not None and former.data.ground == data.ground else None
         try:
+            if base is None and data.ground:
+                base = ChunkTiles.of_ground(read_ground(data.ground), terrain.layers, rule)
             changes = read_changes(data.changes)
-            if former is None or former.data.ground != data.ground:
-                base = (
-                    ChunkTiles.of_ground(read_ground(data.ground), terrain.layers, rule)
-                    if data.ground
-                    else None
-                )
         except (zlib.error, DecodeError):
-            changes = {}
             self._dispatcher.report(
                 f"the tiles in object {format_oid(oid)} are damaged, so its chunk appears unchanged; undo "
                 "its last change, or delete it"
             )
-        base = base or self.unchanged(terrain, key, wait=wait)
-        return base and LoadedChunk(data, base, base.with_changes(changes, terrain.layers, rule))
+        if base is None and (base := self.unchanged(terrain, key, wait=wait)) is None:
+            return None
+        return LoadedChunk(data, base, base.with_changes(changes, terrain.layers, rule))
 
     def unchanged(self, terrain: Terrain, key: ChunkKey, *, wait: bool) -> ChunkTiles | None:
         """Return a chunk as the map's file or generator has it."""

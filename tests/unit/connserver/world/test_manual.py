@@ -1,4 +1,4 @@
-"""The examples of docs/worlds.md do what the page says."""
+"""The examples of docs/worlds.md and docs/building.md do what the pages say."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from partition.testing import TestWorld
 from tests.support.docs import python_blocks
 
 FIRST, GARDEN, FOREST, MARKET, RANGE, MOOR, INN, OFFICE = python_blocks("worlds.md")
+CAMP, FORT = python_blocks("building.md")[:2]
 PREAMBLE = FIRST.partition("tiles =")[0]
 
 
@@ -89,3 +90,23 @@ def test_the_wolf_roams_at_night() -> None:
     ann.call("moor.eclipse")
     world.advance(20)
     assert ann.entities("wolf")[0]["x"] != 5.5
+
+
+def test_a_settler_trades_wood_for_walls() -> None:
+    world = TestWorld([run(CAMP)["plugin"]])
+    ann = world.login("ann").world("camp")
+    for expected in ((2, False), (3, True)):
+        ann.call("camp.work", x=2, y=0)
+        world.advance(0.3)
+        assert (ann.me["wood"], ann.map.is_free(2, 0)) == expected
+
+
+def test_a_door_blocks_until_it_is_opened() -> None:
+    world = TestWorld([run(CAMP.partition("GRASS,")[0] + FORT)["plugin"]])
+    ann = world.login("ann").world("fort")
+    ann.call("fort.build", x=33, y=32)
+    world.advance(0.3)
+    assert ann.map.is_free(33, 32) is False
+    ann.call("fort.toggle", door=ann.entities("door")[0]["id"])
+    world.advance(0.3)
+    assert ann.map.is_free(33, 32)

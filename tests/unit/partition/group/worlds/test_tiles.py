@@ -170,6 +170,15 @@ def test_a_test_arranges_and_reads_tiles_anywhere():
     assert walls(world) == [(3, 3), (60, 3)]
 
 
+@pytest.mark.parametrize("name", ["ground", "changes", "blockers"])
+def test_a_chunk_that_an_operator_has_spoiled_does_not_stop_the_world(name):
+    game, world, ann = start(1)
+    ann.call("quarry.build", x=1, y=1)
+    world.put(*world.all("quarry-chunk"), **{name: b"nonsense"})
+    world.advance(0.3)
+    assert tile_at(game, ann, 2, 2) == GRASS
+
+
 def test_changed_tiles_stay_when_the_map_is_edited_and_the_others_follow_it():
     game, world, ann = start(1, TileMap.from_text("....#..."))
     ann.call("quarry.build", x=0, y=0)
