@@ -39,11 +39,8 @@ class SceneQueries:
 
     def to_scene(self, x: float, y: float) -> ScenePoint:
         left, base, top = self._scene.origin
-        return (
-            left + x,
-            base + self._height_at(x * self.resolution, y * self.resolution) / HEIGHT_STEPS,
-            top + y,
-        )
+        height = self._height_at(x * self.resolution, y * self.resolution) / HEIGHT_STEPS
+        return left + x, base + height, top + y
 
     def from_scene(self, x: float, y: float, z: float) -> Point:
         left, _, top = self._scene.origin
@@ -51,10 +48,9 @@ class SceneQueries:
 
     def _height_at(self, x: float, y: float) -> float:
         """Interpolate the IDs between the centers of tiles, as docs/reference/netcode.md specifies."""
-        if not self._grid._contains(x, y) or not (
-            own := self._height_id(column := floor(x), row := floor(y))
-        ):
+        if not (own := self._grid._contains(x, y) and self._height_id(floor(x), floor(y))):
             return 0.0
+        column, row = floor(x), floor(y)
         u, v = x - column - 0.5, y - row - 0.5
         next_column, next_row = column + (1 if u > 0 else -1), row + (1 if v > 0 else -1)
         beside, ahead = self._height_id(next_column, row), self._height_id(column, next_row)
