@@ -109,7 +109,7 @@ class Scene:
 @pytest.mark.parametrize("groups", [1, 2])
 def test_an_arrow_hits_only_its_first_target_and_is_seen_on_both_sides_of_a_border(groups, speed):
     scene = Scene(archery({(30, 5): "~"}, speed=speed), groups)
-    _behind, _second, first = (scene.spawn("wolf", x) for x in (27.7, 38, 37))
+    _behind, _second, first, _third = (scene.spawn("wolf", x) for x in (27.7, 38, 37, 38.5))
     scene.spawn("sheep", 33)
     ann, bob = scene.enter("ann", 28), scene.enter("bob", 40, 9)
     assert groups == 1 or scene.world.group_of(ann) != scene.world.group_of(first)
@@ -120,6 +120,7 @@ def test_an_arrow_hits_only_its_first_target_and_is_seen_on_both_sides_of_a_bord
     assert scene.game.hits == [first] and scene.world.fields(first)["hp"] == 7
 
 
+@pytest.mark.slow
 def test_shots_and_hits_add_no_commits():
     def commits(shots):
         scene = Scene(archery({(37, 6): "#"}, speed=100))
@@ -214,6 +215,33 @@ def test_a_wall_hit_changes_tiles_atomically_in_any_groups(blast, refuses):
     assert len(ann.entities("sheep")) == len(ann.events()) == (not refuses)
 
 
+@pytest.mark.parametrize("obstacle", ["tower", "door", "fence"])
+def test_a_tower_shoots_out_of_its_tile_at_a_blocking_entity(obstacle):
+    game = archery(radius=0.1, editable=True)
+    game.field.entity("tower", blocks=True)(type("Tower", (game.Wolf,), {}))
+    game.field.entity("door", blocks=True)(type("Door", (Entity,), {}))
+    game.field.entity("fence", blocks=True, opaque=False)(type("Fence", (Entity,), {}))
+    scene = Scene(game)
+    tower, blocker, wolf = (
+        scene.spawn("tower", 28.5),
+        scene.spawn(obstacle, 35.5),
+        scene.spawn("wolf", 38, 5.9),
+    )
+    scene.shoot(tower, 38, 5.9)
+    scene.finish()
+    expected = {"tower": ([blocker], []), "door": ([], [(35.5, 5.5)]), "fence": ([wolf], [])}
+    assert (game.hits, game.walls) == expected[obstacle]
+
+
+def test_an_entity_hit_changes_a_tile_of_another_group():
+    scene = Scene(archery(editable=True))
+    scene.game.on_hit = lambda arrow, _: arrow.tiles.set_tile("ground", 30, 2, WALL)
+    ann, wolf = scene.enter("ann", 28), scene.spawn("wolf", 33)
+    ann.input("archery.shoot", x=40, y=5.5)
+    scene.finish(seconds=1)
+    assert (scene.world.fields(wolf)["hp"], ann.map.tile("ground", 30, 2)) == (7, WALL)
+
+
 def test_a_chain_of_hits_spares_the_last_target_and_the_shooter_and_ends(monkeypatch):
     monkeypatch.setattr("partition.group.worlds.messages.MAX_CHAIN", 3)
     scene = Scene(archery(speed=1000))
@@ -245,6 +273,7 @@ def test_a_launch_after_a_teleport_starts_at_the_destination():
 
 
 @pytest.mark.parametrize("event", ["failover", "reload"])
+@pytest.mark.slow
 def test_arrows_in_flight_vanish_with_their_zone(event):
     scene = Scene()
     scene.spawn("wolf", 38)
