@@ -26,23 +26,25 @@ class Projectile(Entity):
 
     Example:
 
-        from connserver.world import Avatar, Projectile, TileMap, World, nearby
+        from connserver.world import Avatar, Entity, Projectile, TileMap, World, nearby
 
-        yard = World(plugin, "yard", TileMap.empty(64, 64))
+        yard = World(plugin, "yard", TileMap.from_text("@...s", objects={"@": "start", "s": "snowman"}))
+
+        @yard.entity("snowman")
+        class Snowman(Entity):
+            snow: int = nearby(0, fast=True)
 
         @yard.avatar("child")
         class Child(Avatar):
-            snow: int = nearby(0, fast=True)
-
             @method("yard.throw", fast=True, rate_hz=2)
-            def throw(self, ctx: Context, x: float, y: float) -> None:
-                self.launch(Snowball, toward=(x, y), size=2)
+            def throw(self, ctx: Context) -> None:
+                self.launch(Snowball, toward=(self.x + 1, self.y), size=2)
 
         @yard.projectile("snowball", speed=12, range=8)
         class Snowball(Projectile):
             size: int = nearby(1)
 
-            def on_hit(self, ctx: Context, target: Child) -> None:
+            def on_hit(self, ctx: Context, target: Snowman) -> None:
                 target.snow += self.size
     """
 
