@@ -32,6 +32,7 @@ from connserver.errors import ClusterError, PluginLoadError
     help="gems: matches with bots, a lobby and a leaderboard. shooter: a top-down shooter with "
     "prediction and lag compensation. trade: accounts, a shop, private matches, "
     "payments and moderated chat. world: a small MMO with monsters, trade, guilds and a dungeon. "
+    "survival: gathering, digging and building on a generated map, with monsters at night. "
     "plain: a single room, to start from scratch.",
 )
 @json_option
@@ -50,7 +51,7 @@ def new_command(game: str, gateway_port: int, template: str, as_json: bool) -> N
         return scaffold(values, folder, template)
 
     folder, written = write_folder(game, "GAME", write)
-    if template == "world":
+    if template in ("world", "survival"):
         _warn_of_missing_extra()
     if as_json:
         print_json({"game": folder.name, "files": [os.fspath(path) for path in written]})

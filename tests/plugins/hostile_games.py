@@ -229,6 +229,31 @@ def _world(folder: Path, provider: IdentityProvider) -> Stage:
     return stage
 
 
+def _survival(folder: Path, provider: IdentityProvider) -> Stage:
+    """Three hurt and rich players beside a tree, a door and a chest, whose owner is the others' friend."""
+    stage = _template("survival", folder)
+    world, views = stage.world, [player.world("wilds") for player in stage.players]
+    world.advance(0.5)
+    for view in views:
+        world.place(view, at=(490.5, 500.5))
+        world.put(view, hp=1, bag=dict.fromkeys(("wood", "stone", "gem", "berry"), 50))
+    for view in views[:2]:
+        world.put(view, friends=[views[2].me["id"]])
+    stage.do(stage.bystander, "wilds.build", room="wilds", piece="door", x=490, y=501)
+    stage.do(stage.bystander, "wilds.build", room="wilds", piece="chest", x=491, y=500)
+    world.advance(0.5)
+    stage.offer("object id", *(view.me["id"] for view in views), *world.all("door"), *world.all("chest"))
+    stage.offer("piece", "wall")
+    stage.offer("x", 488, 492)
+    stage.offer("y", 500)
+    stage.offer("give", {"wood": 1})
+    stage.offer("take", {"wood": 0})
+    stage.do(stage.staff, "account.register", name="Captain", password=PASSWORD)
+    stage.do(stage.guest, "moderation.report", name=stage.bystander.user, because="rude")
+    stage.offer("name", "Captain")
+    return stage
+
+
 def _plain(folder: Path, provider: IdentityProvider) -> Stage:
     stage = _template("plain", folder)
     stage.gather("field")
@@ -273,6 +298,7 @@ STAGES: Final[dict[str, Callable[[Path, IdentityProvider], Stage]]] = {
     "new_plugin": _new_plugin,
     "chat": _chat_sample,
     "world": _world,
+    "survival": _survival,
     "world_sample": _world_sample,
     "classic_sample": _classic_sample,
 }

@@ -42,8 +42,11 @@ from tests.support.identity_provider import IdentityProvider
 SLOW_S: Final = 0.1
 """CPU time of this thread. Linear work on the largest message takes a fraction of it."""
 
-NEVER_SUCCEED: Final = dict.fromkeys(("trade", "world"), frozenset({"account.connect", "account.disconnect"}))
+NEVER_SUCCEED: Final = dict.fromkeys(
+    ("trade", "world", "survival"), frozenset({"account.connect", "account.disconnect"})
+)
 """Methods that a game declares but cannot serve: these have no identity provider."""
+NEVER_SUCCEED["survival"] |= {"wilds.chunk"}  # an editable world sends its tiles in frames
 
 FULL_GAME: Final = "parts"
 """The game in which the built-in methods and those of parts get all hostile values."""

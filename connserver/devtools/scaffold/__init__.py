@@ -78,12 +78,25 @@ GAMES: Final = {
         "world/tiles.js": "web/tiles.js",
         **TOP_DOWN,
     },
+    "survival": {
+        "survival/main.py": "plugin/main.py",
+        "survival/test_game.py": "tests/test_GAME_MODULE.py",
+        "survival/bots.py": "bots.py",
+        "survival/index.html": "web/index.html",
+        "survival/game.js": "web/game.js",
+        "survival/panels.js": "web/panels.js",
+        "survival/scene.js": "web/scene.js",
+        "survival/art.js": "web/art.js",
+        "survival/tiles.js": "web/tiles.js",
+        "survival/tools.css": "web/tools.css",
+        **TOP_DOWN,
+    },
 }
 """The games that `--template` offers, each with its own templates. The first is the default."""
 
 ANONYMOUS: Final = 'provider = "anonymous"              # no passwords: only for development'
 GUESTS: Final = 'provider = "plugin"                 # each browser keeps a key, and is the same player again'
-LOGINS: Final = {"trade": GUESTS, "world": GUESTS}
+LOGINS: Final = {"trade": GUESTS, "world": GUESTS, "survival": GUESTS}
 """The login setting of each template that does not use ANONYMOUS."""
 
 PLUGIN_TEMPLATES: Final = {"plugin_alone.toml": "plugin.toml", "plugin_main.py": "main.py"}

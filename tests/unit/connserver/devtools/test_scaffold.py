@@ -41,7 +41,25 @@ def test_the_world_template_is_short_and_passes_its_own_tests(tmp_path: Path) ->
     assert tests.returncode == 0, tests.stdout
 
 
-@pytest.mark.parametrize(("template", "warns"), [("world", True), ("plain", False)])
+@pytest.mark.slow
+def test_the_survival_template_is_short_and_passes_its_own_tests(tmp_path: Path) -> None:
+    game = tmp_path / "game"
+    scaffold(Game(name="game", gateway_port=9000), game, "survival")
+    assert sum(map(bool, (game / "plugin" / "main.py").read_text().splitlines())) <= 230
+    tests = subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=game, capture_output=True, text=True)
+    assert tests.returncode == 0, tests.stdout
+
+
+@pytest.mark.slow
+def test_the_survival_template_passes_mypy(tmp_path: Path, pytestconfig: pytest.Config) -> None:
+    game = tmp_path / "game"
+    scaffold(Game(name="game", gateway_port=9000), game, "survival")
+    command = [sys.executable, "-m", "mypy", "--strict", f"{game}/plugin/main.py", f"{game}/bots.py"]
+    mypy = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True)
+    assert mypy.returncode == 0, mypy.stdout
+
+
+@pytest.mark.parametrize(("template", "warns"), [("world", True), ("survival", True), ("plain", False)])
 def test_new_says_when_the_world_extra_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, template: str, warns: bool
 ) -> None:
