@@ -57,6 +57,10 @@ class ChunkTiles(Struct, frozen=True, eq=False):
         layers = tuple(compact(ground.layers.get(name) or bytes(CHUNK_AREA)) for name in names)
         return cls(layers, _flags_by_rule(layers, rule).to_bytes(CHUNK_AREA), ground.spawns)
 
+    def pack_as_ground(self, names: Sequence[str]) -> bytes:
+        """Return the stored form of a generated chunk."""
+        return pack_ground(Ground(dict(zip(names, map(list, self.layers), strict=True)), list(self.spawns)))
+
     def with_changes(self, changes: Changes, names: Sequence[str], rule: TileFlags) -> ChunkTiles:
         """Return this unchanged chunk with changes. Those of layers that the map lacks are ignored."""
         if not changes:

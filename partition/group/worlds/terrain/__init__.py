@@ -13,4 +13,5 @@ them.
 * `obstacles`, `repairs`, `routes`: which routes a change affects, what becomes of each, and their geometry.
 * `replicas`: copies of other groups' chunks.
 * `generation`, `generator_thread`: run the functions of generated maps.
+* `stand_ins`: what players get while those run again.
 """

@@ -21,11 +21,9 @@ from connserver.world.maps.chunks import (
     Changes,
     ChunkKey,
     ChunkTiles,
-    Ground,
     changed_flags,
     pack_blockers,
     pack_changes,
-    pack_ground,
     read_blockers,
     read_changes,
 )
@@ -146,8 +144,7 @@ class TileDraft(Struct, eq=False):
             stored = self._open(*names[terrain, key])
             stored.changes, stored.blockers = packed, blockers
             if terrain.contents.generate is not None and not stored.ground:
-                layers = dict(zip(terrain.layers, map(list, loaded.base.layers), strict=True))
-                stored.ground = pack_ground(Ground(layers, list(loaded.base.spawns)))
+                stored.ground = loaded.base.pack_as_ground(terrain.layers)
 
     def close(self) -> None:
         """See `TileUse`."""

@@ -1,15 +1,15 @@
 """Generates the chunks that a group's terrains ask for: in a worker on a thread, and otherwise at once.
 
 A chunk whose function has failed stays unknown, so nothing is built on substitute ground, and its spawn
-points keep their entities. After a reload, a chunk keeps its former tiles until the thread has made new ones.
+points keep their entities.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from math import inf
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,6 +22,7 @@ from partition.callbacks.spawn_points import check_generated
 from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
 from partition.group.worlds.terrain.generator_thread import GeneratorThread
+from partition.group.worlds.terrain.stand_ins import StandIns
 from partition.group.worlds.terrain.terrain import Terrain
 from partition.group.worlds.zone import Zone
 
@@ -31,9 +32,6 @@ CACHED_CHUNKS: Final = 1024
 UNRANKED_JOBS: Final = 8
 RANKING_INTERVAL_S: Final = 0.25
 """Ranking visits every avatar. It is therefore skipped for a few jobs, and done only this often for more."""
-
-_Shape: TypeAlias = tuple[str, str, int, int, tuple[str, ...]]
-"""The world, place, size and layers of a terrain. Its chunks fit any terrain of the same shape."""
 
 
 class _Job(NamedTuple):
@@ -56,7 +54,7 @@ class _Job(NamedTuple):
 class Generation:
     """The generated chunks of a group. Only `tiles` is called within handlers, and it takes no lock."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, stand_ins: StandIns) -> None:
         self.uses_thread = False
         """Set by a worker."""
         self.thread = GeneratorThread(_Job.run)
@@ -66,7 +64,7 @@ class Generation:
         self._is_assigned = True
         """Whether the thread knows the wanted jobs."""
         self._ranked_at = -inf
-        self._former: dict[tuple[_Shape, ChunkKey], ChunkTiles] = {}
+        self._stand_ins = stand_ins
         self._failed: dict[_Job, str] = {}
         """The incidents of the jobs that have failed. Only the thread tries them again."""
         self._paused: set[_Job] = set()
@@ -79,12 +77,14 @@ class Generation:
         job = _Job(terrain.world, terrain.place, key)
         if job in self._cache:
             self._cache.move_to_end(job)
+            if self.uses_thread:
+                self._stand_ins.unsaved.append((terrain, key, self._cache[job]))
             return self._cache[job]
         if self.uses_thread:
             # Also with `wait`: if the handler's time limit interrupts the function, the thread takes over.
             if job not in self._wanted:
                 self._is_assigned, self._wanted[job] = False, terrain
-            if (former := self._former.get((_shape(terrain), key))) is not None:
+            if (former := self._stand_ins.get(terrain, key)) is not None:
                 return former
             if not wait:
                 terrain.generating.add(key)
@@ -98,10 +98,11 @@ class Generation:
         if wait and job in self._failed:
             reason = f"this part of the map could not be generated; incident {self._failed[job]}"
             raise ClientError("plugin_error", reason, incident=self._failed[job])
-        return self._cache.get(job)
+        return self.tiles(terrain, key, wait=False) if job in self._cache else None
 
     def advance(self, zones: Iterable[Zone]) -> None:
         """Give the thread its new jobs, and take the finished ones."""
+        self._stand_ins.save()
         if not (self._wanted or self.thread.is_busy):
             return
         now, is_short = self._core.turn.world_time, len(self._wanted) <= UNRANKED_JOBS
@@ -112,7 +113,8 @@ class Generation:
             terrain = self._wanted.get(job)
             self._finish(job, result)
             if terrain is not None and isinstance(result, ChunkTiles):
-                if self._former.pop((_shape(terrain), job.key), None) is not None:
+                shown = terrain.loaded.get(job.key)
+                if shown and (shown.base.layers, shown.base.spawns) != (result.layers, result.spawns):
                     terrain.install(job.key, None)
                 terrain.chunk_at(job.key)
 
@@ -162,12 +164,11 @@ class Generation:
             self._incidents[fault] = dispatcher.report_failure(method, error)
         return self._incidents[fault]
 
-    def keep_only(self, needed: Mapping[Terrain, Container[ChunkKey]]) -> None:
+    def keep_only(self, needed: Mapping[Terrain, Collection[ChunkKey]]) -> None:
         """Forget the jobs of all other chunks, and try the failed ones again."""
         for terrain in needed:
             terrain.generating.clear()
-        shapes = {_shape(terrain): keys for terrain, keys in needed.items()}
-        self._former = {at: tiles for at, tiles in self._former.items() if at[1] in shapes.get(at[0], ())}
+        self._stand_ins.keep_only(needed)
         self._wanted = {
             job: terrain for job, terrain in self._wanted.items() if job.key in needed.get(terrain, ())
         }
@@ -175,20 +176,9 @@ class Generation:
         self._paused.clear()
         self._is_assigned = False
 
-    def restart(self, terrains: Iterable[Terrain]) -> None:
-        """Forget the work of former plugins, except for the untouched chunks that their terrains hold."""
+    def restart(self) -> None:
+        """Forget the work of former plugins."""
         for collection in (self._cache, self._wanted, self._failed, self._paused, self._incidents):
             collection.clear()
         if self.uses_thread:
             self.thread.cancel()
-            self._former |= {
-                (_shape(terrain), key): chunk.base
-                for terrain in terrains
-                if terrain.contents.generate is not None
-                for key, chunk in terrain.loaded.items()
-                if not chunk.data.ground
-            }
-
-
-def _shape(terrain: Terrain) -> _Shape:
-    return terrain.world.name, terrain.place, terrain.width, terrain.height, terrain.layers

@@ -23,6 +23,7 @@ from partition.group.worlds.terrain.blockers import BlockerReports
 from partition.group.worlds.terrain.draft import TileDraft
 from partition.group.worlds.terrain.generation import Generation
 from partition.group.worlds.terrain.replicas import Replicas
+from partition.group.worlds.terrain.stand_ins import StandIns
 from partition.group.worlds.terrain.terrain import LoadedChunk, Terrain
 from partition.group.worlds.zone import Zone
 
@@ -37,7 +38,7 @@ class Terrains:
     def __init__(self, core: Core) -> None:
         self.loaded: dict[tuple[str, str], Terrain] = {}
         """By world and place."""
-        self.generation = Generation(core)
+        self.generation = Generation(core, StandIns(core, self.id_of))
         self.replicas = Replicas(core, self._reload)
         self.blockers = BlockerReports(core, self)
         self.changes: dict[tuple[Terrain, ChunkKey], tuple[float, bytes | None, bytes, int]] = {}
@@ -50,7 +51,7 @@ class Terrains:
 
     def clear(self) -> None:
         """Forget the maps of former plugins. The replicas do not depend on them."""
-        self.generation.restart(self.loaded.values())
+        self.generation.restart()
         self.loaded.clear()
         self._chunks.clear()
         self.changes.clear()

@@ -11,6 +11,7 @@ from connserver import Context
 from connserver.testing import TestWorld
 from connserver.world import Entity, TileMap
 from partition.group.worlds.terrain import generation, generator_thread
+from partition.group.worlds.terrain.generation import Generation
 from tests.support.builders import GRASS, WALL, WATER, enter, quarry
 from tests.support.realm import field
 
@@ -237,9 +238,35 @@ def test_the_chunk_under_an_avatar_comes_first(gate, monkeypatch):
     assert len(order) == len(set(order))
 
 
-def test_players_keep_walking_on_the_former_tiles_during_a_reload(gate):
-    _, world, ann = start(meadow(28))
+def start_with_thread(make):
+    game, world, ann = start(make)
     terrains_of(world).generation.uses_thread = True
+    world.use([game.plugin])
+    world.advance(0.3)
+    finish(world)
+    return world, ann
+
+
+@pytest.mark.slow
+def test_a_failover_does_not_wait_for_the_generator_and_leaves_nothing_stored(gate, monkeypatch):
+    gate.set()
+    world, ann = start_with_thread(gated(gate, meadow(28)))
+    gate.clear()
+    monkeypatch.setattr(Generation, "uses_thread", property(lambda _: True, lambda *_: None), raising=False)
+    world.restart(0)
+    world.advance(0.3)
+    ann.walk_to(33, 10)
+    world.advance(2)
+    assert world.fields(ann)["x"] == 33
+    gate.set()
+    ann.leave()
+    finish(world)
+    world.advance(65)
+    assert not list(world._cluster.groups[0].store.images("cs.chunk.generated"))
+
+
+def test_players_keep_walking_on_the_former_tiles_during_a_reload(gate):
+    world, ann = start_with_thread(meadow(28))
     game = game_of(gated(gate, meadow(27, tile=WATER)))
     world.use([game.plugin])
     ann.walk_to(33, 10)
