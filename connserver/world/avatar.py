@@ -113,7 +113,7 @@ class Avatar(Entity):
         tiles = self.tiles
         if tiles.is_free(x, y):
             self.walk_to(x, y)
-        elif self._is_obstacle((x, y)) and self._walk_beside((x, y)):
+        elif self._cs_is_obstacle((x, y)) and self._walk_beside((x, y)):
             return
         elif (
             0 <= x < tiles.width and 0 <= y < tiles.height and (goal := tiles.nearest_free(x, y, CLICK_RANGE))
@@ -129,7 +129,7 @@ class Avatar(Entity):
         tiles, speed = self.tiles, self._checked_speed(None)
         start, x, y = self._departure(tiles, round(time, 3))
         if self._has_intent and self.cs_intent != LAND:
-            self._set_intent(f"{HOLD} {dx} {dy} {start + STEER_S:.3f}" if dx or dy else "")
+            self._cs_set_intent(f"{HOLD} {dx} {dy} {start + STEER_S:.3f}" if dx or dy else "")
         self.route = pack_route(start, speed, tiles.slide(x, y, dx, dy, speed * STEER_S))
 
     def teleport(self, to: Position | str | None = None, *, map: str = "", instance: str = "") -> None:

@@ -285,7 +285,7 @@ class Entity(Object):
         if points is not None:
             route = pack_route(start, self._checked_speed(speed), points)
             if self._has_intent:
-                self._set_intent(WALK if read_route(route).speed else "")
+                self._cs_set_intent(WALK if read_route(route).speed else "")
             self.route = route
         return points is not None
 
@@ -306,8 +306,8 @@ class Entity(Object):
                 self.cs_intent = WALK
             return True
         checked_speed = self._checked_speed(speed)
-        if self._has_intent and self._is_obstacle(target):
-            return self._approach(goal, checked_speed)
+        if self._has_intent and self._cs_is_obstacle(target):
+            return self._cs_approach(goal, checked_speed)
         is_on_course = time < route.end and dist(route.destination, goal) <= distance / 2
         if is_on_course and route.speed == round(checked_speed * PRECISION) / PRECISION:
             return True
@@ -350,14 +350,14 @@ class Entity(Object):
         handler = running.get()
         self._exit_areas(cast(Context, handler), ())
         if self._has_intent:
-            self._set_intent(_landing_intent(tiles, x, y))
+            self._cs_set_intent(_landing_intent(tiles, x, y))
         self.place, self.route = place, pack_route(handler.world_time, 0, (x, y))
         self.area_ids = area_ids(tiles, x, y)
 
-    def _is_obstacle(self, target: Position) -> bool:
+    def _cs_is_obstacle(self, target: Position) -> bool:
         """Whether a target is a blocking entity, or a solid tile of the same size in an editable world."""
         if isinstance(target, Entity):
-            return target._is_blocking()
+            return target._cs_is_blocking()
         (x, y), tiles = _point_of(target), self.tiles
         is_square = tiles.resolution == 1 and 0 <= x < tiles.width and 0 <= y < tiles.height
         return self.DECLARATION.world.editable and is_square and not tiles.is_free(x, y)
@@ -365,15 +365,15 @@ class Entity(Object):
     def _sees_between_squares(self, other: Position) -> bool:
         """Like `can_see`, without the square of an obstacle at either end. False if there is none."""
         start, end = line = self.position, _point_of(other)
-        if self._is_blocking():
+        if self._cs_is_blocking():
             start = edge_toward(center_of(start), end)
-        if self._is_obstacle(other):
+        if self._cs_is_obstacle(other):
             if center_of(start) == center_of(end):
                 return True
             end = edge_toward(center_of(end), start)
         return (start, end) != line and self.tiles.line_of_sight(*start, *end)
 
-    def _approach(self, obstacle: Point, speed: float) -> bool:
+    def _cs_approach(self, obstacle: Point, speed: float) -> bool:
         """Walk to the nearest side of an obstacle that has a path, unless the route already ends at one."""
         route, sides = read_route(self.route), sides_of(center_of(obstacle))
         has_speed = not self.is_moving or route.speed == round(speed * PRECISION) / PRECISION
@@ -383,11 +383,11 @@ class Entity(Object):
         sides = sorted(sides_of(center_of(obstacle)), key=self.distance_to)
         return any(self.walk_to(*side, speed=speed) for side in sides)
 
-    def _is_blocking(self) -> bool:
+    def _cs_is_blocking(self) -> bool:
         blocks = self.DECLARATION.blocks
         return bool(getattr(self, blocks)) if isinstance(blocks, str) else blocks
 
-    def _set_intent(self, intent: str) -> None:
+    def _cs_set_intent(self, intent: str) -> None:
         """Prepare for a new route. If the entity has arrived since the last tick, it is still told."""
         if self.DECLARATION.blocks:
             raise TypeError(
@@ -426,7 +426,7 @@ class Entity(Object):
     def _remove(self, ctx: Context) -> None:
         self.remove()
 
-    def _arrive(self, ctx: Context) -> None:
+    def _cs_arrive(self, ctx: Context) -> None:
         """Run `on_arrive` at the goal, even for an avatar whose handlers run behind the present."""
         handler = running.get()
         handler.world_time = max(handler.world_time, min(read_route(self.route).end, handler.present))

@@ -64,7 +64,7 @@ class BlockerReports:
         for key, tiles in footprint(entity).items():
             chunk = self._terrains.id_of(terrain, key)
             reported = self._reported.setdefault(chunk, {})
-            blocker = tiles if entity._is_blocking() and not is_removed else None
+            blocker = tiles if entity._cs_is_blocking() and not is_removed else None
             if entity.oid not in reported or reported[entity.oid] != blocker:
                 reported[entity.oid] = blocker
                 self._queue(chunk, ChunkName(world.name, entity.place, *key), {entity.oid: blocker})
