@@ -231,7 +231,7 @@ CALLBACK_EFFECTS = 4_096
 """Messages, calls, timers and background jobs that one callback may create."""
 BORROWED_OBJECTS = 16
 """Objects that one transaction can borrow, besides `me`."""
-HANDLER_CHUNKS = 16
+HANDLER_CHUNKS = 64
 """Chunks that a handler can read and change if it changes tiles."""
 BORROWED_BYTES = 1 << 20
 """Packed size of the objects that one transaction borrows: they travel in one message."""

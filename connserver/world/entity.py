@@ -273,15 +273,15 @@ class Entity(Object):
 
     # --- movement ---
 
-    def walk_to(self, x: float, y: float, *, speed: float | None = None) -> bool:
+    def walk_to(self, x: float, y: float, *, speed: float | None = None, max_distance: float = 48) -> bool:
         """Start walking to a point, around obstacles.
 
-        Returns False, and changes nothing, if there is no path. The search covers 48 tiles in each direction;
-        walk longer distances in stages.
+        Returns False, and changes nothing, if there is no path. The search covers `max_distance` tiles in
+        each direction, as in `TileMap.find_path`.
         """
         tiles = self.tiles
         start, from_x, from_y = self._departure(tiles, running.get().world_time)
-        points = tiles.find_path(from_x, from_y, x, y)
+        points = tiles.find_path(from_x, from_y, x, y, max_distance)
         if points is not None:
             route = pack_route(start, self._checked_speed(speed), points)
             if self._has_intent:

@@ -13,7 +13,7 @@ WALK: Final = "walk"
 """The route ends at the goal, and `on_arrive` has not run yet."""
 
 DETOUR: Final = "detour"
-"""`detour X Y`: the route ends before a new wall, and a path to this goal has yet to be found."""
+"""`detour X Y REACH`: the route ends before a new wall, and a path to this goal has yet to be found."""
 
 HOLD: Final = "hold"
 """`hold DX DY UNTIL`: the player holds a key, which counts until this world time."""

@@ -9,16 +9,17 @@ from connserver.world.maps.tile_map import TileMap, in_tiles
 
 
 def first_wall(
-    tiles: TileMap, x0: float, y0: float, x1: float, y1: float
+    tiles: TileMap, x0: float, y0: float, x1: float, y1: float, *, solid: bool = False
 ) -> tuple[float, tuple[float, float]] | None:
-    """Return the fraction of a line before its first opaque tile, and the center of that tile.
+    """Return the fraction of a line before its first opaque or `solid` tile, and the center of that tile.
 
     As for `TileMap.line_of_sight`, touching a corner counts, and everything outside the map is opaque. The
     hills of a 3D map are not walls.
     """
     tiles, n = in_tiles(tiles), tiles.resolution
     x0, y0, x1, y1 = x0 * n, y0 * n, x1 * n, y1 * n
-    if tiles.line_of_sight(x0, y0, x1, y1):
+    is_open = tiles.is_clear if solid else tiles.line_of_sight
+    if is_open(x0, y0, x1, y1):
         return None
     column, step_x, next_x, per_column = _borders(x0, x1)
     row, step_y, next_y, per_row = _borders(y0, y1)
@@ -26,7 +27,7 @@ def first_wall(
     while fraction <= 1.0:
         for column, row in touched:
             x, y = column + 0.5, row + 0.5
-            if not tiles.line_of_sight(x, y, x, y):
+            if not is_open(x, y, x, y):
                 return fraction, (x / n, y / n)
         fraction, touched = min(next_x, next_y), []
         if next_x <= fraction + TOUCH:

@@ -231,6 +231,13 @@ class TileMap:
         """Whether the straight line is inside the map and touches no opaque tile, nor a 3D map's ground."""
         return self._opaque.is_clear(x0, y0, x1, y1)
 
+    def first_obstacle(self, x0: float, y0: float, x1: float, y1: float) -> tuple[float, float] | None:
+        """Return the center of the first solid tile on the straight line, or None if it is walkable."""
+        from connserver.world.maps.rays import first_wall
+
+        found = first_wall(self, x0, y0, x1, y1, solid=True)
+        return found and found[1]
+
     def find_path(
         self, x0: float, y0: float, x1: float, y1: float, max_distance: float = 48
     ) -> list[float] | None:

@@ -48,6 +48,8 @@ class TileDraft(Struct, eq=False):
     opened: list[Terrain] = field(default_factory=list)
     used: dict[tuple[Terrain, ChunkKey], None] = field(default_factory=dict)
     """The chunks of the single tiles that the handler has read or set."""
+    paths: list[tuple[Terrain, tuple[float, ...]]] = field(default_factory=list)
+    """The paths that it has found. They count as read, or two players could close the last two at once."""
     _changes: dict[tuple[Terrain, ChunkKey], Changes] = field(default_factory=dict)
     """All changes of the chunks that it has edited, including the earlier ones."""
     _blockers: dict[tuple[Terrain, ChunkKey], dict[int, Blocker]] = field(default_factory=dict)
@@ -132,6 +134,9 @@ class TileDraft(Struct, eq=False):
             raise self.needed
         if not self._changes:
             return
+        self.used |= {
+            (terrain, key): None for terrain, path in self.paths for key in terrain.keys_along(path)
+        }
         self._check_size()
         names = {used: self._name(*used) for used in self.used}
         if not all(self._is_current(oid) for oid, _ in names.values()):

@@ -12,7 +12,7 @@ from connserver.protocol.routes import Route, pack_route, read_route
 from connserver.world import TileMap
 from connserver.world.avatar import MAX_STEER_DELAY_S
 from connserver.world.intents import DETOUR, HOLD, LAND, WALK
-from connserver.world.maps.grid import Tile
+from connserver.world.maps.grid import MAX_SEARCH_TILES, Tile
 from connserver.world.places import LANDING_RANGE, Point, first_start, is_known_around
 from partition.callbacks.world_table import EntityKind
 from partition.group.worlds.terrain.routes import (
@@ -27,6 +27,9 @@ from partition.group.worlds.terrain.routes import (
     step_out,
     tile_at,
 )
+
+DETOUR_MARGIN: Final = 48
+"""How much further than the interrupted route a search for a detour reaches."""
 
 STEP_BACK_TILES: Final = 1.5
 """An entity that is crossing a new wall returns towards where it was this far back, before that tile."""
@@ -64,7 +67,9 @@ class Repair(Struct):
             self._leave_wall(point, since, closed)
         is_interrupted = self.route is not former
         if is_interrupted and self.intent == WALK and since < former.end:
-            self.intent = "{} {} {}".format(DETOUR, *former.destination)
+            bounds, limit = former.bounds(), MAX_SEARCH_TILES // tiles.resolution
+            reach = min(round(dist(bounds[:2], bounds[2:])) + DETOUR_MARGIN, limit)
+            self.intent = "{} {} {} {}".format(DETOUR, *former.destination, reach)
         self._drop_blocked_past(since)
         if self.intent.startswith(HOLD):
             self._slide_again(since if is_interrupted else self.now, is_interrupted)
@@ -72,8 +77,8 @@ class Repair(Struct):
     def find_detour(self) -> None:
         """Continue to the goal of a walk that a wall has cut, or stop if there is no path."""
         start = max(self.now, self.route.start)
-        point, (x, y) = self.route.position(start), map(float, self.intent.split()[1:])
-        if (path := self.tiles.find_path(*point, x, y)) is not None:
+        point, (x, y, reach) = self.route.position(start), map(float, self.intent.split()[1:])
+        if (path := self.tiles.find_path(*point, x, y, reach)) is not None:
             self.route, self.intent = read_route(pack_route(start, self.route.speed, path)), WALK
         elif self._knows(point, dist(point, (x, y)) + SMALL_OBSTACLE_TILES):
             self.route, self.intent = standing_at(point, start, 0), ""

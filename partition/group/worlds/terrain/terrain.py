@@ -8,9 +8,9 @@ The time limit can interrupt a handler at any step of a load, so a chunk is regi
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping
-from itertools import product
-from math import floor
+from collections.abc import Container, Iterator, Mapping, Sequence
+from itertools import pairwise, product
+from math import ceil, floor, hypot
 from mmap import mmap
 from typing import TYPE_CHECKING, Final
 
@@ -144,6 +144,14 @@ class Terrain(TileMap):
         rows = range(floor(max(top, 0)) >> 5, (floor(min(bottom, self.height - 1)) >> 5) + 1)
         return product(columns, rows)
 
+    def keys_along(self, path: Sequence[float]) -> Iterator[ChunkKey]:
+        """Yield the chunks that a path touches, some of them repeatedly, and a few next to it."""
+        for (x0, y0), (x1, y1) in pairwise(zip(path[::2], path[1::2], strict=True)):
+            steps = ceil(hypot(x1 - x0, y1 - y0) / 2) or 1
+            for step in range(steps + 1):
+                x, y = x0 + (x1 - x0) * step / steps, y0 + (y1 - y0) * step / steps
+                yield from self.keys_within(x - 1, y - 1, x + 1, y + 1)
+
     # --- the grids ---
 
     def _paint(self, key: ChunkKey, flags: bytes) -> None:
@@ -247,16 +255,17 @@ class Terrain(TileMap):
     def find_path(
         self, x0: float, y0: float, x1: float, y1: float, max_distance: float = 48
     ) -> list[float] | None:
-        is_short = -SHORT_PATH < x1 - x0 < SHORT_PATH and -SHORT_PATH < y1 - y0 < SHORT_PATH
-        if is_short:
+        if -SHORT_PATH < x1 - x0 < SHORT_PATH and -SHORT_PATH < y1 - y0 < SHORT_PATH:
             column, row = floor(x0) >> 5, floor(y0) >> 5
-            if (column - 1, row - 1, column + 1, row + 1) in self._loaded_spans:
-                return self._pathfinder.find(x0, y0, x1, y1, max_distance)
-            self._load_line(x0, y0, x0, y0, CHUNK_TILES)
-        is_near = abs(x1 - x0) <= max_distance >= abs(y1 - y0)
-        if is_near and not self._load_line(x0, y0, x1, y1, 0 if is_short else DETOUR_REACH):
-            return None
-        return self._pathfinder.find(x0, y0, x1, y1, max_distance)
+            if (column - 1, row - 1, column + 1, row + 1) not in self._loaded_spans:
+                self._load_line(x0, y0, x0, y0, CHUNK_TILES)
+                self._load_line(x0, y0, x1, y1, 0)
+        elif abs(x1 - x0) <= max_distance >= abs(y1 - y0):
+            self._load_line(x0, y0, x1, y1, DETOUR_REACH)
+        path = self._pathfinder.find(x0, y0, x1, y1, max_distance)
+        if path is not None and self.draft is not None:
+            self.draft.paths.append((self, tuple(path)))
+        return path
 
     def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
         self._load_around(x, y, distance)

@@ -84,8 +84,52 @@ def test_the_tiles_that_a_handler_has_only_read_are_checked_too():
             me.tiles.set_tile("ground", 31 if me.x < 32 else 32, 5, WALL)
 
     game.scripts["script"] = build_alone
-    world.together(*(partial(view.input, "quarry.script") for view in (ann, ben)))
+    lose_subscriptions(world)
+    ann.call("quarry.script")
+    ben.call("quarry.script")
+    assert walls(world) == [(31, 5)]
+
+
+def test_a_replica_that_has_missed_a_change_is_repaired():
+    game, world, ann = start(2)
+    lose_subscriptions(world)
+    enter(world, "ben", (40, 10)).call("quarry.build", x=33, y=5)
+    assert tile_at(game, ann, 33, 5) == GRASS
+    world.advance(1)
+    assert tile_at(game, ann, 33, 5) == WALL
+
+
+def lose_subscriptions(world):
+    """Stop the updates of replicas until their renewal, as the failover of their owner does."""
+    for group in world._cluster.groups:
+        group.worlds.zones.terrains.replicas._subscribers.clear()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_two_players_cannot_close_the_last_two_gaps_at_once(seed):
+    game = quarry(
+        TileMap.from_text("\n".join(["." * 64, "#" * 20 + "." + "#" * 23 + "." + "#" * 19, "." * 64]))
+    )
+    world = TestWorld([game.plugin], 2, seed=seed)
+    views = enter(world, "ann", (20, 0)), enter(world, "ben", (44, 0))
+
+    def close_gap(me, ctx):
+        me.build(ctx, me.x, 1)
+        if me.tiles.find_path(32, 0, 32, 2) is None:
+            raise Refused("closed")
+
+    game.scripts["script"] = close_gap
+    world.together(*(partial(view.input, "quarry.script") for view in views))
     assert len(walls(world)) == 1
+
+
+def test_a_long_walk_finds_its_way_around_a_new_wall():
+    game, world, ann = start(1, field(128, 8, start=[(2, 4)]), zone_size=128)
+    assert game.ask(ann, lambda me, ctx: me.walk_to(120.5, 4.5, speed=40, max_distance=128))
+    world.set_tile("ground", 20, 4, WATER)
+    assert game.ask(ann, lambda me, ctx: me.tiles.first_obstacle(2.5, 4.5, 120.5, 4.5)) == [20.5, 4.5]
+    world.advance(3.5)
+    assert world.fields(ann)["x"] == 120.5
 
 
 @pytest.mark.slow
@@ -208,11 +252,11 @@ def test_an_instance_has_its_own_tiles_until_it_is_cleared(groups):
         (lambda tiles: tiles.set_tile("roof", 1, 1, WALL), "no layer 'roof'; its layers are ground"),
         (lambda tiles: tiles.set_tile(0, 1, 1, "#"), "must be an integer ID"),
         (lambda tiles: tiles.set_tile(0, -1, 1, WALL), "outside the map"),
-        (lambda tiles: [tiles.set_tile(0, x, 1, WALL) for x in range(0, 600, 32)], "at most 16 chunks"),
+        (lambda tiles: [tiles.set_tile(0, x, 1, WALL) for x in range(0, 2100, 32)], "at most 64 chunks"),
     ],
 )
 def test_mistakes_name_their_remedy(mistake, message):
-    game, world, ann = start(1, field(600, 8, start=[(3, 3)]))
+    game, world, ann = start(1, field(2100, 8, start=[(3, 3)]))
     game.scripts["script"] = lambda me, ctx: mistake(me.tiles)
     ann.call("quarry.script")
     assert message in "".join(world.incidents.values())
