@@ -14,13 +14,9 @@ from connserver.storage.connection import BoundedConnection
 from connserver.storage.outbox_state import CURSOR, OUTBOX_MESSAGE
 from connserver.storage.ranges import stored_groups
 from partition.callbacks.effects import Caller
-from partition.group.messaging.operations import (
-    Borrow,
-    CallEntity,
-    Operation,
-    WriteBack,
-    read_operation,
-)
+from partition.group.messaging.decoding import read_operation
+from partition.group.messaging.operations import Borrow, Operation, WriteBack
+from partition.group.messaging.world_operations import CallEntity
 from partition.group.system_objects import records_in
 from partition.group.transactions.loans import StoredLoan, Waiter
 from partition.objects.stored_form import readable

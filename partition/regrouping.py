@@ -18,7 +18,7 @@ from connserver.protocol.records import replace
 from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE
 from partition.group.administration.plugin_secrets import SECRETS_LOCAL, StoredSecrets
 from partition.group.faults.suspects import SUSPECT, inherited
-from partition.group.messaging import operations as op
+from partition.group.messaging.decoding import read_operation
 from partition.group.messaging.outbox import Outbox
 from partition.group.messaging.receivers import receiver_of
 from partition.group.rooms.downtime import StoredTime
@@ -158,6 +158,6 @@ def calls_in_flight(store: Store, groups: Groups) -> Iterator[tuple[int, bytes]]
     ]
     for source, group, number, body in sorted(outbox_messages):
         if number > received.get((source, group), 0):
-            target = receiver_of(op.read_operation(body))
+            target = receiver_of(read_operation(body))
             if target is not None:
                 yield target, body

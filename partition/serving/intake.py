@@ -21,7 +21,7 @@ from partition.group.faults.quarantine import Quarantine
 from partition.group.group import Group
 from partition.group.http.requests import refusal
 from partition.group.inputs.budgets import InputBudgets
-from partition.group.messaging.operations import read_operation
+from partition.group.messaging.decoding import read_operation
 from partition.group.sessions.pending_requests import pack_reply
 from partition.group.turn import TURN_BYTES
 from partition.serving.slice_queue import SlicedInput

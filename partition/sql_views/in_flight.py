@@ -14,13 +14,8 @@ import orjson
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups, format_oid
 from connserver.protocol.records import replace
-from partition.group.messaging.operations import (
-    CallEntity,
-    CallObject,
-    Handover,
-    Return,
-    WriteBack,
-)
+from partition.group.messaging.operations import CallObject, Return, WriteBack
+from partition.group.messaging.world_operations import CallEntity, Handover
 from partition.in_flight import InFlight
 from partition.objects.edits import edited_image
 from partition.objects.stored_form import DamagedObject

@@ -105,7 +105,6 @@ def run_plugin(example: str, file: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     monkeypatch.setitem(sys.modules, "example", module)
-    spec.loader.exec_module(module)
     called = set()
 
     def note(frame: Any, event: str, _: object) -> None:
@@ -114,6 +113,7 @@ def run_plugin(example: str, file: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 
     sys.setprofile(note)
     try:
+        spec.loader.exec_module(module)
         use(module.plugin, until_s=9 * 86_400 if "Schedule(" in example else 6)
     finally:
         sys.setprofile(None)

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import floor, inf
 
 from connserver.world.maps.grid import TOUCH
-from connserver.world.maps.tile_map import TileMap, in_tiles
+from connserver.world.maps.objects import Point
 
 
-def first_wall(
-    tiles: TileMap, x0: float, y0: float, x1: float, y1: float, *, solid: bool = False
-) -> tuple[float, tuple[float, float]] | None:
-    """Return the fraction of a line before its first opaque or `solid` tile, and the center of that tile.
+def cast_ray(
+    is_open: Callable[[float, float, float, float], bool], n: int, x0: float, y0: float, x1: float, y1: float
+) -> tuple[float, Point] | None:
+    """Return the fraction of a line before its first blocked tile, and the center of that tile.
 
-    As for `TileMap.line_of_sight`, touching a corner counts, and everything outside the map is opaque. The
-    hills of a 3D map are not walls.
+    `is_open` tests a line in tiles, of which a unit has `n`. Corners and the map's edge block it too.
     """
-    tiles, n = in_tiles(tiles), tiles.resolution
     x0, y0, x1, y1 = x0 * n, y0 * n, x1 * n, y1 * n
-    is_open = tiles.is_clear if solid else tiles.line_of_sight
     if is_open(x0, y0, x1, y1):
         return None
     column, step_x, next_x, per_column = _borders(x0, x1)

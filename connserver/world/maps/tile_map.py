@@ -18,6 +18,7 @@ from connserver.world.maps.extra import import_libraries
 from connserver.world.maps.grid import Grid
 from connserver.world.maps.new_chunk import NewChunk
 from connserver.world.maps.objects import MapObject, Properties
+from connserver.world.maps.rays import cast_ray
 from connserver.world.maps.scene import Marker
 from connserver.world.maps.scene_queries import SceneQueries
 from connserver.world.maps.sliding import slide
@@ -233,9 +234,7 @@ class TileMap:
 
     def first_obstacle(self, x0: float, y0: float, x1: float, y1: float) -> tuple[float, float] | None:
         """Return the center of the first solid tile on the straight line, or None if it is walkable."""
-        from connserver.world.maps.rays import first_wall
-
-        found = first_wall(self, x0, y0, x1, y1, solid=True)
+        found = cast_ray(in_tiles(self).is_clear, self.resolution, x0, y0, x1, y1)
         return found and found[1]
 
     def find_path(
@@ -293,6 +292,13 @@ def in_units(grid: TileMap) -> TileMap:
 def in_tiles(tiles: TileMap) -> TileMap:
     """Reverse `in_units`."""
     return tiles._grid if isinstance(tiles, SceneMap) else tiles
+
+
+def first_wall(
+    tiles: TileMap, x0: float, y0: float, x1: float, y1: float
+) -> tuple[float, tuple[float, float]] | None:
+    """Cast a ray against opaque tiles. The hills of a 3D map are not walls."""
+    return cast_ray(in_tiles(tiles).line_of_sight, tiles.resolution, x0, y0, x1, y1)
 
 
 class _NoTiles:

@@ -15,7 +15,8 @@ from connserver.errors import ClientError
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import pack_record
 from partition.group.faults.crash_guard import CrashGuard
-from partition.group.messaging.operations import Operation, read_operation
+from partition.group.messaging.decoding import read_operation
+from partition.group.messaging.operations import Operation
 from partition.group.messaging.outbox import Outbox
 from partition.group.turn import TURN_BYTES, TurnBuilder
 

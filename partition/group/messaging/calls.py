@@ -29,7 +29,8 @@ from partition.callbacks.plugin_table import Method, is_client_call
 from partition.group.http.progress import compensates, footprint_of, has_committed
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.late_refusals import LateRefusals
-from partition.group.messaging.operations import CallEntity, CallObject, Refusal, Return, error_of
+from partition.group.messaging.operations import CallObject, Refusal, Return, error_of
+from partition.group.messaging.world_operations import CallEntity
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.system_objects import Fields, StoredRecord, SystemObjects

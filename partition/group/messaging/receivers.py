@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from connserver.protocol.ids import Groups, named_id, object_id
 from connserver.protocol.records import pack_record, replace
 from partition.group.messaging import operations as op
+from partition.group.messaging import world_operations as world
+from partition.group.messaging.decoding import read_operation
 
 
 def receiver_of(operation: op.Operation) -> int | None:
@@ -33,27 +35,33 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.to.stored_id
         case op.Return():
             return operation.continuation
-        case op.Handover():
+        case world.Handover():
             return operation.body or operation.entity
-        case op.CallEntity():
+        case world.CallEntity():
             return operation.body or operation.call.target
-        case op.SyncAvatar() | op.SetTracked() | op.DeleteGuest():
+        case world.SyncAvatar() | world.SetTracked() | op.DeleteGuest():
             return operation.user
-        case op.SetController():
+        case world.SetController():
             return operation.body
-        case op.ClearZone() | op.Ghosts() | op.GhostsWanted() | op.EntityMessage() | op.StartFlight():
+        case (
+            world.ClearZone()
+            | world.Ghosts()
+            | world.GhostsWanted()
+            | world.EntityMessage()
+            | world.StartFlight()
+        ):
             return named_id("room", operation.zone)
-        case op.ChunksWanted():
+        case world.ChunksWanted():
             return operation.checksums[0][0]
-        case op.LocateEntities():
+        case world.LocateEntities():
             return operation.entities[0][1]
-        case op.ChunkReplicas() | op.Sightings():
+        case world.ChunkReplicas() | world.Sightings():
             return operation.to
-        case op.StateWanted():
+        case world.StateWanted():
             return operation.oid
-        case op.ReplicateState():
+        case world.ReplicateState():
             return object_id(operation.first, 0)
-        case op.SetBlockers():
+        case world.SetBlockers():
             return operation.chunk
         case op.Sweep():
             return object_id(operation.partition, 0)
@@ -73,7 +81,7 @@ def reroute(body: bytes, groups: Groups, former: int) -> Iterator[tuple[int, byt
 
     A message that is not addressed to an object stays with the `former` group.
     """
-    operation = op.read_operation(body)
+    operation = read_operation(body)
     if isinstance(operation, op.EventsDropped):
         by_group: dict[int, list[int]] = {}
         for session in operation.sessions:

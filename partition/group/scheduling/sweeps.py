@@ -24,7 +24,8 @@ from partition.group.faults.crash_guard import CrashGuard
 from partition.group.faults.suspects import key_of
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.calls import Calls
-from partition.group.messaging.operations import NOT_VISITED, CallEntity, CallObject, Return, Sweep
+from partition.group.messaging.operations import CallObject, Return, Sweep
+from partition.group.messaging.world_operations import NOT_VISITED, CallEntity
 from partition.group.outcomes import Outcomes
 from partition.group.system_objects import Fields, StoredRecord, SystemObjects
 from partition.group.turn import TurnBuilder

@@ -31,9 +31,9 @@ from partition.group.messaging.operations import (
     Removed,
     Resume,
     Return,
-    SyncAvatar,
     error_of,
 )
+from partition.group.messaging.world_operations import SyncAvatar
 from partition.group.outcomes import Outcomes
 from partition.group.rooms.members import REMOVED
 from partition.group.rooms.resumes import SINCE_JOIN

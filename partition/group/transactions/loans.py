@@ -31,16 +31,10 @@ from partition.callbacks.plugin_table import Method
 from partition.group.faults.crash_guard import CrashGuard
 from partition.group.faults.suspects import key_of
 from partition.group.messaging.call_routing import CallRouter
-from partition.group.messaging.operations import (
-    Borrow,
-    CallEntity,
-    CallObject,
-    Loan,
-    Operation,
-    Ticket,
-    read_operation,
-)
+from partition.group.messaging.decoding import read_operation
+from partition.group.messaging.operations import Borrow, CallObject, Loan, Operation, Ticket
 from partition.group.messaging.receivers import receiver_of
+from partition.group.messaging.world_operations import CallEntity
 from partition.group.system_objects import StoredRecord, SystemObjects
 from partition.group.turn import TurnBuilder
 

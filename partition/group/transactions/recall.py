@@ -21,7 +21,9 @@ from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.records import replace
 from partition.group.core import Core
-from partition.group.messaging.operations import Address, Handover, Ticket, WriteBack, read_operation
+from partition.group.messaging.decoding import read_operation
+from partition.group.messaging.operations import Address, Ticket, WriteBack
+from partition.group.messaging.world_operations import Handover
 from partition.group.system_objects import StoredRecord
 
 RECALL_LOCAL: Final = 0xC_0000

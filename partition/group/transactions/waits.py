@@ -11,7 +11,9 @@ from connserver.cluster.messages.nodes import WaitRecord
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import format_oid
 from partition.group.group import Group
-from partition.group.messaging.operations import Borrow, CallEntity, CallObject, read_operation
+from partition.group.messaging.decoding import read_operation
+from partition.group.messaging.operations import Borrow, CallObject
+from partition.group.messaging.world_operations import CallEntity
 from partition.group.system_objects import SystemObjects
 from partition.group.transactions.loans import Postponed, StoredLoan, Waiter
 from partition.group.turn import TurnBuilder

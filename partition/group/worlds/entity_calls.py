@@ -14,7 +14,8 @@ from connserver.protocol.ids import format_oid
 from connserver.protocol.records import replace
 from partition.callbacks.effects import Outcome
 from partition.group.core import Core
-from partition.group.messaging.operations import NOT_VISITED, CallEntity, CallObject, Return
+from partition.group.messaging.operations import CallObject, Return
+from partition.group.messaging.world_operations import NOT_VISITED, CallEntity
 from partition.group.worlds.records import Locator, locator_id
 from partition.group.worlds.zones import ZoneRegistry
 

@@ -20,7 +20,7 @@ from connserver.world.avatar import MAX_LAG_S
 from partition.callbacks.effects import Caller
 from partition.callbacks.entity_copies import new_copy
 from partition.callbacks.world_table import EntityKind
-from partition.group.messaging.operations import Controller
+from partition.group.messaging.world_operations import Controller
 from partition.group.worlds.crossings import Crossing
 
 if TYPE_CHECKING:

@@ -15,14 +15,14 @@ from msgspec import Struct
 from connserver.protocol.model import Message
 from connserver.protocol.routes import Route, pack_route, read_route
 from connserver.world import TileMap
-from connserver.world.maps.rays import first_wall
+from connserver.world.maps.tile_map import first_wall
 from connserver.world.places import Point, split_place
 from partition.callbacks.effects import Caller, Launch
 from partition.callbacks.plugin_table import Method
 from partition.callbacks.projectiles import pack_impact
 from partition.callbacks.world_table import FlightKind
 from partition.group.core import Core
-from partition.group.messaging.operations import EntityMessage, StartFlight
+from partition.group.messaging.world_operations import EntityMessage, StartFlight
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.worlds.collisions import ROUNDING, contacts
 from partition.group.worlds.entries import Entry

@@ -17,7 +17,7 @@ from msgspec import Struct, field
 
 from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
 from partition.group.core import Core
-from partition.group.messaging.operations import GhostRow, Ghosts, GhostsWanted, ZoneEvent
+from partition.group.messaging.world_operations import GhostRow, Ghosts, GhostsWanted, ZoneEvent
 from partition.group.worlds.entries import NOWHERE, Entry
 from partition.group.worlds.layout import Region, neighbors_of
 from partition.group.worlds.zone import COLUMN, Zone

@@ -16,7 +16,7 @@ from partition.callbacks.plugin_table import Method
 from partition.group.core import Core
 from partition.group.faults.crash_guard import CrashGuard, NoCrashGuard
 from partition.group.faults.suspects import key_of
-from partition.group.messaging.operations import EntityMessage
+from partition.group.messaging.world_operations import EntityMessage
 from partition.group.worlds.entries import Entry
 from partition.group.worlds.homes import Homes
 from partition.group.worlds.messages import Messages

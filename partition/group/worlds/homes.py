@@ -28,7 +28,7 @@ from connserver.world.intents import INTENT, LAND
 from connserver.world.places import area_ids, first_start, split_place
 from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
 from partition.group.core import Core
-from partition.group.messaging.operations import Controller, Handover, TimerInTransit
+from partition.group.messaging.world_operations import Controller, Handover, TimerInTransit
 from partition.group.worlds.entries import Entry
 from partition.group.worlds.layout import region_at, region_named, zone_address
 from partition.group.worlds.population import Spawner

@@ -15,7 +15,8 @@ from msgspec import Struct
 from connserver.cluster.messages.inputs import InputFrame
 from connserver.world.avatar import MOVES, STEER
 from partition.group.inputs.runs import InputRuns
-from partition.group.messaging.operations import Binding, Controller
+from partition.group.messaging.operations import Binding
+from partition.group.messaging.world_operations import Controller
 from partition.group.turn import TurnBuilder
 from partition.group.worlds.entries import Player
 from partition.group.worlds.layout import world_of

@@ -19,7 +19,7 @@ from partition.callbacks.effects import (
     WakeEntity,
 )
 from partition.group.core import Core
-from partition.group.messaging.operations import EntityMessage, ZoneEvent
+from partition.group.messaging.world_operations import EntityMessage, ZoneEvent
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.worlds.ghosts import GhostExchange
 from partition.group.worlds.layout import zone_address

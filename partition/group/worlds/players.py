@@ -27,9 +27,9 @@ from partition.callbacks.effects import Caller, Track
 from partition.callbacks.plugin_table import Method
 from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
-from partition.group.messaging.operations import (
+from partition.group.messaging.operations import CallObject
+from partition.group.messaging.world_operations import (
     CallEntity,
-    CallObject,
     Controller,
     SetController,
     SetTracked,

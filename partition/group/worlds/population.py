@@ -31,7 +31,8 @@ from partition.callbacks.effects import SYSTEM_CALLER, Caller, ClearInstance
 from partition.callbacks.spawn_points import chunk_of_point, generated_points
 from partition.callbacks.world_table import EntityKind, SpawnPoint
 from partition.group.core import Core
-from partition.group.messaging.operations import CallObject, ClearZone
+from partition.group.messaging.operations import CallObject
+from partition.group.messaging.world_operations import ClearZone
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.system_objects import StoredRecord
 from partition.group.worlds.layout import is_instance, region_named, world_of, zone_address

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from connserver.protocol.ids import local_of, named_id, object_id, partition_of
-from partition.group.messaging.operations import Controller
+from partition.group.messaging.world_operations import Controller
 from partition.group.system_objects import StoredRecord
 
 HANDOVER = "world.handover"

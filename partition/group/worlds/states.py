@@ -24,7 +24,7 @@ from partition.callbacks.effects import SYSTEM_CALLER
 from partition.callbacks.world_table import StateKind
 from partition.group.core import Core
 from partition.group.faults.crash_guard import CrashGuard
-from partition.group.messaging.operations import ReplicateState, StateReplica, StateWanted
+from partition.group.messaging.world_operations import ReplicateState, StateReplica, StateWanted
 from partition.group.system_objects import StoredRecord
 from partition.group.worlds.zone import Zone
 

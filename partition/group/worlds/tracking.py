@@ -20,7 +20,7 @@ from connserver.protocol.packing import map_header, reusable_packer
 from connserver.protocol.routes import read_route, to_units
 from connserver.world.places import split_place
 from partition.group.core import Core
-from partition.group.messaging.operations import LocateEntities, Sighting, Sightings
+from partition.group.messaging.world_operations import LocateEntities, Sighting, Sightings
 from partition.group.worlds.entries import Player
 from partition.group.worlds.records import Locator, locator_id
 from partition.group.worlds.zone import Zone

@@ -19,7 +19,8 @@ from connserver.world import Avatar, Entity
 from connserver.world.declarations import CELL_HYSTERESIS, HANDOVER_MARGIN, VIEW_CELLS
 from connserver.world.places import Point
 from partition.callbacks.world_table import Classes, EntityKind, WorldKind
-from partition.group.messaging.operations import Binding, GhostRow, ZoneEvent
+from partition.group.messaging.operations import Binding
+from partition.group.messaging.world_operations import GhostRow, ZoneEvent
 from partition.group.worlds.entries import NO_BOUNDS, NOWHERE, Entry, Player
 from partition.group.worlds.layout import Region
 

@@ -22,7 +22,7 @@ from partition.callbacks.effects import SYSTEM_CALLER, Outcome
 from partition.callbacks.tile_access import ChunkName
 from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
-from partition.group.messaging.operations import SetBlockers
+from partition.group.messaging.world_operations import SetBlockers
 from partition.group.worlds.terrain.terrain import locate
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from zlib import crc32
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import object_id
 from partition.group.core import Core
-from partition.group.messaging.operations import ChunkReplicas, ChunksWanted
+from partition.group.messaging.world_operations import ChunkReplicas, ChunksWanted
 from partition.group.system_objects import StoredRecord
 
 SUBSCRIPTION_S: Final = 5.0

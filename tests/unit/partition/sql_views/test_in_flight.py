@@ -4,7 +4,8 @@ import pytest
 
 from connserver.protocol.ids import even_groups
 from connserver.protocol.records import replace
-from partition.group.messaging.operations import Handover, WriteBack
+from partition.group.messaging.operations import WriteBack
+from partition.group.messaging.world_operations import Handover
 from partition.in_flight import InFlight
 from partition.objects.stored_form import is_whole
 from partition.regrouping import KINDS, regrouped

@@ -10,7 +10,7 @@ from connserver import Context, Plugin, Refused, method
 from connserver.errors import PluginLoadError
 from connserver.protocol.routes import pack_route, read_route
 from connserver.world import Avatar, Entity, Projectile, TileMap, World, nearby
-from connserver.world.maps.rays import first_wall
+from connserver.world.maps.tile_map import first_wall
 from partition.group.worlds import flights
 from partition.group.worlds.collisions import contacts
 from partition.group.worlds.entries import Entry

@@ -9,7 +9,7 @@ from connserver.errors import ClientError, PluginLoadError
 from connserver.testing import TestWorld
 from connserver.world import Avatar, Entity, TileMap, World, WorldState, nearby
 from partition.callbacks.assembly import assemble
-from partition.group.messaging.operations import ReplicateState
+from partition.group.messaging.world_operations import ReplicateState
 from partition.group.worlds.states import RETRY_S
 
 DAY_S = 30
