@@ -49,7 +49,7 @@ class Projectile(Entity):
     """
 
     cs_shooter: str = ""
-    cs_target: str = ""
+    cs_spared: str = ""
 
     @property
     def shooter(self) -> Ref[Any]:

@@ -244,7 +244,7 @@ class Launch(Struct, frozen=True, kw_only=True):
     """`entity.launch(…)`: a projectile that may be lost. `zone` is the shooter's.
 
     `course`: its route if it hits nothing. `values`: the rest of its row. `fields`: the packed map of the
-    game's fields. `spared`: the entity whose hit has launched it.
+    game's fields. `spared`: the IDs of the entities whose hits have led to it, separated by spaces.
     """
 
     zone: str

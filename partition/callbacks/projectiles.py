@@ -43,7 +43,7 @@ def new_launch(
     line = x, y, x + reach * cos(angle), y + reach * sin(angle)
     shooter, spared = str(launcher.entity_id), ""
     if isinstance(launcher, Projectile):
-        shooter, spared = launcher.cs_shooter, launcher.cs_target
+        shooter, spared = launcher.cs_shooter, launcher.cs_spared
     return Launch(
         zone=launcher.zone,
         place=launcher.place,
@@ -75,12 +75,12 @@ def _checked_fields(kind: EntityKind, names: tuple[str, ...], given: dict[str, A
 def pack_impact(launch: Launch, kind: str, key: str, point: Point) -> bytes:
     """Pack a projectile that has ended at a point."""
     origin = read_route(launch.course).origin
-    return _pack((kind, key, launch.place, origin, point, launch.shooter, launch.fields))
+    return _pack((kind, key, launch.place, origin, point, launch.shooter, launch.spared, launch.fields))
 
 
 def read_impact(impact: bytes, kinds: Kinds, zone: str, target: str) -> Projectile:
     """Return the projectile for a handler in a zone. It belongs to no transaction, so nothing stores it."""
-    name, key, place, (x, y), point, shooter, packed = msgpack.unpackb(impact)
+    name, key, place, (x, y), point, shooter, spared, packed = msgpack.unpackb(impact)
     kind, ref = kinds.by_name[name], Ref[Any](key)
     fields = {
         name: kind.fields[name].adapted(value)[0]
@@ -89,5 +89,5 @@ def read_impact(impact: bytes, kinds: Kinds, zone: str, target: str) -> Projecti
     }
     fields.update(entity_id=ref, zone=zone, place=place, route=pack_route(0, 0, point), spawn_x=x, spawn_y=y)
     flight = cast("type[Entity]", kind.cls).DECLARATION.flight
-    fields.update(speed=flight and flight.speed, cs_shooter=shooter, cs_target=target)
+    fields.update(speed=flight and flight.speed, cs_shooter=shooter, cs_spared=f"{spared} {target}".strip())
     return cast(Projectile, kind.make(ref.oid, "", fields))

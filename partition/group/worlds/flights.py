@@ -189,7 +189,7 @@ def _first_target(zone: Zone, flight: Flight, tiles: TileMap, now: float) -> tup
         route = entry.route
         if route.start <= since and dist(route.position(middle), center) > reach + route.speed * half_s:
             continue
-        if entry.id in (launch.shooter, launch.spared):
+        if entry.id == launch.shooter or entry.id in launch.spared:
             continue
         if wall is not None and until < first_time and _is_in_wall(tiles, route.position(now), wall):
             first_time, first = until, entry  # it blocks that tile

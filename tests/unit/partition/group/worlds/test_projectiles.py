@@ -242,20 +242,20 @@ def test_an_entity_hit_changes_a_tile_of_another_group():
     assert (scene.world.fields(wolf)["hp"], ann.map.tile("ground", 30, 2)) == (7, WALL)
 
 
-def test_a_chain_of_hits_spares_the_last_target_and_the_shooter_and_ends(monkeypatch):
+def test_a_chain_of_hits_spares_its_targets_and_the_shooter_and_ends(monkeypatch):
     monkeypatch.setattr("partition.group.worlds.messages.MAX_CHAIN", 3)
     scene = Scene(archery(speed=1000))
     west, shooter, east = (scene.spawn("wolf", x) for x in (5, 8, 11))
     scene.game.on_hit = lambda arrow, _: arrow.launch(type(arrow), (8, 5.5), damage=1)
     scene.shoot(shooter)
     scene.world.advance(2)
-    assert scene.game.hits == [east, west] * 2 and "including projectiles" in str(scene.world.incidents)
+    assert scene.game.hits == [east, west] and not scene.world.incidents
     scene.game.hits.clear()
-    last = scene.spawn("wolf", 14)
+    row = [scene.spawn("wolf", x) for x in range(14, 22, 2)]
     scene.game.on_hit = lambda arrow, _: arrow.launch(type(arrow), (30, 5.5), damage=1)
     scene.shoot(shooter)
     scene.world.advance(2)
-    assert scene.game.hits == [east, last]
+    assert scene.game.hits == [east, *row[:3]] and "including projectiles" in str(scene.world.incidents)
 
 
 def test_a_launch_after_a_teleport_starts_at_the_destination():
@@ -414,3 +414,12 @@ def test_contacts_agree_with_small_steps_across_turns_and_teleports():
         assert first == pytest.approx(next(touching, inf), abs=0.001)
         hits += first < inf
     assert hits > 10
+
+
+def test_a_piercing_shot_hits_each_of_several_close_targets_once():
+    scene = Scene()
+    scene.game.on_hit = lambda arrow, target: arrow.launch(scene.game.Arrow, (60, 5.5), damage=1)
+    wolves = [scene.spawn("wolf", x) for x in (31.9, 32, 32.1)]
+    scene.shoot(scene.spawn("sheep", 28))
+    scene.finish()
+    assert sorted(map(str, scene.game.hits)) == sorted(wolves)
