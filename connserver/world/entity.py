@@ -346,7 +346,8 @@ class Entity(Object):
         world = self.DECLARATION.world
         place = checked_place(world, map or self.map, instance) if map or instance else self.place
         tiles = world.tiles(place)
-        x, y = landing_point(tiles, to if to is None or isinstance(to, str) else _point_of(to))
+        goal = to if to is None or isinstance(to, str) else _point_of(to)
+        x, y = landing_point(tiles, goal, editable=world.editable)
         handler = running.get()
         self._exit_areas(cast(Context, handler), ())
         if self._has_intent:
@@ -494,7 +495,7 @@ def create_entity(
     if kind.DECLARATION.blocks:
         x, y = center_of(destination(tiles, at))
     else:
-        x, y = landing_point(tiles, at)
+        x, y = landing_point(tiles, at, editable=kind.DECLARATION.world.editable)
         if kind._has_intent:
             server_fields[INTENT] = _landing_intent(tiles, x, y)
     route = pack_route(handler.world_time, 0, (x, y))

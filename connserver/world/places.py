@@ -8,6 +8,7 @@ from typing import Final, Protocol, TypeAlias
 from weakref import WeakKeyDictionary
 
 from connserver.protocol.names import composed
+from connserver.protocol.routes import PRECISION
 from connserver.world.context import running
 from connserver.world.declarations import START, WorldDeclaration
 from connserver.world.maps import CHUNK_TILES, MapObject, TileMap
@@ -67,13 +68,16 @@ def destination(tiles: TileMap, to: Point | str | None) -> Point:
     return float(x), float(y)
 
 
-def landing_point(tiles: TileMap, to: Point | str | None) -> Point:
-    """Return the free point nearest to a `destination`, or the latter if that depends on unknown tiles."""
+def landing_point(tiles: TileMap, to: Point | str | None, *, editable: bool = False) -> Point:
+    """Return the free point nearest to a `destination`.
+
+    In an `editable` world, this can return the solid destination instead, whose zone finishes the search.
+    """
     x, y = goal = destination(tiles, to)
-    if not tiles.is_known(x, y) or tiles.is_free(x, y):
+    if not tiles.is_known(x, y) or tiles.is_free(x, y) or (editable and is_start(tiles, goal)):
         return goal
     point = tiles.nearest_free(x, y, LANDING_RANGE)
-    if not is_known_around(tiles, x, y, LANDING_RANGE if point is None else dist(goal, point)):
+    if editable and (point is None or not is_known_around(tiles, x, y, dist(goal, point))):
         return goal
     if point is None:
         raise ValueError(f"the map has no free tile within {LANDING_RANGE} tiles of ({x:g}, {y:g})")
@@ -98,6 +102,12 @@ def first_start(tiles: TileMap) -> Point:
     """Return the center of the first object at which avatars start, or else that of the map."""
     starts = start_objects(tiles)
     return starts[0].center if starts else (tiles.width / 2, tiles.height / 2)
+
+
+def is_start(tiles: TileMap, point: Point) -> bool:
+    """Whether avatars start at a point, which a route may have rounded."""
+    starts = [shape.center for shape in start_objects(tiles)] or [first_start(tiles)]
+    return any(dist(point, start) < 2 / PRECISION for start in starts)
 
 
 def start_objects(tiles: TileMap) -> list[MapObject]:

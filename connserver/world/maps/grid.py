@@ -99,6 +99,10 @@ class Grid:
 
     def way_out(self, x: float, y: float, max_distance: int) -> tuple[float, float] | None:
         """Like `nearest_free`, but pass over pockets in which an entity would be trapped, if possible."""
+        return self.nearest_open(x, y, max_distance) or self.nearest_free(x, y, max_distance)
+
+    def nearest_open(self, x: float, y: float, max_distance: int) -> tuple[float, float] | None:
+        """Return the point itself if it is free, else the nearest free one outside a pocket."""
         nearest = self.nearest_free(x, y, max_distance)
         if nearest is None or nearest == (x, y):
             return nearest
@@ -118,7 +122,7 @@ class Grid:
                         return point[0], point[1] + top
                     cells[j * self.width + i] = 1
                     frontier += (i - 1, j), (i + 1, j), (i, j - 1), (i, j + 1)
-        return nearest
+        return None
 
 
 def clamp_into(coordinate: float, tile: int) -> float:

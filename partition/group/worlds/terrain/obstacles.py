@@ -21,7 +21,8 @@ from connserver.protocol.routes import Route
 from connserver.world import Entity
 from connserver.world.intents import DETOUR, INTENT, LAND
 from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, SOLID, ChunkKey
-from connserver.world.maps.grid import Tile
+from connserver.world.maps.grid import MAX_SEARCH_TILES, Tile
+from connserver.world.places import split_place
 from partition.group.core import Core
 from partition.group.worlds.entries import Entry
 from partition.group.worlds.terrain.repairs import Repair, is_scenery
@@ -50,6 +51,8 @@ class Watch(Struct, eq=False):
     """False until a route that this zone has taken over has been compared with all its chunks."""
     version: int = 0
     """That of the terrain at the last comparison."""
+    searched_tiles: int = 0
+    """How far around the solid start at which an avatar waits there is no open ground."""
 
 
 class Obstacles:
@@ -58,18 +61,21 @@ class Obstacles:
     def __init__(self, core: Core, zones: ZoneRegistry) -> None:
         self.by_chunk: dict[tuple[Terrain, ChunkKey], dict[Watch, None]] = {}
         self.waiting: dict[Watch, None] = {}
-        """The entities that wait for a detour or for chunks."""
+        """The entities that wait for a detour, a landing or chunks."""
         self._watches: dict[Entry, Watch] = {}
         self._zones = zones
         self._store = core.dispatcher.store
         self._outcomes = core.outcomes
         self._turn = core.turn
+        self._dispatcher = core.dispatcher
+        self._reported_maps: set[tuple[str, str]] = set()
 
     def clear(self) -> None:
         """Forget the zones and maps of former plugins."""
         self.by_chunk.clear()
         self.waiting.clear()
         self._watches.clear()
+        self._reported_maps.clear()
 
     def is_verified(self, entry: Entry) -> bool:
         """Whether an entity's route is known to be clear."""
@@ -172,12 +178,16 @@ class Obstacles:
             since = max(own_time, route.start) if watch.is_verified or not intent else route.start
             watch.is_verified |= None not in [terrain.chunk_at(key) for key in watch.keys]
             repair.avoid_walls(since, closed)
+        if repair.is_at_solid_start and (may_search or not watch.searched_tiles):
+            self._widen_search(watch, repair)
+        if repair.intent != LAND:
+            watch.searched_tiles = 0
         watch.version = terrain.version
         if may_search and repair.intent.startswith(DETOUR):
             repair.find_detour()
             if not repair.intent and "think" in entry.kind.hooks and entry.think_at > now:
                 zone.schedule_think(entry, now)
-        if repair.needs_chunks or repair.intent.startswith(DETOUR) or not watch.is_verified:
+        if repair.needs_chunks or repair.intent.startswith((DETOUR, LAND)) or not watch.is_verified:
             self.waiting[watch] = None
             self._zones.wake(zone)
         self._store.set_transient(entry.body, INTENT, repair.intent)
@@ -186,6 +196,26 @@ class Obstacles:
             self._index(watch)
             if closed:  # with the wall, so that the invariant also holds after a failover
                 self._outcomes.save_transients(entry.body)
+
+    def _widen_search(self, watch: Watch, repair: Repair) -> None:
+        """Look for ground around a solid start, in only one more ring of chunks so that ticks go on."""
+        terrain, reach = watch.terrain, watch.searched_tiles + CHUNK_TILES
+        if reach >= max(terrain.width, terrain.height):
+            reach = MAX_SEARCH_TILES
+        repair.leave_start(terrain, reach)
+        if repair.is_at_solid_start and not repair.needs_chunks:
+            watch.searched_tiles = reach
+        if watch.searched_tiles < MAX_SEARCH_TILES:
+            return
+        repair.intent = ""
+        world, place, (x, y) = watch.zone.world.name, terrain.place, repair.route.origin
+        if (key := (world, split_place(place)[0])) not in self._reported_maps:
+            self._reported_maps.add(key)
+            self._dispatcher.report(
+                f"world {world}: {place!r} has no free tile within {MAX_SEARCH_TILES} tiles of its start at "
+                f"({x:g}, {y:g}), so avatars there cannot move; move the start, give the map ground near it, "
+                "or remove what players have built with `cs-cluster undo`"
+            )
 
 
 def _changed_tiles(key: ChunkKey, before: bytes, after: bytes) -> dict[Tile, bool]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from math import dist
+from math import ceil, dist
 from typing import Final
 
 from msgspec import Struct
@@ -12,8 +12,8 @@ from connserver.protocol.routes import Route, pack_route, read_route
 from connserver.world import TileMap
 from connserver.world.avatar import MAX_STEER_DELAY_S
 from connserver.world.intents import DETOUR, HOLD, LAND, WALK
-from connserver.world.maps.grid import MAX_SEARCH_TILES, Tile
-from connserver.world.places import LANDING_RANGE, Point, first_start, is_known_around
+from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Tile
+from connserver.world.places import LANDING_RANGE, Point, first_start, is_known_around, is_start
 from partition.callbacks.world_table import EntityKind
 from partition.group.worlds.terrain.routes import (
     SMALL_OBSTACLE_TILES,
@@ -27,6 +27,7 @@ from partition.group.worlds.terrain.routes import (
     step_out,
     tile_at,
 )
+from partition.group.worlds.terrain.terrain import Terrain
 
 DETOUR_MARGIN: Final = 48
 """How much further than the interrupted route a search for a detour reaches."""
@@ -45,6 +46,7 @@ class Repair(Struct):
     max_speed: float
     now: float
     needs_chunks: bool = False
+    is_at_solid_start: bool = False
 
     def keep_if_clear(self) -> bool:
         """Handle the usual case, in which the route touches no wall, or else return False."""
@@ -82,6 +84,16 @@ class Repair(Struct):
             self.route, self.intent = read_route(pack_route(start, self.route.speed, path)), WALK
         elif self._knows(point, dist(point, (x, y)) + SMALL_OBSTACLE_TILES):
             self.route, self.intent = standing_at(point, start, 0), ""
+
+    def leave_start(self, terrain: Terrain, reach_tiles: int) -> None:
+        """Move an avatar that `is_at_solid_start` to open ground, if there is some within reach."""
+        point, n = self.route.origin, terrain.resolution
+        free = terrain.open_ground(*point, reach_tiles)
+        if free and reach_tiles < MAX_SEARCH_TILES:  # no pocket, so the chunks beyond it do not matter
+            reach_tiles = ceil(dist(point, free) * n) + POCKET_TILES
+        if self._knows(point, reach_tiles / n) and free:
+            self.intent, self.is_at_solid_start = "", False
+            self._move_to(free)
 
     def _drop_blocked_past(self, time: float) -> None:
         """Start the route behind the walls that were built on it after the entity had passed.
@@ -125,9 +137,12 @@ class Repair(Struct):
     def _land(self, point: Point) -> None:
         """Finish a teleport: move to the free point that is nearest to its destination."""
         self.intent, free = LAND, self.tiles.nearest_free(*point, LANDING_RANGE)
-        if not self._knows(point, LANDING_RANGE if free is None else dist(point, free)):
+        if self.kind.is_avatar and not self.tiles.is_free(*point) and is_start(self.tiles, point):
+            self.is_at_solid_start = True
             self._move_to(point)
-        elif free is None and self.kind.is_avatar and point != first_start(self.tiles):
+        elif not self._knows(point, LANDING_RANGE if free is None else dist(point, free)):
+            self._move_to(point)
+        elif free is None and self.kind.is_avatar:
             self._land(first_start(self.tiles))
         else:
             self.intent = ""

@@ -203,6 +203,14 @@ class Terrain(TileMap):
             x, y, x, y, floor(reach) + 2 if 0 <= reach < MAX_SEARCH_TILES else MAX_SEARCH_TILES + 2
         )
 
+    def open_ground(self, x: float, y: float, reach_tiles: int) -> tuple[float, float] | None:
+        """`Grid.nearest_open` for an entity's position. At the longest reach, a pocket will do."""
+        n, grid = self.resolution, self._solid
+        self._load_around(x * n, y * n, reach_tiles + POCKET_TILES)
+        search = grid.nearest_open if reach_tiles < MAX_SEARCH_TILES else grid.way_out
+        point = search(x * n, y * n, reach_tiles)
+        return point and (point[0] / n, point[1] / n)
+
     # --- what `TileMap` documents ---
 
     def is_known(self, x: float, y: float) -> bool:
