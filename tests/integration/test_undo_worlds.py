@@ -59,6 +59,13 @@ class Site:
 
         return self.game.ask(view, put)
 
+    def put_bomb(self, view, at, *columns):
+        def put(me, ctx):
+            me.wood -= 1
+            return me.spawn(self.game.Bomb, at=at, columns=[*columns]).ref
+
+        return self.game.ask(view, put)
+
     def loot(self, chest, wood, *, smash=False):
         loot = self.game.Chest.loot
         self.game.ask(self.mal, lambda me, ctx: ctx.call(chest, loot, by=me, wood=wood, smash=smash))
@@ -109,7 +116,21 @@ def site(postgres, request):
     class Shrine(Entity):
         pass
 
-    game.Chest, game.Safe, game.Shrine = Chest, Safe, Shrine
+    @game.world.entity("bomb")
+    class Bomb(Entity):
+        columns: list[int]
+
+        def on_spawn(self, ctx: Context) -> None:
+            ctx.timer("fuse").set(self.explode, after_s=1)
+
+        def explode(self, ctx: Context) -> None:
+            self.tiles.set_tile("ground", self.columns.pop(), 12, GRASS)
+            if self.columns:
+                self.on_spawn(ctx)
+            else:
+                self.remove()
+
+    game.Chest, game.Safe, game.Shrine, game.Bomb = Chest, Safe, Shrine, Bomb
     with operated(postgres, [game.plugin]) as (world, undos):
         yield Site(game, world, undos)
         world.check()
@@ -283,6 +304,42 @@ def test_blocking_entities_return_unless_their_tile_was_built_on(site):
     assert blocked() == [33, 34, 35, 36]
     site.revert()
     assert blocked() == [34, 35, 36, 37]
+
+
+@pytest.mark.parametrize("path", [ZONES[:1], ZONES[1:2], ZONES])
+def test_what_the_timers_of_a_bomb_destroyed_returns(site, path):
+    site.act(site.ann, "build", 28, 29, 34, 35)
+    site.put_bomb(site.ann, path[0], 35)
+    bomb = site.put_bomb(site.mal, path[0], 28, 34, 29)
+    for point in path[1:]:
+        site.world.place(bomb, point)
+    site.world.advance(4)
+    for _ in range(2):
+        assert site.columns() == site.undo() == []
+        site.world.advance(4)
+        assert (site.columns(), site.wood(site.mal), site.world.all("bomb")) == ([28, 29, 34], [WOOD], {})
+        site.revert()
+
+
+def test_an_explosion_stays_with_the_action_that_caused_it(site):
+    site.act(site.ann, "build", 28, 29)
+    site.put_bomb(site.mal, ZONES[0], 28, 29)
+    site.world.advance(3)
+    site.world.put(site.mal, wood=3)
+    plan = site.plan(Options())
+    assert not plan.objects and [kept.counters for kept in plan.stays] == [(), (), ("wood",)]
+    site.undos.execute(selection.plan_action(site.undos.admin, plan.stays[-1].changes[0].action, COUNTING))
+    assert site.columns() == [28, 29]
+
+
+def test_a_timer_that_still_repeats_does_not_fail_the_undo(site):
+    site.put_bomb(site.mal, ZONES[0], *range(20))
+    site.act(site.mal, "build", 30)
+    site.world.advance(2)
+    plan = site.plan()
+    site.world.advance(2)
+    site.undos.execute(plan)
+    assert len(plan.stays) == 1 and site.columns() == []
 
 
 def test_others_can_build_in_a_chunk_between_the_plan_and_the_undo(site):

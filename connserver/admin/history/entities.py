@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 from itertools import chain, count
 from typing import TYPE_CHECKING, Any
 
@@ -52,6 +53,8 @@ class EntityHistory:
         self._changes: list[Change] = []
         self._walk = self._read_stays()
         self._stored_timers: set[int] = set()
+        self._timer_rows = cache(lambda stored: list(reader.stored_changes(stored)))
+        self._moved_timers: dict[tuple[int, ...], list[Change]] = {}
 
     def image(self) -> Image | None:
         """Return the newest state, even during a handover, or None if the entity was removed."""
@@ -149,9 +152,10 @@ class EntityHistory:
 
     def timer_changes(self, oid: int) -> list[Change]:
         """Return the changes of a timer during the stays that have been read, newest first."""
-        for end in [stay.rows[0] for stay in self._stays if stay.rows and stay.rows[0].after is None]:
-            self._stored_timers.update(row.oid for row in self._timers_ended_by(end))
-        rows = [row for stored in self._stored_timers for row in self._reader.stored_changes(stored)]
+        for end in [row for stay in self._stays for row in stay.rows[:1] + stay.rows[-1:]]:
+            if end.after is None or end.called == HANDOVER:
+                self._stored_timers.update(row.oid for row in self._timers_moved(end))
+        rows = [row for stored in self._stored_timers for row in self._timer_rows(stored)]
         changes = (self.timer_change(row) for row in rows if row.called != HANDOVER and timer_of(row))
         return sorted((each for each in changes if each.oid == oid), key=lambda each: each.position)[::-1]
 
@@ -163,8 +167,13 @@ class EntityHistory:
     def _timers_ended_by(self, end: Change) -> list[Change]:
         """Return the deletions of the timers that were pending at the end of a stay."""
         stay = self._stay_at(end.oid, end.position)
-        rows = self._reader.timers_taken(end)
+        rows = self._timers_moved(end)
         return [row for row in rows if self._stay_at(end.oid, row.position) is stay]
+
+    def _timers_moved(self, row: Change) -> list[Change]:
+        if row.key not in self._moved_timers:
+            self._moved_timers[row.key] = self._reader.timers_moved(row)
+        return self._moved_timers[row.key]
 
     def _timer_id(self, timer: dict[str, Any]) -> ObjectId:
         return ObjectId(record_id(TIMER, f"{self.oid}:{timer['name']}", self.oid))

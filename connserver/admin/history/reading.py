@@ -83,9 +83,9 @@ ORDER BY action DESC LIMIT %(limit)s
 """
 """The id of a payment is a UUID of version 8. Earlier releases' payments are recognized by their handlers."""
 READ_BODIES: Final = "SELECT DISTINCT oid FROM history WHERE oid = ANY(%b::bigint[])"
-READ_TAKEN_TIMERS: Final = f"""
+READ_MOVED_TIMERS: Final = f"""
 SELECT oid FROM history WHERE action BETWEEN %s AND %s AND oid BETWEEN %s AND %s AND op = %s
-    AND kind = '{TIMER}' AND called = '{HANDOVER}' AND former IS NOT NULL
+    AND kind = '{TIMER}' AND called = '{HANDOVER}' AND (former IS NULL) = %s
 """
 READ_CONDUCT: Final = """
 SELECT oid FROM objects WHERE oid BETWEEN %(first)s AND %(last)s AND kind LIKE %(kind)s
@@ -246,14 +246,14 @@ class HistoryReader:
         candidates = [to_bigint(object_id(partition, local)) for partition in range(PARTITIONS)]
         return [from_bigint(body) for (body,) in self._connection.execute(READ_BODIES, (candidates,))]
 
-    def timers_taken(self, deletion: Change) -> list[Change]:
-        """Return the rows in which the server took a body's timers, in the log entry that deleted it."""
-        margin, first = timedelta(milliseconds=2), object_id(partition_of(deletion.oid), 0)
-        actions = _first_action(deletion.at - margin), _first_action(deletion.at + margin)
-        arguments = *actions, to_bigint(first), to_bigint(first + LOCALS - 1), deletion.position[0]
-        timers = self._connection.execute(READ_TAKEN_TIMERS, arguments)
+    def timers_moved(self, change: Change) -> list[Change]:
+        """Return the last rows of the timers that the server created or deleted together with a body."""
+        margin, first = timedelta(milliseconds=2), object_id(partition_of(change.oid), 0)
+        actions = _first_action(change.at - margin), _first_action(change.at + margin)
+        arguments = *actions, to_bigint(first), to_bigint(first + LOCALS - 1), change.position[0]
+        timers = self._connection.execute(READ_MOVED_TIMERS, (*arguments, change.before is None))
         rows = (next(self.stored_changes(from_bigint(oid)), None) for (oid,) in timers)
-        return [row for row in rows if row and timer_of(row).get("target") == deletion.oid]
+        return [row for row in rows if row and timer_of(row).get("target") == change.oid]
 
     # --- queries ---
 

@@ -12,8 +12,9 @@ from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import Admin
 from connserver.admin.history.change import Change
 from connserver.admin.history.payments import find_payments
-from connserver.admin.history.plan import Options, Plan, plan_undo
+from connserver.admin.history.plan import KeptAction, Options, Plan, plan_undo
 from connserver.admin.history.reading import HistoryReader, open_history
+from connserver.admin.history.timer_runs import find_timer_runs
 from connserver.admin.history.unfinished import unfinished_actions
 from connserver.admin.times import action_start, format_time
 from connserver.admin.users import find_user, login_name_of
@@ -83,18 +84,37 @@ class _Selection:
     def plan(self, changes: list[Change], others: list[Change]) -> Plan:
         """Plan to reverse `changes`. `others` are the later changes of the same objects by other actions."""
         history = self._history
-        unfinished = unfinished_actions(history, self._parked_calls)
-        payments = find_payments(history, changes, self.undone)
-        plan = plan_undo(
-            changes, history, history.declarations, self._options, payments, unfinished, self.ignored
-        )
+        setters = find_timer_runs(history, changes, self.ignored)
+        changes = sorted(changes + history.changes_by(setters, others), key=lambda change: change.action)
+        plan = self._plan_with_runs(changes, setters)
+        unlisted = self.ignored | {change.action for change in changes}
         latest = {
             (change.oid, change.user, change.called): change
             for change in sorted(others, key=lambda change: change.at)
-            if change.action not in self.ignored and history.image(change.oid) is not None
+            if change.action not in unlisted and history.image(change.oid) is not None
         }
         plan.others = sorted(latest.values(), key=lambda change: change.at)[-MAX_LISTED_OTHERS:]
         return plan
+
+    def _plan_with_runs(self, changes: list[Change], setters: dict[UUID, UUID]) -> Plan:
+        """Keep the runs of timers whose `setters` stay, because a restored timer would just fire again."""
+        history, options = self._history, self._options
+        unfinished = unfinished_actions(history, self._parked_calls)
+        payments = find_payments(history, changes, self.undone)
+        stays: dict[UUID, KeptAction] = {}
+        while True:
+            plan = plan_undo(
+                changes, history, history.declarations, options, payments, unfinished, self.ignored
+            )
+            # An action's first reason is the one that the operator can act on.
+            plan.stays = [stays.setdefault(kept.changes[0].action, kept) for kept in plan.stays]
+            undone = {rows[0].action: rows for rows in plan.undone}
+            for run, setter in setters.items():
+                if setter in stays and run in undone:
+                    stays[run] = KeptAction(undone[run], "conflict", "ran a timer of an action that stays")
+            if undone.keys().isdisjoint(stays):
+                return plan
+            options = replace(options, excluded=options.excluded.union(stays))
 
 
 def _check_request(history: HistoryReader, options: Options) -> None:

@@ -249,6 +249,9 @@ class TimerRuns:
             (dispatcher.store.previous_images or {}).pop(timer.oid, None)  # no change for the history
             self._outcomes.loans.retry(outcome.waits_for, timer.oid, partial(self._fire_again, timer))
         else:
+            if outcome.deferred and outcome.caller is None:
+                # It continues as a transaction, which must share its action with the timer's deletion.
+                dispatcher.record_cause(outcome, SYSTEM_CALLER, timer.method)
             self._outcomes.apply(outcome, SYSTEM_CALLER)
 
     def _fire_again(self, timer: Timer, guard: CrashGuard) -> None:
