@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Iterator
-from math import inf
+from math import ceil, inf
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -21,7 +21,7 @@ from connserver.protocol.routes import Route
 from connserver.world import Entity
 from connserver.world.intents import DETOUR, INTENT, LAND
 from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, SOLID, ChunkKey
-from connserver.world.maps.grid import MAX_SEARCH_TILES, Tile
+from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Tile
 from connserver.world.places import split_place
 from partition.group.core import Core
 from partition.group.worlds.entries import Entry
@@ -32,6 +32,9 @@ from partition.group.worlds.zone import Zone
 
 if TYPE_CHECKING:
     from partition.group.worlds.zones import ZoneRegistry
+
+SEARCHED_CHUNKS_PER_S: Final = 50
+"""A chunk takes milliseconds to load, but a search must end before unused chunks are unloaded again."""
 
 _SOLID_BITS: Final = int.from_bytes(bytes([SOLID]) * CHUNK_AREA)
 
@@ -198,10 +201,15 @@ class Obstacles:
                 self._outcomes.save_transients(entry.body)
 
     def _widen_search(self, watch: Watch, repair: Repair) -> None:
-        """Look for ground around a solid start, in only one more ring of chunks so that ticks go on."""
+        """Look for ground around a solid start, in one more ring of chunks, which can take several ticks."""
         terrain, reach = watch.terrain, watch.searched_tiles + CHUNK_TILES
         if reach >= max(terrain.width, terrain.height):
             reach = MAX_SEARCH_TILES
+        keys = terrain.keys_near(*repair.route.origin, (reach + 2 * POCKET_TILES) / terrain.resolution)
+        if watch.searched_tiles and (missing := [key for key in keys if key not in terrain.loaded]):
+            for key in missing[: ceil(SEARCHED_CHUNKS_PER_S / terrain.world.declared.hz)]:
+                terrain.chunk_at(key)
+            return
         repair.leave_start(terrain, reach)
         if repair.is_at_solid_start and not repair.needs_chunks:
             watch.searched_tiles = reach
@@ -209,8 +217,8 @@ class Obstacles:
             return
         repair.intent = ""
         world, place, (x, y) = watch.zone.world.name, terrain.place, repair.route.origin
-        if (key := (world, split_place(place)[0])) not in self._reported_maps:
-            self._reported_maps.add(key)
+        if (names := (world, split_place(place)[0])) not in self._reported_maps:
+            self._reported_maps.add(names)
             self._dispatcher.report(
                 f"world {world}: {place!r} has no free tile within {MAX_SEARCH_TILES} tiles of its start at "
                 f"({x:g}, {y:g}), so avatars there cannot move; move the start, give the map ground near it, "

@@ -1,8 +1,11 @@
 """A solid start keeps no player out, whichever group has their user."""
 
+from collections import Counter
+
 import pytest
 
 from connserver.world import TileMap
+from partition.group.worlds.terrain.terrain import Terrain
 from partition.testing import TestWorld
 from tests.support.builders import WALL, enter, quarry
 
@@ -24,7 +27,7 @@ def rock(shore, gap=None, *, is_generated=True):
 
 def columns_after_joining(world):
     views = [enter(world, name) for name in "abcd"]
-    world.advance(2)
+    world.advance(4)
     return {int(view.me["x"]) for view in views}
 
 
@@ -58,3 +61,11 @@ def test_a_teleport_deep_into_rock_ends_at_the_start(groups):
     game.ask(view, lambda me, ctx: me.teleport((100, 4)))
     world.advance(1)
     assert int(view.me["x"]) == 310
+
+
+def test_a_long_search_loads_few_chunks_in_each_tick(monkeypatch):
+    world = TestWorld([quarry(TileMap.from_text("\n".join(["#" * 299 + "."] * 300))).plugin], 1)
+    view, loads, install = enter(world, "ann"), Counter(), Terrain.install
+    monkeypatch.setattr(Terrain, "install", lambda *given: loads.update([world.now]) or install(*given))
+    world.advance(4)
+    assert int(view.me["x"]) == 299 and max(loads.values()) == 5
