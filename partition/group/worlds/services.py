@@ -58,11 +58,11 @@ class WorldServices:
     def plugins_changed(self, former: PluginTable) -> None:
         """Rebuild the zones, and report the entities that the new plugins leave behind on removed maps."""
         self.load()
+        for world in former.worlds.values():
+            self.zones.terrains.blockers.drop_unreported(world)
         for name, world in self._dispatcher.plugins.worlds.items():
             if world.client_features:
                 self.players.remove_outdated(name)
-            if name in former.worlds:
-                self.zones.terrains.blockers.drop_former_kinds(former.worlds[name], world)
             maps = former.worlds[name].declared.maps.keys() if name in former.worlds else ()
             for map_name in sorted(set(maps) - world.declared.maps.keys()):
                 if count := self._count_on_map(world, map_name):

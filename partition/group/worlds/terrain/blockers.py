@@ -17,12 +17,14 @@ from connserver.protocol.model import pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
 from connserver.world.maps.chunks import CHUNK_TILES, Blocker, ChunkKey, pack_blockers, read_blockers
-from connserver.world.stored_chunk import StoredChunk, chunk_kind
+from connserver.world.places import split_place
+from connserver.world.stored_chunk import chunk_kind
 from partition.callbacks.effects import SYSTEM_CALLER, Outcome
 from partition.callbacks.tile_access import ChunkName
 from partition.callbacks.world_table import WorldKind
 from partition.group.core import Core
 from partition.group.messaging.world_operations import SetBlockers
+from partition.group.system_objects import StoredRecord
 from partition.group.worlds.terrain.terrain import locate
 
 if TYPE_CHECKING:
@@ -37,6 +39,15 @@ def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
     return {key: (entity.DECLARATION.name, indexes)}
 
 
+class _Listing(StoredRecord):
+    """Reads a `StoredChunk`, whose kind is not declared while its world is not editable."""
+
+    place: str = ""
+    x: int = 0
+    y: int = 0
+    blockers: bytes = b""
+
+
 class BlockerReports:
     """Both sides of the messages: that of the entities, and that of the chunks."""
 
@@ -47,6 +58,7 @@ class BlockerReports:
         self._terrains = terrains
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
+        self._objects = core.objects
         self._outcomes = core.outcomes
         self._router = core.router
         core.router.handle(SetBlockers, self._store_blockers)
@@ -78,18 +90,21 @@ class BlockerReports:
         if any(self._reported.get(chunk, {}).values()):
             self._queue(chunk, name, self._reported[chunk])
 
-    def drop_former_kinds(self, former: WorldKind, world: WorldKind) -> None:
-        """Unlist the kinds that a reload has made ordinary, because their removal is no longer reported."""
-        if kinds := former.blocking_flags.keys() - world.blocking_flags.keys():
-            for image in self._store.images(chunk_kind(world.name)):
-                chunk = None if self._store.is_damaged(image.oid) else self._store.live(image.oid)
-                if isinstance(chunk, StoredChunk):
-                    dropped = [
-                        oid for oid, (kind, _) in read_blockers(chunk.blockers).items() if kind in kinds
-                    ]
-                    name = ChunkName(world.name, chunk.place, chunk.x, chunk.y)
-                    self._queue(image.oid, name, dict.fromkeys(dropped))
-            self.send()
+    def drop_unreported(self, former: WorldKind) -> None:
+        """Unlist the entities whose removal is no longer reported after a reload, by their kind or map."""
+        world = self._dispatcher.plugins.worlds.get(former.name)
+        kinds, maps = (set(world.blocking_flags), set(world.declared.maps)) if world else (set(), set())
+        if kinds.issuperset(former.blocking_flags) and maps.issuperset(former.declared.maps):
+            return
+        for image in self._store.images(chunk_kind(former.name)):
+            if chunk := self._objects.get(image.oid, _Listing, image.kind):
+                kept = kinds if split_place(chunk.place)[0] in maps else ()
+                dropped = [
+                    oid for oid, (kind, _) in read_blockers(chunk.blockers).items() if kind not in kept
+                ]
+                name = ChunkName(former.name, chunk.place, chunk.x, chunk.y)
+                self._queue(image.oid, name, dict.fromkeys(dropped))
+        self.send()
 
     def _queue(self, chunk: int, name: ChunkName, blockers: dict[int, Blocker | None]) -> None:
         if blockers:

@@ -112,6 +112,24 @@ def test_reloads_add_and_remove_blocks():
     assert is_free(yard)
 
 
+@pytest.mark.parametrize("is_deleted", [True, False])
+@pytest.mark.parametrize("missing", ["editable", "map", "world"])
+@pytest.mark.slow(after=1)
+@pytest.mark.filterwarnings("ignore:kind .* is no longer declared")
+def test_reverting_a_reload_restores_only_the_blockers_that_still_exist(missing, is_deleted):
+    yard = Yard()
+    tower = spawn_across_border(yard, yard.Tower)
+    yard.editable = missing != "editable"
+    edited = yard.plugin(map_name="other" if missing == "map" else "main")
+    yard.world.use([Plugin("game", "1.0") if missing == "world" else edited])
+    if is_deleted:
+        delete(yard, tower)
+    yard.editable = True
+    yard.world.use([yard.plugin()])
+    yard.join((30.5, 5.5))
+    assert is_free(yard) == is_deleted
+
+
 def test_reloads_turn_editable_on_and_off_during_a_walk():
     yard = Yard(editable=False)
     hero, cart = yard.join((10.5, 8.5)), yard.spawn("flower", at=(10.5, 5.5))

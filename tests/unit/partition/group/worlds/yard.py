@@ -18,10 +18,12 @@ class Yard:
         self.advance, self.fields, self.spawn = self.world.advance, self.world.fields, self.world.spawn
         self.client = self.world.login("ann")
 
-    def plugin(self, blocks=True):
+    def plugin(self, blocks=True, map_name="main"):
         yard, plugin = self, Plugin("game", "1.0")
         tiles = TileMap.from_text(self.text, objects={"@": "start", "m": "mud", "T": "tower"})
-        land = self.land = World(plugin, "land", tiles, zone_size=32, sight=6, editable=self.editable)
+        land = self.land = World(
+            plugin, "land", {map_name: tiles}, zone_size=32, sight=6, editable=self.editable
+        )
 
         class Scripted(Entity):
             hits: int = 0
