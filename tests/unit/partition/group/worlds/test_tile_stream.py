@@ -6,6 +6,7 @@ from itertools import product
 
 import pytest
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.protocol.model import pack
 from connserver.world import Entity, TileMap
@@ -217,6 +218,19 @@ def test_a_reload_that_makes_a_world_editable_removes_only_earlier_libraries():
     assert [event["reason"] for event in old.events() if event["msg"] == "room.left"] == ["outdated"]
     world.advance(0.5)
     assert (ann.map.tile("ground", 5, 5), ann.map.tile("ground", 60, 60)) == (GRASS, None)
+
+
+def test_a_client_from_before_the_end_of_an_upgrade_can_join_an_editable_world_again():
+    world = TestWorld([realm().plugin])
+    world._cluster.set_level(FeatureLevel.INPUTS)
+    ann = world.login("ann")
+    ann.join("realm", chunks=True)
+    world._cluster.set_level(FeatureLevel.CLUSTER_TIME)
+    world.use([realm(editable=True).plugin])
+    assert [event["reason"] for event in ann.events() if event["msg"] == "room.left"] == ["outdated"]
+    view = ann.world("realm")
+    world.advance(0.5)
+    assert view.map.tile("ground", 5, 5) == GRASS
 
 
 def test_a_feature_that_clients_never_see_admits_earlier_libraries():
