@@ -42,6 +42,8 @@ class Ground(Struct, array_like=True):
 
     layers: dict[str, list[int]]
     spawns: list[Spawn] = []
+    outside: bytes = b""
+    """1 for each tile that was beyond the map's edge. It is empty if there were none."""
 
 
 class ChunkTiles(Struct, frozen=True, eq=False):
@@ -50,16 +52,30 @@ class ChunkTiles(Struct, frozen=True, eq=False):
     layers: tuple[Sequence[int], ...]
     flags: bytes
     spawns: Sequence[Spawn] = ()
+    outside: bytes = b""
+    is_extended: bool = False
 
     @classmethod
     def of_ground(cls, ground: Ground, names: Sequence[str], rule: TileFlags) -> ChunkTiles:
         """Return a generated chunk. A layer that was added to the map after it was stored is empty."""
         layers = tuple(compact(ground.layers.get(name) or bytes(CHUNK_AREA)) for name in names)
-        return cls(layers, _flags_by_rule(layers, rule).to_bytes(CHUNK_AREA), ground.spawns)
+        return cls(layers, _flags_by_rule(layers, rule).to_bytes(CHUNK_AREA), ground.spawns, ground.outside)
 
     def pack_as_ground(self, names: Sequence[str]) -> bytes:
         """Return the stored form of a generated chunk."""
-        return pack_ground(Ground(dict(zip(names, map(list, self.layers), strict=True)), list(self.spawns)))
+        layers = dict(zip(names, map(list, self.layers), strict=True))
+        return pack_ground(Ground(layers, list(self.spawns), self.outside))
+
+    def extended(self, new: ChunkTiles) -> ChunkTiles:
+        """Fill the tiles that were `outside` from the same chunk of a map that has grown."""
+
+        def merge(*old_and_new: Sequence[int]) -> Sequence[int]:
+            return compact([old_and_new[is_new][index] for index, is_new in enumerate(self.outside)])
+
+        added = [at for at in new.spawns if self.outside[(int(at[2]) & 31) << 5 | int(at[1]) & 31]]
+        layers, flags = tuple(map(merge, self.layers, new.layers)), bytes(merge(self.flags, new.flags))
+        outside = bytes(map(min, self.outside, new.outside))
+        return ChunkTiles(layers, flags, [*self.spawns, *added], outside, is_extended=True)
 
     def with_changes(self, changes: Changes, names: Sequence[str], rule: TileFlags) -> ChunkTiles:
         """Return this unchanged chunk with changes. Those of layers that the map lacks are ignored."""
@@ -82,6 +98,14 @@ class ChunkTiles(Struct, frozen=True, eq=False):
                 if ours[row] != theirs[row]:
                     indexes.update(compress(count(first), map(ne, ours[row], theirs[row])))
         return sorted(indexes)
+
+
+def tiles_outside(key: ChunkKey, width: int, height: int) -> bytes:
+    """Return `Ground.outside` for a chunk of a map with this size."""
+    columns, rows = width - key[0] * CHUNK_TILES, height - key[1] * CHUNK_TILES
+    if min(columns, rows) >= CHUNK_TILES:
+        return b""
+    return bytes(x >= columns or y >= rows for y in range(CHUNK_TILES) for x in range(CHUNK_TILES))
 
 
 def changed_flags(

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from connserver.plugin.values import outgoing_fields
 from connserver.protocol.records import pack_record
-from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, MAX_TILE_ID, ChunkKey, Ground
+from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, MAX_TILE_ID, ChunkKey, Ground, tiles_outside
 from connserver.world.maps.noise import noise_at, noise_of_chunk
 
 MAX_SPAWN_BYTES: Final = 64 * 1024
@@ -59,7 +59,7 @@ class NewChunk:
         self.instance: Final = instance
         self.seed: Final = _derive_seed(map_seed, instance.split("#", 1)[-1])
         self.random: Final = Random(_derive_seed(self.seed, *key))
-        self._ground = Ground({name: [0] * CHUNK_AREA for name in layers})
+        self._ground = Ground({name: [0] * CHUNK_AREA for name in layers}, [], tiles_outside(key, *size))
         self._noises: dict[tuple[float, str], list[float]] = {}
         self._spawn_bytes = 0
         self._indexes: dict[tuple[float, float], int] = {

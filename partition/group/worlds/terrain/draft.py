@@ -148,7 +148,7 @@ class TileDraft(Struct, eq=False):
                 continue
             stored = self._open(*names[terrain, key])
             stored.changes, stored.blockers = packed, blockers
-            if terrain.contents.generate is not None and not stored.ground:
+            if terrain.contents.generate is not None and (not stored.ground or loaded.base.is_extended):
                 stored.ground = loaded.base.pack_as_ground(terrain.layers)
 
     def close(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable
 from functools import partial
+from itertools import compress, count
 from typing import Final
 
 from msgspec import DecodeError
@@ -24,7 +25,7 @@ from partition.group.worlds.terrain.draft import TileDraft
 from partition.group.worlds.terrain.generation import Generation
 from partition.group.worlds.terrain.replicas import Replicas
 from partition.group.worlds.terrain.stand_ins import StandIns
-from partition.group.worlds.terrain.terrain import LoadedChunk, Terrain
+from partition.group.worlds.terrain.terrain import LoadedChunk, Terrain, tile_of
 from partition.group.worlds.zone import Zone
 
 UNLOAD_INTERVAL_S: Final = 30.0
@@ -108,6 +109,11 @@ class Terrains:
             )
         if base is None and (base := self.unchanged(terrain, key, wait=wait)) is None:
             return None
+        missing = () if former is not None and base is former.base else compress(count(), base.outside)
+        if any(terrain._contains(*tile_of(key, index)) for index in missing):
+            if (grown := self.unchanged(terrain, key, wait=wait)) is None:
+                return None
+            base = base.extended(grown)
         return LoadedChunk(data, base, base.with_changes(changes, terrain.layers, rule))
 
     def unchanged(self, terrain: Terrain, key: ChunkKey, *, wait: bool) -> ChunkTiles | None:

@@ -99,6 +99,25 @@ def test_an_edited_generator_changes_only_untouched_chunks(blocks):
     assert bushes(world).keys() == {27, 37}
 
 
+def test_a_changed_chunk_at_the_edge_grows_with_the_map():
+    def land(width, tile):
+        def make(chunk):
+            meadow(36, 42)(chunk)
+            for x, y in chunk:
+                chunk.set_tile("ground", x, y, tile)
+
+        return TileMap.generated(make, width, 20, solid={WALL}, start=(35, 10))
+
+    _, world, ann = start(land(40, GRASS), zone_size=64)
+    for row, width, tile in (1, 50, WATER), (2, 64, WALL):
+        world.set_tile("ground", 38, row, WALL)
+        world.use([game_of(land(width, tile), zone_size=64).plugin])
+        world.advance(2)
+    assert [world.tile("ground", x, 1) for x in (38, 39, 40, 49, 50)] == [WALL, GRASS, WATER, WATER, WALL]
+    assert [ann.map.is_free(x, 1) for x in (49, 50)] == [True, False]
+    assert (bushes(world).keys(), world.incidents) == ({36, 42}, {})
+
+
 def test_an_instance_with_a_chosen_seed_is_populated_and_survives_a_restart():
     _, world, ann = start(lambda chunk: meadow(28)(chunk) if chunk.instance else None)
     visit(world, ann, 30, instance="a@b#moon")
