@@ -321,6 +321,20 @@ def test_what_the_timers_of_a_bomb_destroyed_returns(site, path):
         site.revert()
 
 
+def test_walls_that_an_avatar_took_with_one_timer_return_unless_they_were_rebuilt(site):
+    site.act(site.ann, "build", 28, 29, 34, 35)
+    for x, seconds in ((28, 2), (34, 0.5), (34, 2), (29, 2), (35, 2)):
+        site.game.ask(
+            site.mal, lambda me, ctx, x=x: ctx.timer("work", me).set(me.demolish, after_s=1, x=x, y=12)
+        )
+        site.world.advance(seconds)
+    site.act(site.ann, "build", 29)
+    site.mal.leave()
+    site.world.advance(12)
+    site.undo()
+    assert (site.columns(), site.wood(site.mal)) == ([28, 29, 34, 35], [WOOD + 1])
+
+
 def test_an_explosion_stays_with_the_action_that_caused_it(site):
     site.act(site.ann, "build", 28, 29)
     site.put_bomb(site.mal, ZONES[0], 28, 29)
