@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import numpy as np
@@ -27,12 +28,13 @@ class Layer:
             square[: part.shape[0], : part.shape[1]] = part
         return square.ravel()
 
-    def runs(self, left: int, top: int) -> list[int]:
-        """Return a chunk's IDs as [id, count, id, count, ...]."""
-        ids = self.square(left, top)
-        ends = np.append(np.flatnonzero(ids[1:] != ids[:-1]) + 1, ids.size)
-        runs: list[int] = np.column_stack((ids[ends - 1], np.diff(ends, prepend=0))).ravel().tolist()
-        return runs
+
+def run_lengths(tiles: Sequence[int] | NDArray[np.uint32]) -> list[int]:
+    """Return IDs as [id, count, id, count, ...]."""
+    ids = np.frombuffer(tiles, np.uint8) if isinstance(tiles, bytes) else np.asarray(tiles)
+    ends = np.append(np.flatnonzero(ids[1:] != ids[:-1]) + 1, ids.size)
+    runs: list[int] = np.column_stack((ids[ends - 1], np.diff(ends, prepend=0))).ravel().tolist()
+    return runs
 
 
 def encode_chunk(contents: Contents, cx: int, cy: int) -> Chunk:
@@ -44,4 +46,4 @@ def encode_chunk(contents: Contents, cx: int, cy: int) -> Chunk:
         if 0 <= row < contents.height and left >= 0:
             cells = contents.solid[row * width + left : row * width + min(left + CHUNK_TILES, width)]
         masks.append(int(cells.ljust(CHUNK_TILES, b"\1").translate(_BINARY_DIGITS)[::-1], 2))
-    return {"solid": masks, "layers": [layer.runs(left, top) for layer in contents.layers]}
+    return {"solid": masks, "layers": [run_lengths(layer.square(left, top)) for layer in contents.layers]}

@@ -9,11 +9,8 @@ Invariant: each chunk in a player's window is `missing`, or the client has it as
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import cached_property
-from itertools import compress, count
 from math import dist, inf
-from operator import ne, sub
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
@@ -75,9 +72,11 @@ class _Snapshot:
 
     @cached_property
     def whole(self) -> bytes:
+        from connserver.world.maps.layers import run_lengths  # which needs the `world` extra
+
         digits = self.tiles.flags.translate(_SOLID_DIGITS)
         solid = [int(digits[at : at + CHUNK_TILES][::-1], 2) for at in range(0, CHUNK_AREA, CHUNK_TILES)]
-        return _pack([self._left, self._top, CHUNK_TILES, solid, list(map(_runs, self.tiles.layers))])
+        return _pack([self._left, self._top, CHUNK_TILES, solid, list(map(run_lengths, self.tiles.layers))])
 
     def patches_since(self, former: ChunkTiles) -> list[bytes]:
         indexes = self.tiles.differences(former)
@@ -182,11 +181,3 @@ class TileStream:
         now = self._now  # `min` and `max` are several times slower
         since = now if paid_at > now else paid_at if paid_at > now - BURST_S else now - BURST_S
         return since + len(data) / (part * self._budget)
-
-
-def _runs(ids: Sequence[int]) -> list[int]:
-    """Return IDs as [id, count, id, count, ...]."""
-    starts = [0, *compress(count(1), map(ne, ids, ids[1:]))]
-    runs = starts * 2
-    runs[::2], runs[1::2] = map(ids.__getitem__, starts), map(sub, [*starts[1:], len(ids)], starts)
-    return runs
