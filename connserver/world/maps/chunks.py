@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import zlib
 from array import array
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import compress, count
 from operator import ne
 from typing import Any, Final, TypeAlias
@@ -106,14 +106,6 @@ def tiles_outside(key: ChunkKey, width: int, height: int) -> bytes:
     if min(columns, rows) >= CHUNK_TILES:
         return b""
     return bytes(x >= columns or y >= rows for y in range(CHUNK_TILES) for x in range(CHUNK_TILES))
-
-
-def indexes_in(mask: int) -> Iterator[int]:
-    """Yield the tiles whose bytes are not zero, in an integer with one byte per tile."""
-    while mask:
-        remaining = (mask.bit_length() - 1) // 8
-        yield CHUNK_AREA - 1 - remaining
-        mask &= (1 << 8 * remaining) - 1
 
 
 def changed_flags(
