@@ -8,9 +8,9 @@ from connserver.protocol.objects import Object
 class StoredChunk(Object):
     """The chunk in column `x` and row `y` of a place. `connserver.world.maps.chunks` has the formats.
 
-    `ground` is the generated chunk as it was at its first change, and is empty for other maps. `changes` lie
-    over that, or over the map's file. `blockers` lists the entities that block its tiles, and is derived from
-    them. An object without all three is equivalent to none.
+    `ground` is the generated chunk as it was at its first change, plus any tiles by which the map has grown
+    since. It is empty for other maps. `changes` lie over that, or over the map's file. `blockers` lists the
+    entities that block its tiles, and is derived from them. With all three empty, the object has no effect.
     """
 
     place: str

@@ -27,7 +27,7 @@ ANY_LAYER: Final = ""
 
 
 class TileHistory:
-    """Who has changed each tile of a chunk. `changes` yields the chunk's changes, newest first.
+    """The change history of each tile in a chunk. `changes` yields the chunk's changes, newest first.
 
     Comparing IDs is not enough: a player may have replaced a griefer's wall with one of their own.
     """
