@@ -1,7 +1,7 @@
 """Decides how HTTP requests are answered: with a file, by the worker of a plugin's object, or with an error.
 
 A gateway does not know which paths plugins serve. It asks a worker, which either responds or names the group
-that has the object (`partition.group.http.requests`). Until the reply arrives, the request is one of the
+that has the object (`partition.features.http.requests`). Until the reply arrives, the request is one of the
 connection's unanswered requests, so it is resent to the next worker after a failover.
 """
 

@@ -23,7 +23,7 @@ from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Message, Value, is_name
 from partition.callbacks.loader import import_module
 from partition.callbacks.manifest import Manifest
-from partition.group.sessions.builtins import BUILTINS
+from partition.features.sessions.builtins import BUILTINS
 
 LIMITS: Final = Limits()
 

@@ -14,11 +14,11 @@ from connserver.storage.connection import BoundedConnection
 from connserver.storage.outbox_state import CURSOR, OUTBOX_MESSAGE
 from connserver.storage.ranges import stored_groups
 from partition.callbacks.effects import Caller
-from partition.group.messaging.decoding import read_operation
-from partition.group.messaging.operations import Borrow, Operation, WriteBack
-from partition.group.messaging.world_operations import CallEntity
-from partition.group.system_objects import records_in
-from partition.group.transactions.loans import StoredLoan, Waiter
+from partition.kernel.loans import StoredLoan, Waiter
+from partition.kernel.system_objects import records_in
+from partition.messages.decoding import read_operation
+from partition.messages.operations import Borrow, Operation, WriteBack
+from partition.messages.world_operations import CallEntity
 from partition.objects.stored_form import readable
 
 KINDS: Final = (OUTBOX_MESSAGE, CURSOR, StoredLoan.KIND, Waiter.KIND)

@@ -42,11 +42,11 @@ from partition.callbacks.effects import Background, Caller
 from partition.callbacks.incident_file import IncidentFile
 from partition.callbacks.log_attribution import LogAttribution
 from partition.callbacks.plugin_table import Method
-from partition.group.faults.quarantine import Quarantine
-from partition.group.faults.suspects import Suspects
-from partition.group.group import Group
-from partition.group.turn import Turn
+from partition.features.faults.quarantine import Quarantine
+from partition.group import Group
 from partition.in_flight import users_in_transactions
+from partition.kernel.suspects import Suspects
+from partition.kernel.turn import Turn
 from partition.objects.erased_user import ErasedUser
 from partition.objects.groups import known_groups
 from partition.objects.memory import MemoryLimit

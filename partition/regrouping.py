@@ -16,15 +16,15 @@ from connserver.errors import ClusterError
 from connserver.protocol.ids import MAX_GROUPS, Groups, even_groups, local_of, object_id
 from connserver.protocol.records import replace
 from connserver.storage.outbox_state import CURSOR, OUTBOX, OUTBOX_MESSAGE
-from partition.group.administration.plugin_secrets import SECRETS_LOCAL, StoredSecrets
-from partition.group.faults.suspects import SUSPECT, inherited
-from partition.group.messaging.decoding import read_operation
-from partition.group.messaging.outbox import Outbox
-from partition.group.messaging.receivers import receiver_of
-from partition.group.rooms.downtime import StoredTime
-from partition.group.sessions.missed_outputs import MISSED
-from partition.group.system_objects import SystemObjects
-from partition.group.turn import TurnBuilder
+from partition.features.administration.plugin_secrets import SECRETS_LOCAL, StoredSecrets
+from partition.features.rooms.downtime import StoredTime
+from partition.features.sessions.missed_outputs import MISSED
+from partition.kernel.outbox import Outbox
+from partition.kernel.suspects import SUSPECT, inherited
+from partition.kernel.system_objects import SystemObjects
+from partition.kernel.turn import TurnBuilder
+from partition.messages.decoding import read_operation
+from partition.messages.receivers import receiver_of
 from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT
 from partition.objects.rounds import ROUND, ROUND_LOCAL
 from partition.objects.store import COUNTER, Store

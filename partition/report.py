@@ -8,7 +8,7 @@ from typing import Any
 from connserver.cluster.admin_api.players import ERASURE_PHASES, Erasure
 from connserver.cluster.messages import OperationRecord, WorkerReport
 from connserver.protocol.ids import format_oid
-from partition.group.transactions.waits import describe_waits
+from partition.features.transactions.waits import describe_waits
 from partition.objects.groups import reserved_groups
 from partition.objects.memory import MemoryLimit
 from partition.promotion import ActivePrimary

@@ -13,7 +13,7 @@ from connserver.protocol.ids import Groups
 OUTBOX_MESSAGE: Final = "cs.parcel"
 OUTBOX: Final = "cs.outbox"
 CURSOR: Final = "cs.cursor"
-"""The kinds that `partition.group.messaging.outbox` stores: unacknowledged messages and, for each other
+"""The kinds that `partition.kernel.outbox` stores: unacknowledged messages and, for each other
 group, the sequence numbers of the last message sent and the last message received.
 """
 

@@ -1,6 +1,6 @@
 """Seamless worlds: entities on tile maps, which are spread over the partition groups.
 
-Start with `world` and `entity`. This package is the API that games use; `partition/group/worlds/` runs it.
+Start with `world` and `entity`. This package is the API that games use; `partition/features/worlds/` runs it.
 """
 
 from connserver.world.avatar import Avatar

@@ -4,7 +4,7 @@ The intent is the reservation in group 0's log (`Splitter.reserve`), which its w
 
 1. The nodes of the old group start logs and workers for the new one, once no group is moving.
 2. Those workers load the new group's objects in advance.
-3. The old group's worker splits its state in one log entry (`partition.group.administration.split`).
+3. The old group's worker splits its state in one log entry (`partition.features.administration.split`).
 4. The new group starts from what PostgreSQL has at that point.
 """
 

@@ -1,6 +1,6 @@
 """Parameters that are annotated with a kind. The caller passes an ID, and the handler receives the object.
 
-`partition.group.transactions` fetches these objects.
+`partition.features.transactions` fetches these objects.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Runs the attempts of durable jobs, each in its own thread and with a timeout.
 
-The group decides when an attempt runs (`partition.group.messaging.jobs`). Python cannot stop a thread, so one
-that exceeds its timeout is abandoned, and its result is ignored.
+The group decides when an attempt runs (`partition.features.background.jobs`). Python cannot stop a thread, so
+one that exceeds its timeout is abandoned, and its result is ignored.
 
 Invariant: every attempt has exactly one result, which can be stored.
 """

@@ -1,4 +1,4 @@
-"""What the dispatcher knows about handlers that use tiles; see `partition.group.worlds.terrain`."""
+"""What the dispatcher knows about handlers that use tiles; see `partition.features.worlds.terrain`."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from math import inf
 from typing import Final
 
 from partition.callbacks.deadline import Deadline
-from partition.group.group import Group
+from partition.group import Group
 
 MIN_PAUSE_S: Final = 1.0
 """An execution that takes this long is assumed to have been paused. debugpy does not report its pauses."""

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from connserver.cluster.messages import Cause, Deliver, Image
 from connserver.errors import WireError
-from partition.group.faults import suspects
+from partition.kernel import suspects
 from partition.objects.image_tables import ImageSnapshot
 from partition.objects.store import Store
 from partition.serving.entry_encoding import causes_of, decode_entry

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from connserver.cluster.messages import GAP, OVERLOADED, Refused
 from connserver.runtime.metrics import Histogram
-from partition.group.turn import Turn
+from partition.kernel.turn import Turn
 
 SUBMIT_BYTES = 1 << 20
 """The target size of one Submit message, which avoids a huge message after an outage. A message has at least

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from partition.group.messaging.outbox import Outbox
+from partition.kernel.outbox import Outbox
 
 OutboxByGroup = dict[int, list[tuple[int, bytes]]]
 """Committed outbox messages as (number, body), by target group."""

@@ -14,7 +14,7 @@ from math import inf
 from connserver import telemetry
 from connserver.cluster.messages import Entry
 from connserver.protocol.records import replace
-from partition.group.group import Group
+from partition.group import Group
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams
 from partition.serving.retained_outputs import Receipts, RetainedOutputs

@@ -17,13 +17,13 @@ from connserver.cluster.messages import OutboxBatch, OutputBatch, OutputKind, Re
 from connserver.errors import ClientError
 from connserver.protocol.model import unpack
 from partition.callbacks.deadline import Deadline
-from partition.group.faults.quarantine import Quarantine
-from partition.group.group import Group
-from partition.group.http.requests import refusal
-from partition.group.inputs.budgets import InputBudgets
-from partition.group.messaging.decoding import read_operation
-from partition.group.sessions.pending_requests import pack_reply
-from partition.group.turn import TURN_BYTES
+from partition.features.faults.quarantine import Quarantine
+from partition.features.http.requests import refusal
+from partition.features.inputs.budgets import InputBudgets
+from partition.group import Group
+from partition.kernel.turn import TURN_BYTES
+from partition.messages.decoding import read_operation
+from partition.messages.pending_requests import pack_reply
 from partition.serving.slice_queue import SlicedInput
 
 T = TypeVar("T")

@@ -27,10 +27,10 @@ from connserver.system import PR_SET_PTRACER, prctl, used_memory
 from connserver.world.entity import SERVER_FIELDS, Entity
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.effects import Call, Outcome, operator
-from partition.group.faults.quarantine import Quarantine
-from partition.group.group import Group
-from partition.group.rooms.room_requests import page_of
-from partition.group.sessions.roles import checked_roles
+from partition.features.faults.quarantine import Quarantine
+from partition.features.rooms.room_requests import page_of
+from partition.features.sessions.roles import checked_roles
+from partition.group import Group
 from partition.objects.kinds import Kind
 from partition.objects.masking import Masking
 from partition.objects.text_search import TextSearch

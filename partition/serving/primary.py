@@ -35,8 +35,8 @@ from connserver.errors import TRY_AGAIN, Retryable
 from connserver.limits import ENTRY_BYTES
 from connserver.protocol.ids import Groups
 from connserver.runtime.timers import ROUNDING_S
-from partition.group.group import Group
-from partition.group.turn import TURN_BYTES, Turn
+from partition.group import Group
+from partition.kernel.turn import TURN_BYTES, Turn
 from partition.objects.image_tables import ImageSnapshot
 from partition.serving.commit_queue import CommitQueue, Released
 from partition.serving.committed_outbox import CommittedOutbox, OutboxByGroup

@@ -2,8 +2,8 @@
 
 A committed output therefore reaches its gateway even if the primary fails: the next primary sends what the
 gateway lacks. Outputs are dropped only by an entry that carries the gateway's receipt. Retention is bounded
-per gateway; beyond the limit the primary drops them all (see `partition.group.sessions.missed_outputs`). No
-I/O.
+per gateway; beyond the limit the primary drops them all (see `partition.features.sessions.missed_outputs`).
+No I/O.
 """
 
 from __future__ import annotations

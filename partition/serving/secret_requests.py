@@ -8,8 +8,8 @@ from connserver.cluster.admin_api.base import Empty, Handler
 from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRemoved, Secrets, SetSecret
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.secrets import NAME_RULE, is_secret_name
-from partition.group.administration.plugin_secrets import EncryptedSecret
-from partition.group.group import Group
+from partition.features.administration.plugin_secrets import EncryptedSecret
+from partition.group import Group
 
 
 def _set_secret(request: SetSecret, group: Group, now: float) -> Empty:

@@ -23,9 +23,9 @@ from connserver.plugin import Result
 from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Value
 from partition.callbacks.effects import Caller, Outcome
-from partition.group.group import Group
-from partition.group.messaging.operations import Return, error_of
-from partition.group.sessions.pending_requests import PendingRequest
+from partition.group import Group
+from partition.messages.operations import Return, error_of
+from partition.messages.pending_requests import PendingRequest
 from partition.objects.transaction import ObjectLent
 
 COMMAND_WAIT_S: Final = ADMIN_FORWARD_MS / 1000 - 1

@@ -25,9 +25,9 @@ from connserver.world import TileMap
 from connserver.world.declarations import WorldDeclaration
 from connserver.world.maps import CHUNK_TILES
 from connserver.world.places import split_place
-from partition.group.group import Group
-from partition.group.worlds.layout import zones_of_group
-from partition.group.worlds.zone import Zone
+from partition.features.worlds.layout import zones_of_group
+from partition.features.worlds.zone import Zone
+from partition.group import Group
 
 OUTLINE_SAMPLES: Final = 128
 """The size of an outline on its longer side. Computing it takes a few milliseconds."""

@@ -14,9 +14,9 @@ import orjson
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups, format_oid
 from connserver.protocol.records import replace
-from partition.group.messaging.operations import CallObject, Return, WriteBack
-from partition.group.messaging.world_operations import CallEntity, Handover
 from partition.in_flight import InFlight
+from partition.messages.operations import CallObject, Return, WriteBack
+from partition.messages.world_operations import CallEntity, Handover
 from partition.objects.edits import edited_image
 from partition.objects.stored_form import DamagedObject
 

@@ -39,8 +39,8 @@ from partition.callbacks.job_attempts import run_attempt
 from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.plugin_table import DurableFunction, PluginTable
 from partition.callbacks.stored_data import examine, stored_data
-from partition.group.group import Group
-from partition.group.turn import Turn
+from partition.group import Group
+from partition.kernel.turn import Turn
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.testing.client import Client

@@ -17,7 +17,7 @@ from partition.callbacks.context import RunContext
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.callbacks.object_administration import field_values
 from partition.callbacks.tile_access import ChunksNeeded
-from partition.group.worlds.records import Locator, locator_id
+from partition.features.worlds.records import Locator, locator_id
 from partition.objects.storing import check_fields
 from partition.testing.cluster import Cluster
 

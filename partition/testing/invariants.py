@@ -12,7 +12,7 @@ from typing import Any
 
 from connserver.cluster.messages import Image
 from connserver.protocol.objects import Object
-from partition.group.group import Group
+from partition.group import Group
 from partition.objects.store import Store
 
 OBJECTS_PER_EVENT = 2

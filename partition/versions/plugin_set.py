@@ -18,7 +18,7 @@ from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CODE_SLOTS, PLUGIN_PART_BYTES
 from connserver.protocol.ids import ObjectId, object_id
 from partition.callbacks.fixed_options import FixedOptions
-from partition.group.system_objects import Fields, SystemObjects
+from partition.kernel.system_objects import Fields, SystemObjects
 from partition.objects.store import Store
 from partition.objects.stored_form import readable
 

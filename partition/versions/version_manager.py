@@ -44,8 +44,8 @@ from partition.callbacks.fixed_options import refuse_changed_options, remember_o
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import StoredData, stored_data
-from partition.group.system_objects import SystemObjects
-from partition.group.transactions.waits import waiting_methods
+from partition.features.transactions.waits import waiting_methods
+from partition.kernel.system_objects import SystemObjects
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.versions.dry_load import MemoryBudget, dry_load

@@ -21,7 +21,7 @@ from connserver.protocol.model import pack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.group import Group
+from partition.group import Group
 from partition.objects.store import Store
 
 GATEWAY = 1

@@ -32,8 +32,8 @@ from connserver.storage.dump_programs import programs_for_server
 from connserver.storage.ownership import drop_tables
 from connserver.storage.schema import ensure_schema
 from partition.archived_groups import WRITE
-from partition.group.system_objects import SystemObjects
-from partition.group.turn import TurnBuilder
+from partition.kernel.system_objects import SystemObjects
+from partition.kernel.turn import TurnBuilder
 from partition.objects.store import Store
 from partition.versions.plugin_set import PluginSet, Version, write_plugin_set
 

@@ -20,7 +20,7 @@ from partition.archive import rounds, sql
 from partition.archive.outcomes import Write
 from partition.archive.sql import open_snapshot
 from partition.archived_groups import split_again
-from partition.group.messaging.outbox import CURSOR_LOCAL
+from partition.kernel.outbox import CURSOR_LOCAL
 from partition.objects.groups import GROUPS
 from partition.state_loading import LoadedState, StateLoader
 from tests.support.bank import Bank

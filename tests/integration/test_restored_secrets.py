@@ -12,7 +12,7 @@ from connserver.admin.cluster_secret import create_secret_file
 from connserver.config import load_cluster
 from connserver.plugin.secret_cipher import encrypt
 from connserver.protocol.records import pack_record
-from partition.group.administration.plugin_secrets import EncryptedSecret, StoredSecrets
+from partition.features.administration.plugin_secrets import EncryptedSecret, StoredSecrets
 
 pytestmark = pytest.mark.integration
 

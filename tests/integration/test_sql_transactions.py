@@ -14,8 +14,8 @@ from partition.sql_views.declared_kinds import views_of
 from partition.sql_views.refresh import BOUNDS, Refresher
 from partition.versions.loading import LoadedPlugins, no_plugins
 from tests.support.recorded import recorded_world
-from tests.unit.partition.group.transactions import market
-from tests.unit.partition.group.transactions.snapshots import TOTAL, Trades, gold_in
+from tests.unit.partition.features.transactions import market
+from tests.unit.partition.features.transactions.snapshots import TOTAL, Trades, gold_in
 
 pytestmark = pytest.mark.integration
 

@@ -11,9 +11,16 @@ from connserver.cluster.admin_api.objects import ListUndos
 from partition.archive.purge import HistoryPurge, KindNames, ready_to_purge
 from partition.in_flight import users_in_transactions
 from tests.support.undo import moment, operated
-from tests.unit.partition.group.transactions import market
-from tests.unit.partition.group.transactions.market import SCRIPTS, check, lent, login_in, name_in, place_in
-from tests.unit.partition.group.transactions.snapshots import walk_into
+from tests.unit.partition.features.transactions import market
+from tests.unit.partition.features.transactions.market import (
+    SCRIPTS,
+    check,
+    lent,
+    login_in,
+    name_in,
+    place_in,
+)
+from tests.unit.partition.features.transactions.snapshots import walk_into
 
 pytestmark = pytest.mark.integration
 
@@ -166,7 +173,7 @@ def test_the_purge_waits_for_a_transaction_that_outlasts_its_erased_caller(game)
     erasures = world._cluster.groups[0].session_services.erasures
     erasures.purge = erased.extend
     # Without rooms to visit, the erasure does not need the group that is held.
-    with lent(world, game.bob, eve), patch("partition.group.sessions.erasures.PARTITIONS", 0):
+    with lent(world, game.bob, eve), patch("partition.features.sessions.erasures.PARTITIONS", 0):
         ann.call("market.deposit", vault=name_in(world, 0, "vault"), payer=eve, awaited=False)
         SCRIPTS["plain"] = lambda ctx, me: ctx.erase_user(me)
         ann.start("market.plain")

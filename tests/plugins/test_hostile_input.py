@@ -32,7 +32,7 @@ from gateway.authentication import Anonymous, ByPlugin
 from gateway.connection.before_login import FirstRequests, GatewayContext, handle_before_login
 from partition.callbacks.arguments import Parameter
 from partition.callbacks.deadline import Deadline
-from partition.group.sessions.builtins import BUILTINS
+from partition.features.sessions.builtins import BUILTINS
 from partition.testing import Client
 from partition.testing.invariants import TrackingStore
 from tests.plugins.hostile_games import STAGES, Stage, every_part

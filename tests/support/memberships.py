@@ -6,7 +6,7 @@ from typing import Any
 
 from connserver import Context, Member, Plugin, Refused, RoomObject, method, shared
 from partition.callbacks.assembly import assemble
-from partition.group.group import Group
+from partition.group import Group
 from tests.support.partition_mesh import Mesh
 
 plugin = Plugin("game", version="1")

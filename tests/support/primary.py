@@ -29,9 +29,9 @@ from connserver.protocol.model import unpack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import Deadline
 from partition.callbacks.dispatch import Dispatcher
-from partition.group.faults.quarantine import Quarantine
-from partition.group.faults.suspects import Suspects
-from partition.group.group import Group
+from partition.features.faults.quarantine import Quarantine
+from partition.group import Group
+from partition.kernel.suspects import Suspects
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.serving.backup import Backup

@@ -18,8 +18,8 @@ from connserver.storage.schema import ensure_schema
 from partition.archive import sql
 from partition.archive.outcomes import Write
 from partition.callbacks.causes import Causes
-from partition.group.group import Group
-from partition.group.turn import Turn
+from partition.group import Group
+from partition.kernel.turn import Turn
 from partition.serving.entry_encoding import causes_of
 from partition.testing import cluster, world
 

@@ -12,7 +12,7 @@ from connserver.protocol.ids import even_groups, named_id
 from connserver.protocol.model import pack
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.group import Group
+from partition.group import Group
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 

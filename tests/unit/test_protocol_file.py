@@ -12,7 +12,7 @@ from connserver.errors import ERROR_CODES, NOT_NOW
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.model import RESERVED
 from gateway.connection.input_frames import MAX_INPUT_BYTES
-from partition.group.sessions.builtins import BUILTINS
+from partition.features.sessions.builtins import BUILTINS
 from scripts import protocol_tables
 
 ROOT = Path(__file__).parents[2]

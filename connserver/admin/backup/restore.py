@@ -86,7 +86,7 @@ def warn_of_unreadable_secrets(config: ClusterConfig, dsn: str, warn: Callable[[
     from connserver.plugin.secrets import SecretUnavailable
     from connserver.protocol.records import record_reader
     from connserver.storage.connection import connect, storage_errors
-    from partition.group.administration.plugin_secrets import StoredSecrets
+    from partition.features.administration.plugin_secrets import StoredSecrets
 
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn):
         query = "SELECT data FROM objects WHERE kind = %s LIMIT 1"

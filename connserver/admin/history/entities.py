@@ -20,7 +20,7 @@ from connserver.admin.history.change import Change, fields_of, timer_of
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, ObjectId, local_of, parse_oid
 from connserver.protocol.records import replace as replace_image
-from partition.group.worlds.records import HANDOVER, record_id
+from partition.features.worlds.records import HANDOVER, record_id
 from partition.objects.kinds import TIMER
 
 if TYPE_CHECKING:

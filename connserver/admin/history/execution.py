@@ -25,7 +25,7 @@ from connserver.cluster.admin_api.objects import (
 from connserver.errors import ClusterError
 from connserver.protocol.records import asdict, convert, replace
 from partition.callbacks.causes import new_action
-from partition.group.messaging.operations import Reversal
+from partition.messages.operations import Reversal
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.undo_steps import ZONE_FIELDS, context_of, intermediate_state
 from partition.objects.undo_tiles import is_chunk

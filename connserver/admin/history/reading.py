@@ -41,7 +41,7 @@ from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ranges import stored_groups
 from partition.archive.former_states import StoredState, former_state
 from partition.archive.redaction import REDACTED
-from partition.group.worlds.records import HANDOVER, body_id, locator_id
+from partition.features.worlds.records import HANDOVER, body_id, locator_id
 from partition.objects.kinds import NAME, TIMER
 
 BOUNDS: Final = Bounds(statement_ms=60_000, idle_in_transaction_ms=600_000, transaction_ms=600_000)

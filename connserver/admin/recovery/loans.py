@@ -1,4 +1,4 @@
-"""Releases the objects that a recovery has left lent; see `partition.group.transactions.recall`."""
+"""Releases the objects that a recovery has left lent; see `partition.features.transactions.recall`."""
 
 from __future__ import annotations
 

@@ -262,7 +262,7 @@ MAX_UNDO_OBJECTS: Final = 1_000
 
 
 class ObjectReversal(AdminRecord, omit_defaults=True):
-    """The undo of one object, which the worker reads as a `partition.group.messaging.operations.Reversal`."""
+    """The undo of one object, which the worker reads as a `partition.messages.operations.Reversal`."""
 
     oid: int
     kind: str

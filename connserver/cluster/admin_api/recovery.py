@@ -162,7 +162,7 @@ class OrphanedLoan(AdminRecord):
 
 
 class GroupLoans(AdminRecord):
-    """A group's state in a recall; see `partition.group.transactions.recall`."""
+    """A group's state in a recall; see `partition.features.transactions.recall`."""
 
     newest: float
     """When the latest transaction with a loan began, or 0."""

@@ -9,8 +9,8 @@ from typing import Any
 from connserver.runtime.process import ProcessOptions
 from partition import worker
 from partition.archive import rounds
-from partition.group.sessions.reply_cache import ReplyCache
-from partition.group.turn import Turn
+from partition.features.sessions.reply_cache import ReplyCache
+from partition.kernel.turn import Turn
 from partition.role_rules import Action
 from partition.serving.commit_queue import CommitQueue
 

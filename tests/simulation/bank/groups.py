@@ -12,7 +12,7 @@ from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages.updates import message_for
 from connserver.protocol.ids import Groups, even_groups
 from partition.callbacks.dispatch import Dispatcher
-from partition.group.group import Group
+from partition.group import Group
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 

@@ -5,9 +5,9 @@ from unittest.mock import patch
 
 from connserver.protocol.records import replace
 from partition.callbacks.dispatch import Dispatcher
-from partition.group.administration.split import Splitter
-from partition.group.transactions.borrowers import Borrowers
-from partition.group.transactions.loans import Loans, Lock, StoredLoan
+from partition.features.administration.split import Splitter
+from partition.features.transactions.borrowers import Borrowers
+from partition.kernel.loans import Loans, Lock, StoredLoan
 from partition.sql_views import in_flight
 
 MISTAKES = {}

@@ -11,7 +11,7 @@ from math import inf
 from connserver.cluster.messages import AdminReply, RequestKind
 from connserver.protocol.ids import even_groups, named_id
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.turn import Turn
+from partition.kernel.turn import Turn
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import STREAM_TIMEOUT_S
 from tests.simulation.whole.bots import Bot

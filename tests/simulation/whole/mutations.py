@@ -12,15 +12,15 @@ from gateway.distribution import Distribution
 from gateway.worker_link import WorkerLink
 from gossip.routing.partial_outages import Links
 from partition import half_done
-from partition.group.event_log import EventLog
-from partition.group.messaging.calls import Calls, Continuation
-from partition.group.messaging.outbox import Outbox
-from partition.group.rooms.room_registry import HISTORY, RoomRegistry
-from partition.group.scheduling.timers import Timers
-from partition.group.sessions.missed_outputs import MissedOutputs
-from partition.group.sessions.replies import ReplySender
-from partition.group.sessions.reply_cache import EVENT, REPLY, ReplyCache
-from partition.group.sessions.session_registry import SessionRegistry
+from partition.features.rooms.room_registry import HISTORY, RoomRegistry
+from partition.features.sessions.missed_outputs import MissedOutputs
+from partition.features.sessions.replies import ReplySender
+from partition.features.sessions.reply_cache import EVENT, REPLY, ReplyCache
+from partition.features.sessions.session_registry import SessionRegistry
+from partition.kernel.calls import Calls, Continuation
+from partition.kernel.event_log import EventLog
+from partition.kernel.outbox import Outbox
+from partition.kernel.timers import Timers
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams
 from partition.serving.primary import Primary

@@ -7,7 +7,7 @@ from typing import Any
 from connserver.cluster.messages import OutboxBatch
 from connserver.protocol.records import replace
 from partition.archive.machine import ArchiveMachine
-from partition.group.rounds import Rounds
+from partition.kernel.rounds import Rounds
 from partition.objects.rounds import ROUND
 from partition.serving.inbound_streams import InboundStreams
 from partition.serving.primary import Primary

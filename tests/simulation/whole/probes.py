@@ -13,13 +13,13 @@ from inspect import isgeneratorfunction
 from typing import Any
 from unittest.mock import patch
 
-from partition.group.event_log import EventLog
-from partition.group.messaging.outbox import Outbox
-from partition.group.rooms.resumes import Resumes
-from partition.group.scheduling.timers import Timers
-from partition.group.sessions.replies import ReplySender
-from partition.group.sessions.reply_cache import EVENT
-from partition.group.sessions.session_registry import SessionRegistry
+from partition.features.rooms.resumes import Resumes
+from partition.features.sessions.replies import ReplySender
+from partition.features.sessions.reply_cache import EVENT
+from partition.features.sessions.session_registry import SessionRegistry
+from partition.kernel.event_log import EventLog
+from partition.kernel.outbox import Outbox
+from partition.kernel.timers import Timers
 from partition.serving.outbox_streams import OutboxStream
 from partition.serving.retained_outputs import RetainedOutputs
 

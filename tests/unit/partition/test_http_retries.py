@@ -8,7 +8,7 @@ import pytest
 
 from connserver import Context, HttpRequest, HttpResponse, Object, Plugin, Refused, Reply, Result, RoomObject
 from connserver.protocol.ids import named_id, parse_oid
-from partition.group.http.requests import PLUGIN_KEY_RETENTION_S
+from partition.features.http.requests import PLUGIN_KEY_RETENTION_S
 from partition.testing import TestWorld
 
 

@@ -8,7 +8,7 @@ from connserver import Context, Object, Plugin, Refused, Reply, Result, sensitiv
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import Accounts
 from connserver.testing import Client, TestWorld
-from partition.group.messaging.late_refusals import REPEAT_S
+from partition.kernel.late_refusals import REPEAT_S
 
 plugin = Plugin("game", "1.0")
 

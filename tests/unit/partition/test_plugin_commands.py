@@ -179,7 +179,7 @@ def test_the_next_primary_splits_the_rest_of_a_reload_over_log_entries(
     assert crashed.reload(STORED_AND_RENAMED).error == ""
     images += next(turn.entry.images for turn in turns if turn.entry)  # only the plugin set has committed
 
-    monkeypatch.setattr("partition.group.group.TURN_BYTES", 0)  # as if each partition filled a log entry
+    monkeypatch.setattr("partition.group.TURN_BYTES", 0)  # as if each partition filled a log entry
     monkeypatch.setattr("partition.promotion.gc", Mock())
     monkeypatch.setattr("partition.promotion.use_secrets", Mock())
     entries = crashed.promote(images)

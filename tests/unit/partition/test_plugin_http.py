@@ -13,8 +13,8 @@ from connserver import Context, HttpRequest, HttpResponse, Object, Plugin, Ref, 
 from connserver.cluster.messages import HttpCall, RequestKind
 from connserver.errors import PluginLoadError
 from connserver.protocol.records import pack_record
-from partition.group.http.answers import SLOT_IDS
-from partition.group.http.requests import PLUGIN_KEY_RETENTION_S
+from partition.features.http.answers import SLOT_IDS
+from partition.features.http.requests import PLUGIN_KEY_RETENTION_S
 from partition.testing import HttpAnswer, TestWorld
 
 SECRET = b"sesame"
@@ -139,7 +139,7 @@ def test_a_request_without_a_key_runs_once_although_the_gateway_repeats_it() -> 
 
 
 def test_keys_with_the_same_hash_harm_only_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("partition.group.http.answers.FIRST_NAMED_LOCAL", SLOT_IDS)  # all keys collide
+    monkeypatch.setattr("partition.features.http.answers.FIRST_NAMED_LOCAL", SLOT_IDS)  # all keys collide
     world = TestWorld([shop()], partitions=1)
     world.login("ann")
     assert [pay(world, "ann", f"p{number}").status for number in range(SLOT_IDS + 2)] == [201] * (

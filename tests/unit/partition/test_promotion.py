@@ -16,9 +16,9 @@ from connserver.plugin import Result
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import pack
 from partition.callbacks.assembly import assemble
-from partition.group.group import Group
-from partition.group.messaging.call_routing import MAX_HOPS_PER_TURN
-from partition.group.messaging.operations import Send
+from partition.group import Group
+from partition.kernel.call_routing import MAX_HOPS_PER_TURN
+from partition.messages.operations import Send
 from partition.objects.store import Store
 from partition.serving.backup import Backup
 from tests.support.primary import GRANT, Archive, PrimaryHarness

@@ -6,11 +6,11 @@ import pytest
 
 from connserver import Context, HttpRequest, Object, Plugin
 from connserver.limits import MAX_CACHED_REPLIES
-from partition.group.http import budgets as http_budgets
-from partition.group.http.answers import StoredAnswer
-from partition.group.http.requests import HEADER_KEY_RETENTION_S
-from partition.group.sessions.pending_requests import UNKEYED_RETENTION_S
-from partition.group.sessions.reply_cache import CACHE_BYTES
+from partition.features.http import budgets as http_budgets
+from partition.features.http.answers import StoredAnswer
+from partition.features.http.requests import HEADER_KEY_RETENTION_S
+from partition.features.sessions.reply_cache import CACHE_BYTES
+from partition.messages.pending_requests import UNKEYED_RETENTION_S
 from partition.objects.memory import RESERVE_SHARE, MemoryLimit
 from partition.testing import Client, HttpAnswer, TestWorld
 

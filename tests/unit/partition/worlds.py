@@ -1,7 +1,7 @@
 """An object store with system objects, for tests of a group's parts."""
 
-from partition.group.system_objects import SystemObjects
-from partition.group.turn import TurnBuilder
+from partition.kernel.system_objects import SystemObjects
+from partition.kernel.turn import TurnBuilder
 from partition.objects.store import Store
 
 

@@ -25,7 +25,7 @@ from connserver.errors import (
     Unsupported,
 )
 from connserver.protocol.records import asdict
-from partition.group.messaging.operations import Reversal
+from partition.messages.operations import Reversal
 from tests.support.admin import FakeAdmin
 
 

@@ -5,7 +5,7 @@ import pytest
 from connserver.admin.worlds import get_map_outline, list_zones
 from connserver.errors import NotFound
 from connserver.world import TileMap
-from partition.group.worlds.layout import region_at
+from partition.features.worlds.layout import region_at
 from partition.testing import TestWorld
 from tests.support import builders
 from tests.support.operator import operator

@@ -19,7 +19,7 @@ from connserver.protocol.shared_changes import apply, difference
 from gateway.connection.compact import MAX_ROOMS
 from gateway.connection.delivery import Broadcast
 from gateway.distribution import Distribution
-from partition.group.sync.compact_form import SPARE_NAMES, CompactForm
+from partition.features.sync.compact_form import SPARE_NAMES, CompactForm
 from tests.support.gateway_connection import Clock, Wire, connected, fake_gateway
 
 UPGRADE = (

@@ -9,7 +9,7 @@ from connserver.limits import Limits
 from connserver.protocol.encodings import Encoding, encode
 from gateway.connection import replies
 from gateway.connection.reading import read_message
-from partition.group.sessions.pending_requests import request_key
+from partition.messages.pending_requests import request_key
 
 LIMITS = Limits()
 

@@ -10,7 +10,7 @@ import pytest
 from connserver import Context, Member, Object, Plugin, Ref, RoomObject, every, method, shared
 from connserver.errors import PluginLoadError
 from partition.callbacks.assembly import assemble
-from partition.group.inputs.requests import input_methods
+from partition.features.inputs.requests import input_methods
 from partition.testing import TestWorld
 
 

@@ -12,8 +12,8 @@ from connserver.limits import BUCKET_SWEEP_THRESHOLD, Limits
 from connserver.protocol.ids import even_groups, named_id
 from connserver.protocol.model import pack, unpack
 from partition.callbacks.rate_limits import MethodRates
-from partition.group.sessions import builtins
-from partition.group.sessions.logins import new_user_limit
+from partition.features.sessions import builtins
+from partition.features.sessions.logins import new_user_limit
 from partition.testing import TestWorld
 
 SCHOOL, HOME = "203.0.113.7", "198.51.100.9"
@@ -85,7 +85,7 @@ def test_the_sessions_of_a_user_share_the_number_of_rooms(
 
 def test_new_users_are_limited_per_address(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        "partition.group.sessions.services.new_user_limit",
+        "partition.features.sessions.services.new_user_limit",
         lambda limits, groups: new_user_limit(Limits(new_users_per_hour=3), groups),
     )
     world = TestWorld([plugin], partitions=1)

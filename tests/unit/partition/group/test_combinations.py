@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from connserver import Context, Object, Plugin, transient
 from connserver.limits import CALLBACK_SENDS_BYTES
-from partition.group.messaging.call_routing import MAX_HOPS_PER_TURN
-from partition.group.scheduling.timers import MAX_STALE_ENTRIES
-from partition.group.turn import TURN_BYTES
+from partition.kernel.call_routing import MAX_HOPS_PER_TURN
+from partition.kernel.timers import MAX_STALE_ENTRIES
+from partition.kernel.turn import TURN_BYTES
 from partition.testing import Client, TestWorld
 
 plugin = Plugin("meet", version="1.0.0")

@@ -15,9 +15,9 @@ from connserver.protocol.names import name_forms
 from partition.callbacks import dispatch
 from partition.callbacks.assembly import assemble
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.messaging.call_routing import MAX_HOPS_PER_TURN
-from partition.group.messaging.operations import Send
-from partition.group.sessions.builtins import BUILTINS
+from partition.features.sessions.builtins import BUILTINS
+from partition.kernel.call_routing import MAX_HOPS_PER_TURN
+from partition.messages.operations import Send
 from tests.support.primary import PrimaryHarness
 from tests.support.shards import Shards
 from tests.support.user_names import user_in

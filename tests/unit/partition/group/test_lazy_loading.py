@@ -6,8 +6,8 @@ import pytest
 
 from connserver import Context, Member, Object, Plugin, RoomObject, method, shared
 from connserver.cluster.messages import Image
-from partition.group.group import Group
-from partition.group.scheduling import timers
+from partition.group import Group
+from partition.kernel import timers
 from partition.objects.kinds import TIMER
 from partition.testing import TestWorld
 

@@ -15,7 +15,7 @@ from connserver.protocol.ids import named_id
 from connserver.protocol.shared_changes import apply
 from partition.callbacks.assembly import assemble
 from partition.callbacks.context_objects import room_object_id
-from partition.group.sync import interest
+from partition.features.sync import interest
 from tests.support.shards import Shards, as_gateway
 
 plugin = Plugin("order", "1.0")

@@ -15,9 +15,9 @@ from connserver import Context, Object, Plugin, Ref, Refused, shared, transient
 from connserver.limits import OBJECT_BYTES
 from connserver.protocol.ids import parse_oid
 from connserver.testing import TestWorld
-from partition.group.transactions import lending
+from partition.features.transactions import lending
 from partition.objects.edits import Edit
-from tests.unit.partition.group.transactions.market import name_in
+from tests.unit.partition.features.transactions.market import name_in
 
 plugin = Plugin("copies", "1.0")
 HANDLERS = []

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from partition.group.sync.rewind import Rewound
+from partition.features.sync.rewind import Rewound
 from partition.objects.fields import field_type
 
 

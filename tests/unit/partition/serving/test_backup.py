@@ -12,7 +12,7 @@ from connserver.protocol.ids import object_id
 from connserver.protocol.model import pack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
-from partition.group.faults.suspects import SUSPECT, Suspects
+from partition.kernel.suspects import SUSPECT, Suspects
 from partition.objects.store import Store
 from partition.serving.backup import STEP_ENTRIES, Backup
 

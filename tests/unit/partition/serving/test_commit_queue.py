@@ -11,7 +11,7 @@ from connserver.cluster.messages import (
     OutputKind,
     Refused,
 )
-from partition.group.turn import Turn
+from partition.kernel.turn import Turn
 from partition.serving.commit_queue import RETRY_S, STALL_S, SUBMIT_BYTES, UNCOMMITTED_BYTES, CommitQueue
 
 

@@ -1,6 +1,6 @@
 """Outbox messages are sent only after their number has committed."""
 
-from partition.group.messaging.outbox import Outbox
+from partition.kernel.outbox import Outbox
 from partition.serving.committed_outbox import CommittedOutbox, OutboxByGroup
 from tests.unit.partition.worlds import Kept
 

@@ -9,8 +9,8 @@ import pytest
 from connserver import Context, Member, Object, Plugin, RoomObject, every, method, shared
 from connserver.cluster.messages import OutputKind, RequestKind, Requests
 from connserver.world import Avatar, Entity, World
-from partition.group.worlds.ghosts import GhostExchange
-from partition.group.worlds.input_backlog import MAX_INPUTS_PER_PLAYER
+from partition.features.worlds.ghosts import GhostExchange
+from partition.features.worlds.input_backlog import MAX_INPUTS_PER_PLAYER
 from partition.serving import intake
 from partition.serving.intake import TIME_SLICE_S
 from tests.support.primary import GRANT, PrimaryHarness

@@ -29,9 +29,9 @@ from connserver.cluster.messages import (
 from connserver.errors import TRY_AGAIN
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import unpack
-from partition.group.faults.suspects import Suspects
-from partition.group.messaging.operations import Send, Update
-from partition.group.sessions.missed_outputs import MISSED
+from partition.features.sessions.missed_outputs import MISSED
+from partition.kernel.suspects import Suspects
+from partition.messages.operations import Send, Update
 from partition.objects.store import Store
 from partition.serving import retained_outputs
 from partition.serving.backup import Backup

@@ -10,7 +10,7 @@ import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, every, method, shared
 from connserver.cluster.messages import RequestKind
-from partition.group.sync.updates import Updates
+from partition.features.sync.updates import Updates
 from tests.support.primary import PrimaryHarness
 
 game = Plugin("game", version="1")

@@ -11,9 +11,9 @@ from connserver.cluster.activity_page import ActivityReader
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import Image, OutputKind, RequestKind, Requests
 from connserver.protocol.model import pack
-from partition.group.event_log import last_within
-from partition.group.messaging import call_routing
-from partition.group.turn import TurnBuilder
+from partition.kernel import call_routing
+from partition.kernel.event_log import last_within
+from partition.kernel.turn import TurnBuilder
 from partition.serving import intake
 from partition.serving import primary as serving
 from tests.support.primary import GRANT, PrimaryHarness

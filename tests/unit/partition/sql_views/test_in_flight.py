@@ -4,15 +4,15 @@ import pytest
 
 from connserver.protocol.ids import even_groups
 from connserver.protocol.records import replace
-from partition.group.messaging.operations import WriteBack
-from partition.group.messaging.world_operations import Handover
 from partition.in_flight import InFlight
+from partition.messages.operations import WriteBack
+from partition.messages.world_operations import Handover
 from partition.objects.stored_form import is_whole
 from partition.regrouping import KINDS, regrouped
 from partition.sql_views.in_flight import calls_in, overlaid_images, overlay_of
-from tests.unit.partition.group.transactions import market
-from tests.unit.partition.group.transactions.market import SCRIPTS, lent, login_in, place_in, start
-from tests.unit.partition.group.transactions.snapshots import TOTAL, Trades, gold_in, images_of
+from tests.unit.partition.features.transactions import market
+from tests.unit.partition.features.transactions.market import SCRIPTS, lent, login_in, place_in, start
+from tests.unit.partition.features.transactions.snapshots import TOTAL, Trades, gold_in, images_of
 
 GROUPS = even_groups(2)
 

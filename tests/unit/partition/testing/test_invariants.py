@@ -8,7 +8,7 @@ import pytest
 
 from connserver import Context, Object, Plugin, method
 from connserver.world import Avatar, Entity, TileMap, World
-from partition.group.worlds.zone import Zone
+from partition.features.worlds.zone import Zone
 from partition.objects.indexes import KindIndex
 from partition.testing import TestWorld
 

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_PART_BYTES
-from partition.group.system_objects import SystemObjects
-from partition.group.turn import TurnBuilder
+from partition.kernel.system_objects import SystemObjects
+from partition.kernel.turn import TurnBuilder
 from partition.objects.store import Store
 from partition.versions.plugin_set import (
     CODE,

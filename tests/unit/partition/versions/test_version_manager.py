@@ -23,9 +23,9 @@ from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
 from connserver.plugin.package import pack
 from partition.callbacks.loader import PACKAGE
 from partition.callbacks.manifest import Manifest
-from partition.group.http.answers import StoredAnswer
-from partition.group.system_objects import SystemObjects
-from partition.group.turn import TurnBuilder
+from partition.features.http.answers import StoredAnswer
+from partition.kernel.system_objects import SystemObjects
+from partition.kernel.turn import TurnBuilder
 from partition.objects.masking import MASK, Masking
 from partition.objects.store import Store
 from partition.versions.plugin_set import read_code

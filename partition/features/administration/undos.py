@@ -1,0 +1,213 @@
+"""Executes operators' undos exactly once, even if their objects belong to several groups.
+
+An `Undo` travels from object to object as an outbox message, so a crash only delays it. Whatever has been
+taken from one object but not yet given to another is held in that message.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Any, ClassVar, Final
+
+from msgpack import unpackb
+
+from connserver.cluster.admin_api.objects import (
+    BeginUndo,
+    UndoPage,
+    UndoState,
+)
+from connserver.cluster.states import UndoStateName
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.model import Message
+from connserver.protocol.packing import reusable_packer
+from connserver.protocol.records import convert, replace
+from connserver.protocol.routes import pack_route
+from connserver.world import Entity
+from connserver.world.places import area_ids, split_place
+from connserver.world.speed import speed_fields
+from partition.callbacks.effects import Outcome, operator
+from partition.features.core import Core
+from partition.features.transactions.addresses import Addresses
+from partition.features.worlds.layout import place_of
+from partition.features.worlds.zones import ZoneRegistry
+from partition.kernel.system_objects import StoredRecord
+from partition.messages.operations import Address, Reversal, Undo, Undone
+from partition.objects.kinds import TIMER
+from partition.objects.undo_steps import Expectation, Step
+
+TAKE, GIVE, RETURN = range(3)
+"""The phases of an `Undo`."""
+PAGE: Final = 8
+"""The number of undos in one admin response."""
+
+_pack = reusable_packer()
+
+
+class UndoRecord(StoredRecord):
+    """An undo and the actions that it reverts. `state` is "running", "done" or "refused".
+
+    The record is retained until `until` (Unix seconds), when these actions leave the history.
+    """
+
+    KIND: ClassVar[str] = "cs.undo"
+
+    action: bytes
+    until: float
+    actions: list[bytes]
+    state: UndoStateName
+    problem: str = ""
+
+
+class Undos:
+    """Tracks the undos that started in this group, and executes the steps of any undo on its objects."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry) -> None:
+        self._zones = zones
+        self._turn = core.turn
+        self._addresses = Addresses(core)
+        self._timers = core.timers
+        self._objects = core.objects
+        self._router = core.router
+        self._outcomes = core.outcomes
+        self._store = core.dispatcher.store
+        core.router.handle(Undo, self._on_undo)
+        core.router.handle(Undone, self._on_undone)
+
+    def begin(self, request: BeginUndo) -> None:
+        """Start an undo whose first object is in this group. Idempotent."""
+        for oid, record in list(self._objects.all(UndoRecord)):
+            if record.action == request.action:
+                return
+            if record.until < self._outcomes.now:
+                self._objects.delete(oid, UndoRecord.KIND)
+        record_oid = self._objects.allocate(partition_of(request.reversals[0].oid))
+        self._objects.put(record_oid, UndoRecord(request.action, request.until, request.actions, "running"))
+        reversals = convert(request.reversals, list[Reversal], from_attributes=True)
+        undo = Undo(request.action, record_oid, reversals, operator=request.operator)
+        self._router.send(record_oid, undo)
+
+    def describe(self, after: int) -> UndoPage:
+        """Return a page of the undos that began in this group, with ids above `after`."""
+        following = ((oid, undo) for oid, undo in self._objects.all(UndoRecord) if oid > after)
+        undos = list(islice(following, PAGE + 1))
+        rows = [
+            UndoState(action=undo.action, actions=undo.actions, state=undo.state, problem=undo.problem)
+            for _, undo in undos[:PAGE]
+        ]
+        return UndoPage(rows, next=format_oid(undos[PAGE - 1][0]) if len(undos) > PAGE else "")
+
+    def _on_undo(self, undo: Undo) -> None:
+        """Execute the steps on local objects, and forward the rest."""
+        while 0 <= undo.at < len(undo.reversals):
+            step = undo.reversals[undo.at]
+            if not self._router.is_local(step.oid):
+                self._router.send(step.oid, undo)
+                return
+            if step.oid in self._store.lent:
+                self._outcomes.loans.wait(step.oid, undo)
+                return
+            if step.entity and step.oid not in self._store and self._follow_entity(undo, step):
+                return
+            if undo.phase == TAKE and step.entity and step.kind != TIMER and step.target is None:
+                # If a later step is refused, the entity must return where and as it is now.
+                undo = _with_step(undo, replace(step, present=self._all_fields(step)))
+            undo = self._next(undo, self._reverse(undo, step))
+        self._router.send(undo.record, Undone(undo.record, undo.phase == RETURN, undo.problem))
+
+    def _all_fields(self, step: Reversal) -> dict[str, Any]:
+        """Return the stored and transient fields of an entity."""
+        state = self._store.transients_of(step.oid) if self._zones.read(step.oid) else None
+        transients = unpackb(_pack(state[1]), strict_map_key=False) if state else {}
+        return {**(self._objects.read(step.oid, step.kind) or {}), **transients}
+
+    def _respawned(self, cls: type[Entity], fields: dict[str, Any]) -> dict[str, Any]:
+        """Return the fields with which a removed entity is created at home, to be handed to its zone.
+
+        Positions have no history, so unless `fields` has one, the entity returns where it was spawned.
+        """
+        place, point = place_of(fields["zone"]), (fields["spawn_x"], fields["spawn_y"])
+        tiles = cls.DECLARATION.world.maps.get(split_place(place)[0])
+        return {
+            "place": place,
+            "route": pack_route(self._turn.world_time, 0, point),
+            "area_ids": "" if tiles is None else area_ids(tiles, *point),
+            **speed_fields(cls),
+            **fields,
+            "zone": "",
+            "epoch": fields["epoch"] + 1,
+        }
+
+    def _follow_entity(self, undo: Undo, step: Reversal) -> bool:
+        """Send an undo after an entity that is not here. False if it was removed."""
+        body = 0 if step.oid == step.entity else step.oid
+        address = self._addresses.following(Address(step.entity, body, step.epoch))
+        if address is not None:
+            moved = replace(step, oid=address.stored_id, epoch=address.epoch)
+            self._router.send(moved.oid, _with_step(undo, moved))
+        return address is not None
+
+    @staticmethod
+    def _next(undo: Undo, problem: str) -> Undo:
+        if undo.phase == TAKE and problem:
+            return replace(undo, phase=RETURN, at=undo.at - 1, problem=problem)
+        if undo.phase == TAKE and undo.at + 1 < len(undo.reversals):
+            return replace(undo, at=undo.at + 1)
+        if undo.phase == TAKE:
+            return replace(undo, phase=GIVE)
+        if problem:
+            problem = f"this could not be restored: {problem}"
+        return replace(undo, at=undo.at - 1, problem="; ".join(filter(None, (undo.problem, problem))))
+
+    def _reverse(self, undo: Undo, step: Reversal) -> str:
+        """Execute one step. Return the reason why it is impossible, or "" on success."""
+        after, before = {
+            TAKE: (step.present, step.common),
+            GIVE: (step.common, step.target),
+            RETURN: (step.common, step.present),
+        }[undo.phase]
+        expectation = None
+        if undo.phase == TAKE and step.context is not None:
+            timers = self._timers.of_objects({step.oid})
+            new_timers = {timer.name: timer.arguments for timer in timers if timer.name not in step.timers}
+            expectation = Expectation(step.present, step.target, step.context, step.has_timer, new_timers)
+        if after == before and expectation is None:
+            return ""
+        caller = replace(operator(undo.operator), action=undo.action, depth=undo.phase)
+        if step.kind == TIMER:
+            problem = self._reverse_timer(step, after, before)
+            self._outcomes.apply(Outcome(), caller)
+            return f"the timer {step.name} {problem}" if problem else ""
+        kind = self._outcomes.plugins.kinds.by_name.get(step.kind)
+        if kind is not None and issubclass(kind.cls, Entity):
+            if not step.entity:
+                return f"{step.kind} {format_oid(step.oid)} is an entity, which needs a newer `cs-cluster`"
+            if after is None and before is not None:
+                before = self._respawned(kind.cls, before)
+        change = Step(after, before, frozenset(step.counters), expectation)
+        outcome = self._outcomes.dispatcher.admin_reverse(
+            step.oid, step.kind, step.schema, step.name, change, caller=caller
+        )
+        self._outcomes.apply(outcome, caller)
+        if outcome.error is None:
+            return ""
+        return f"{step.kind} {step.name or format_oid(step.oid)} {outcome.error.reason}"
+
+    def _reverse_timer(self, step: Reversal, after: Message | None, before: Message | None) -> str:
+        if not step.entity:
+            return self._timers.reverse(step.oid, after, before)
+        if step.oid not in self._store:
+            return "has lost its entity"
+        ids = {timer.name: timer.oid for timer in self._timers.of_objects({step.oid})}
+        after, before = (timer and {**timer, "target": step.oid} for timer in (after, before))
+        oid = ids.get(step.name) or self._objects.allocate(partition_of(step.oid))
+        return self._timers.reverse(oid, after, before)
+
+    def _on_undone(self, result: Undone) -> None:
+        record = self._objects.get(result.record, UndoRecord)
+        if record is not None:
+            state: UndoStateName = "refused" if result.is_refused else "done"
+            self._objects.put(result.record, replace(record, state=state, problem=result.problem))
+
+
+def _with_step(undo: Undo, step: Reversal) -> Undo:
+    return replace(undo, reversals=[*undo.reversals[: undo.at], step, *undo.reversals[undo.at + 1 :]])

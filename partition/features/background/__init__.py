@@ -1,0 +1,1 @@
+"""`ctx.background`: functions that run on threads, and durable jobs."""

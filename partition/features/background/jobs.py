@@ -1,0 +1,298 @@
+"""Durable jobs: background work that is stored with the changes of the callback that starts it.
+
+A job is a system object in that callback's partition. Its result is an ordinary `Return` to an ordinary
+continuation. The queues hold only IDs, and are rebuilt from the objects after a failover, split or reload.
+
+Invariants:
+
+* An attempt begins only after the entry that records it has committed.
+* The result is sent in the entry that deletes the job, so `then` runs once. A parked job has no result yet.
+"""
+
+from __future__ import annotations
+
+import heapq
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+from math import inf
+from typing import ClassVar, Final
+
+from connserver.cluster.admin_api.objects import ParkedCall
+from connserver.errors import ClientError, Refused
+from connserver.limits import JOB_BACKOFF_S, JOB_INTERRUPTIONS
+from connserver.plugin.results import Result
+from connserver.protocol.ids import format_oid
+from connserver.protocol.records import replace
+from connserver.telemetry.lines import scrub
+from connserver.util.backoff import Backoff
+from partition.callbacks.arguments import JOB_ID
+from partition.callbacks.effects import Background, Caller, StartJob
+from partition.callbacks.fair_queue import FairQueue
+from partition.callbacks.http_results import is_body
+from partition.callbacks.plugin_table import DurableFunction
+from partition.features.core import Core
+from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.system_objects import Fields, StoredRecord
+from partition.kernel.turn import TURN_BYTES
+from partition.messages.operations import Refusal, Return, error_of
+from partition.messages.pending_requests import PendingRequest
+from partition.objects.masking import JOB
+
+JITTER: Final = 0.5
+"""A delay is shortened at random by up to this share, so that jobs which failed together retry apart."""
+
+STARTS_PER_EVENT: Final = 256
+"""How many jobs of a queue one event examines. After a reload, thousands may be unable to run."""
+
+QueueKey = tuple[str, int]
+"""The name of a queue, and its number of threads."""
+
+SUSPECTS: Final = ("", 1)
+"""The queue of jobs that keep losing their workers. They run alone, so that only the culprit is parked."""
+
+
+class JobState(StoredRecord, kw_only=True):
+    """The fields of a job that scheduling needs. Reading only these keeps a failover short.
+
+    * `owner`: the user whose erasure cancels the job, or 0.
+    * `due`: the earliest time of the next attempt, in Unix seconds. `delay_s` limits the wait if the clock
+      has been set back.
+    * `starts`: how many attempts have begun since one last ended. More than one means lost workers.
+    * `parked`: the error because of which the job waits for an operator.
+    """
+
+    KIND: ClassVar[str] = JOB
+
+    function: str
+    caller: Caller
+    owner: int = 0
+    due: float = 0.0
+    delay_s: float = 0.0
+    starts: int = 0
+    parked: Refusal | None = None
+
+
+class Job(JobState, kw_only=True):
+    """A stored job. `continuation` is 0 if nothing awaits its result, and `origin` if it had no `me`."""
+
+    KIND: ClassVar[str] = JOB
+
+    arguments: Fields
+    origin: int = 0
+    then: str = ""
+    continuation: int = 0
+    failures: int = 0
+
+
+class Jobs:
+    """Stores, schedules and retries a group's jobs. `submit` runs an attempt, which ends in `finish`."""
+
+    def __init__(self, core: Core, submit: Callable[[Background, Caller], None]) -> None:
+        self.parked: dict[int, Refusal] = {}
+        """The jobs that wait for an operator, and those that wait for a plugin which can run them."""
+        self._core = core
+        self._objects = core.objects
+        self._submit = submit
+        self._delayed: list[tuple[float, int]] = []
+        """A heap of (world time, ID). World time does not follow corrections of the clock."""
+        self._ready: dict[QueueKey, FairQueue[int]] = {}
+        self._running: dict[int, QueueKey] = {}
+        self._busy_threads: Counter[QueueKey] = Counter()
+        core.outcomes.handle(StartJob, self._add)
+
+    def load(self) -> None:
+        """Schedule the stored jobs that are not running. Called again when the plugins have changed."""
+        self.parked, self._delayed, self._ready = {}, [], {}
+        for oid, job in sorted(self._objects.scan(JobState)):
+            if oid in self._running:
+                continue
+            if job.starts > 1:
+                # It may be what crashes the workers, so let players in first.
+                self._schedule(oid, replace(job, due=inf, delay_s=self._backoff(1.0, job.starts)))
+            else:
+                self._schedule(oid, job)
+        self._start_ready()
+
+    def _add(self, effect: StartJob, caller: Caller, request: PendingRequest | None) -> None:
+        question = request if effect.deferred else None
+        job = Job(
+            function=effect.function,
+            arguments=effect.arguments,
+            caller=caller,
+            owner=effect.owner,
+            origin=effect.origin,
+            then=effect.then,
+            continuation=self._core.calls.wait(
+                effect.origin, effect.then, effect.arguments, caller, question
+            ),
+        )
+        self._store(self._objects.allocate(effect.partition), job)
+        self._start_ready()
+
+    # --- scheduling ---
+
+    def _store(self, oid: int, job: Job) -> None:
+        self._objects.put(oid, job)
+        self._schedule(oid, job)
+
+    def _function(self, job: JobState) -> DurableFunction | None:
+        function = self._core.dispatcher.plugins.backgrounds.get(job.function)
+        return function if isinstance(function, DurableFunction) else None
+
+    def _schedule(self, oid: int, job: JobState) -> None:
+        if job.parked is not None:
+            self.parked[oid] = job.parked
+        elif (function := self._function(job)) is None:
+            reason = f"no attached plugin has the durable background function {job.function}"
+            self.parked[oid] = Refusal("unknown_method", reason)
+        elif (wait_s := min(job.due - self._core.turn.now, job.delay_s)) > 0:
+            heapq.heappush(self._delayed, (self._core.turn.world_time + wait_s, oid))
+        else:
+            key = SUSPECTS if job.starts > 2 else (function.queue or function.name, function.threads)
+            self._ready.setdefault(key, FairQueue(sys.maxsize)).push("", job.caller.user, oid)
+
+    def next_due(self) -> float:
+        """When `run` is needed."""
+        if self._ready and any(map(self._can_start, self._ready)):
+            return 0.0
+        return self._delayed[0][0] - self._core.dispatcher.world_offset if self._delayed else inf
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Queue the jobs whose delay has passed."""
+        while self._delayed and self._delayed[0][0] <= self._core.turn.world_time and has_time_left():
+            _, oid = heapq.heappop(self._delayed)
+            if (job := self._objects.get(oid, JobState)) is not None:
+                self._schedule(oid, replace(job, due=0.0))
+        self._start_ready()
+
+    def _can_start(self, key: QueueKey) -> bool:
+        _, threads = key
+        return bool(self._ready[key]) and self._busy_threads[key] < threads
+
+    def _start_ready(self) -> None:
+        for key, queue in self._ready.items():
+            for _ in range(STARTS_PER_EVENT):
+                if not self._can_start(key) or self._core.turn.size > TURN_BYTES:
+                    break
+                self._start(queue.pop(), key)
+
+    def _start(self, oid: int, key: QueueKey) -> None:
+        job = self._objects.get(oid, Job)
+        if job is None:  # cancelled while it waited
+            return
+        function = self._function(job)
+        assert function is not None, "a change of plugins rebuilds the queues"
+        try:
+            function.signature.check_call(job.arguments)
+        except TypeError:  # its message can quote an argument, which operators must not see
+            reason = f"the stored arguments do not fit the parameters of {job.function}"
+            self.parked[oid] = Refusal("bad_argument", reason)
+            return
+        if job.starts >= JOB_INTERRUPTIONS:
+            reason = f"{job.function} was running when its worker stopped, {job.starts} times in a row"
+            self._park(oid, job, ClientError("quarantined", reason))
+            return
+        self._running[oid] = key
+        self._busy_threads[key] += 1
+        self._objects.put(oid, replace(job, starts=job.starts + 1))
+        work = Background(oid=job.origin, function=job.function, arguments=job.arguments, then="", job=oid)
+        self._core.turn.after_commit(partial(self._submit, work, job.caller))
+
+    def _backoff(self, first_s: float, attempt: int) -> float:
+        share = 1 - JITTER * self._core.dispatcher.random.random()
+        return share * Backoff(first_s, JOB_BACKOFF_S).delay(attempt)
+
+    # --- results ---
+
+    def finish(self, oid: int, result: Result) -> None:
+        """Handle the end of an attempt."""
+        self._busy_threads[self._running.pop(oid)] -= 1
+        if (job := self._objects.get(oid, Job)) is not None:
+            error = result.failure()
+            if error is None or (error.error == "refused" and error.retry_after_ms is None):
+                self._complete(oid, job, result)
+            else:
+                self._fail(oid, replace(job, starts=0), error)
+        self._start_ready()
+
+    def _fail(self, oid: int, job: Job, error: ClientError) -> None:
+        function = self._function(job)
+        if function is None or not function.signature.fits(job.arguments):
+            # The plugin was reloaded after the attempt had been scheduled, so the function may not have run.
+            self._store(oid, job)
+        elif error.error == "quarantined":
+            self._park(oid, job, error)
+        elif job.failures < function.policy.retries:
+            backoff_s = self._backoff(function.policy.backoff_s, job.failures + 1)
+            delay_s = max(backoff_s, (error.retry_after_ms or 0) / 1000)
+            due = self._core.turn.now + delay_s
+            self._store(oid, replace(job, failures=job.failures + 1, due=due, delay_s=delay_s))
+        elif function.policy.park or not job.continuation:
+            self._park(oid, job, error)
+        else:
+            self._complete(oid, job, Result.of(None, error))
+
+    def _complete(self, oid: int, job: Job, result: Result) -> None:
+        self.parked.pop(oid, None)
+        self._objects.delete(oid, Job.KIND)
+        if not job.continuation:
+            return
+        value, error = result.value, result.failure()
+        if not job.then:
+            reply = self._core.dispatcher.returned(job.function, result, job.caller)
+            value, error = reply.result, reply.error
+        returned = Return(job.continuation, value, Refusal.of(error), job.caller.http and is_body(value))
+        self._core.router.send(job.continuation, returned)
+
+    def _park(self, oid: int, job: Job, error: ClientError) -> None:
+        error.reason, error.code = scrub(error.reason), error.code and scrub(error.code)
+        self._store(oid, replace(job, parked=Refusal.of(error)))
+        if job.continuation:
+            reason = f"{job.function} has failed and waits for an operator; do not repeat the request"
+            notice = Refusal("plugin_error", reason, code="parked", incident=error.incident)
+            self._core.router.send(job.continuation, Return(job.continuation, None, notice, is_parked=True))
+
+    def erase(self, user: int) -> None:
+        """Cancel the jobs that a user's object or avatars have started, because the user is being erased."""
+        result = Result.of(
+            None, Refused("erased", "the job was cancelled, because its user is being deleted")
+        )
+        for oid in sorted(oid for oid, job in self._objects.scan(JobState) if job.owner == user):
+            if (job := self._objects.get(oid, Job)) is not None:
+                self._complete(oid, job, result)
+
+    # --- for operators ---
+
+    def retry(self, oid: int) -> None:
+        """Queue a parked job again, with all its retries."""
+        job = self._parked_job(oid)
+        del self.parked[oid]
+        self._store(oid, replace(job, parked=None, failures=0, starts=0, due=0.0))
+        self._start_ready()
+
+    def abandon(self, oid: int) -> None:
+        """Delete a parked job, and pass its error to its `then`."""
+        self._complete(oid, self._parked_job(oid), Result.of(None, error_of(self.parked[oid])))
+
+    def _parked_job(self, oid: int) -> Job:
+        job = self._objects.get(oid, Job) if oid in self.parked else None
+        if job is None:
+            raise ValueError(f"no parked job has the id {format_oid(oid)}; see `cs-cluster call list`")
+        return job
+
+    def describe_parked(self, above: int) -> Iterator[ParkedCall]:
+        """The parked jobs with higher IDs than `above`, in order."""
+        for oid in sorted(oid for oid in self.parked if oid > above):
+            job, error = self._parked_job(oid), self.parked[oid]
+            yield ParkedCall(
+                call=format_oid(oid),
+                object=format_oid(job.origin) if job.origin else "",
+                then=job.then,
+                user=job.caller.name,
+                incident=error.incident or "",
+                reason=error.reason,
+                job=job.function,
+                job_id=job.arguments[JOB_ID],
+            )

@@ -1,0 +1,64 @@
+"""The state and the basic services of a partition group, on which all its subsystems build."""
+
+from __future__ import annotations
+
+from random import Random
+
+from connserver.protocol.ids import Groups
+from partition.callbacks.causes import Causes
+from partition.callbacks.dispatch import Dispatcher
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.sessions.replies import ReplySender
+from partition.features.sessions.session_registry import SessionRegistry
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.calls import Calls
+from partition.kernel.loans import Loans
+from partition.kernel.outbox import Outbox
+from partition.kernel.outcomes import Outcomes
+from partition.kernel.rounds import Rounds
+from partition.kernel.system_objects import SystemObjects
+from partition.kernel.timers import Timers
+from partition.kernel.transients import Transients
+from partition.kernel.turn import TurnBuilder
+from partition.objects.store import Store
+
+
+class Core:
+    """Holds the object store, the registries of sessions, rooms and timers, and the current turn.
+
+    `history` generates the IDs of actions. If it is None, the causes of changes are not recorded.
+    """
+
+    def __init__(
+        self,
+        number: int,
+        groups: Groups,
+        store: Store,
+        dispatcher: Dispatcher,
+        *,
+        resume_window_s: float,
+        session_max_age_s: float,
+        history: Random | None,
+    ) -> None:
+        self.number = number
+        self.first_partition = groups.firsts[number]
+        self.dispatcher = dispatcher
+        turn = self.turn = TurnBuilder()
+        if history is not None:
+            turn.causes = dispatcher.causes = Causes(store, history, lambda: turn.now)
+        objects = self.objects = SystemObjects(store, turn)
+
+        self.sessions = SessionRegistry(objects, resume_window_s, session_max_age_s)
+        self.rooms = RoomRegistry(objects)
+        self.timers = Timers(objects)
+        self.transients = Transients(objects, dispatcher)
+        self.rounds = Rounds(objects, self.first_partition)
+
+        self.outbox = Outbox(objects, self.first_partition)
+        self.router = CallRouter(number, groups, self.outbox, turn)
+        self.reply_sender = ReplySender(self.sessions, self.router, turn)
+        self.loans = Loans(objects, self.router, dispatcher, turn)
+        self.outcomes = Outcomes(
+            dispatcher, self.reply_sender, self.transients, self.loans, self.router, turn
+        )
+        self.calls = Calls(objects, self.router, self.outcomes)

@@ -1,0 +1,273 @@
+"""Handles HTTP requests from gateways: plugin routes, and calls to a user's methods with a token.
+
+A gateway does not know which object answers a request, so it asks any group. That group runs the plugin's
+`on` and `key` functions and, if the object is elsewhere, redirects the gateway to the right group. Like a
+session's request, an HTTP request therefore stays in the gateway until the answering group has committed its
+changes.
+
+Invariant: a request with a token is authenticated before it gets a stored response.
+"""
+
+from __future__ import annotations
+
+import json
+from hashlib import blake2b
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from connserver.cluster.messages import HttpCall
+from connserver.errors import ClientError
+from connserver.plugin.http import KEY_HEADER, HttpRequest, HttpResponse, path_of
+from connserver.protocol.ids import named_id, object_id, partition_of
+from connserver.protocol.model import Message, pack
+from connserver.protocol.names import user_name_problem
+from connserver.protocol.records import record_reader, replace
+from partition.callbacks.context_objects import id_of_named
+from partition.callbacks.dispatch import missing_role
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
+from partition.callbacks.missing_objects import name_missing_object
+from partition.callbacks.plugin_table import HttpRoute
+from partition.features.http.answers import AnswerSlot, HttpAnswers, slot_of
+from partition.features.http.budgets import HttpBudgets
+from partition.features.http.steps import HttpSteps, Payment
+from partition.features.http.users import HttpUsers
+from partition.messages.pending_requests import UNKEYED_RETENTION_S, PendingRequest, RequestSource, pack_reply
+from partition.objects.kinds import USER
+
+if TYPE_CHECKING:
+    from partition.group import Group
+
+HTTP: Final = "http"
+"""The `msg` of replies to gateways."""
+
+DAY_S: Final = 86_400
+PLUGIN_KEY_RETENTION_S: Final = 30 * DAY_S
+"""Retention for a key that a plugin extracts from a request. Payment providers retry for weeks."""
+HEADER_KEY_RETENTION_S: Final = DAY_S
+"""Retention for an Idempotency-Key header, which programs use for their own retries."""
+OTHER_CONTENT: Final = (
+    "this Idempotency-Key was already used for a different request; use a unique key for each"
+)
+WEBHOOK_CALLER: Final = replace(SYSTEM_CALLER, http=True)
+"""The caller of routes that need no token."""
+
+_read = record_reader(HttpCall)
+
+
+class Key(NamedTuple):
+    """The identity of a request, and the retention time of its answer.
+
+    `content` is a hash of the request if the key must not be reused with other content, and otherwise 0.
+    """
+
+    text: str
+    kept_s: int
+    content: int = 0
+
+
+class Target(NamedTuple):
+    """Where a request is answered. `me` and `name` identify the object; `me` is None if there is none."""
+
+    partition: int
+    me: int | None
+    name: str
+
+
+class HttpRequests:
+    """Answers the HTTP requests of a group."""
+
+    def __init__(self, group: Group, answers: HttpAnswers) -> None:
+        self._group = group
+        self._answers = answers
+        self._users = HttpUsers(group)
+        self._budgets = HttpBudgets(answers, group.dispatcher)
+        self._steps = HttpSteps(group, answers, self._users, self._budgets)
+
+    def request(self, source: RequestSource, body: bytes) -> None:
+        """Answer a request, or redirect it to the group that does."""
+        http_call, send = _read(body), self._group.reply_sender.send
+        try:
+            route = self._route(http_call)
+            if isinstance(route, HttpResponse):
+                send(source, pack({"msg": HTTP, "status": 0, **route.to_message()}))
+                return
+            key, target = self._choose(http_call, route, source)
+        except ClientError as error:
+            send(source, refusal(error))
+            return
+        if (elsewhere := self._elsewhere(http_call, target)) is not None:
+            send(source, pack({"msg": HTTP, "status": 0, **elsewhere}), reads=False)
+            return
+        self._group.loans.hold_request(target.me or 0)
+        slot = _slot(http_call, route, key, target)
+        request = PendingRequest(*slot, source, HTTP, None, key.kept_s, key.content)
+        # A gateway's repetition was authenticated the first time, and may itself have revoked its token.
+        if not request.has_key and self._join_earlier(slot, source):
+            return
+        with self._group.people.request_from(http_call.address):
+            try:
+                caller = self._authenticate(http_call, route, target)
+                if self._answers.conflicts(slot, key.content):
+                    raise ClientError("conflict", OTHER_CONTENT)
+                if self._join_earlier(slot, source):
+                    return
+                if route is not None and route.run.payment and not route.is_users:
+                    path = f"{http_call.method} {path_of(http_call.target)}"
+                    self._steps.track(request, Payment(path, key.text.removeprefix("key "), target.name))
+                if self._steps.resume(request):
+                    return
+                if (
+                    caller.user or key.kept_s != PLUGIN_KEY_RETENTION_S
+                ):  # a payment provider's webhook has no budget
+                    self._budgets.admit(request, caller, http_call.address, self._group.now)
+                request = self._open_user(request, caller)
+            except ClientError as error:
+                send(source, refusal(error))
+                return
+            self._group.outcomes.apply(self._run(http_call, route, target, caller), caller, request)
+
+    def _open_user(self, request: PendingRequest, caller: Caller) -> PendingRequest:
+        try:
+            return replace(request, new_user=True) if caller.user and self._users.open(caller) else request
+        except ClientError:
+            self._budgets.cancel(request)
+            raise
+
+    def _join_earlier(self, slot: AnswerSlot, source: RequestSource) -> bool:
+        """If this duplicates a finished or running request, give `source` its answer and return True."""
+        known = self._answers.find(slot)
+        if known is not None and known.body is not None and known.progress is None:
+            self._group.reply_sender.send(source, known.body)
+            return True
+        return self._answers.join_pending(slot, source)
+
+    # --- routing ---
+
+    def _route(self, http_call: HttpCall) -> HttpRoute | HttpResponse | None:
+        """Return the route, None for a method call, or a response. Raises ClientError for an unknown path."""
+        if http_call.call:
+            return None
+        https, path = self._group.plugins.https, path_of(http_call.target)
+        route = https.get((http_call.method, path))
+        if route is None:
+            others = ", ".join(sorted(method for method, other in https if other == path))
+            if not others:
+                raise ClientError("unknown_method", f"no plugin handles {path}")
+            reason = f"{path} accepts only {others}\n"
+            return HttpResponse(reason, HTTPStatus.METHOD_NOT_ALLOWED, {"Allow": others})
+        return route
+
+    def _choose(
+        self, http_call: HttpCall, route: HttpRoute | None, source: RequestSource
+    ) -> tuple[Key, Target]:
+        """Return a request's key and target. Raises ClientError if the plugin rejects the request."""
+        group, selection = self._group, dict[str, Any]()
+        if route is not None:
+            outcome = group.dispatcher.choose(
+                route, _plugin_request(http_call), group.first_partition, group.now
+            )
+            if outcome.error is not None:
+                raise outcome.error
+            selection = outcome.result if isinstance(outcome.result, dict) else {}
+        elif KEY_HEADER in http_call.headers:
+            selection = {"header": http_call.headers[KEY_HEADER]}
+        if "key" in selection:
+            key = Key(f"key {selection['key']}", PLUGIN_KEY_RETENTION_S)
+        elif "header" in selection:
+            key = Key(f"header {selection['header']}", HEADER_KEY_RETENTION_S, _content_of(http_call))
+        else:
+            origin = (source[0], http_call.number) if http_call.number else source
+            key = Key(f"from {origin}", UNKEYED_RETENTION_S)
+        if route is None or route.is_users:
+            if (login := http_call.identity()) is None:
+                reason = http_call.refusal or "this needs a token, in the header `Authorization: Bearer …`"
+                raise ClientError("unauthorized", reason)
+            name = login.user
+            me = named_id(USER, name)
+        elif (cls := route.run.signature.me) is None:
+            has_key = key.kept_s > UNKEYED_RETENTION_S
+            return key, Target(
+                partition_of(named_id(HTTP, key.text)) if has_key else group.first_partition, None, ""
+            )
+        else:
+            name = str(selection["name"])
+            kind = group.plugins.kinds.by_class.get(cls) or group.plugins.kind_of_user()
+            me = id_of_named(kind, group.plugins, name)
+            if route.run.create and me == named_id(USER, name) and (problem := user_name_problem(name)):
+                raise ClientError("bad_argument", problem)
+        return key, Target(partition_of(me), me, name)
+
+    def _elsewhere(self, http_call: HttpCall, target: Target) -> Message | None:
+        """Return a redirect to another group or to the next form of the user's name, or None to answer
+        here.
+        """
+        group = self._group
+        answering = group.router.groups.of(object_id(target.partition, 0))
+        if answering != group.group:
+            return {"elsewhere": answering, "partition": target.partition}
+        login = http_call.identity()
+        is_users = login and login.other_names and target.me == named_id(USER, login.user)
+        if is_users and group.dispatcher.user_name(target.me or 0) is None:
+            return {"elsewhere": answering, "other_name": True}
+        return None
+
+    # --- answering ---
+
+    def _authenticate(self, http_call: HttpCall, route: HttpRoute | None, target: Target) -> Caller:
+        """The sender of a request. ClientError if it may not make the request, or see its stored answer."""
+        if route is not None and not route.is_users:
+            return WEBHOOK_CALLER
+        login = http_call.identity()
+        assert login is not None, "a user's request has no target without a token"
+        caller = self._users.authenticate(login)
+        if route is not None:
+            return caller
+        method = self._group.plugins.methods.get(http_call.call)
+        if method is None:
+            raise ClientError("unknown_method", f"there is no method {http_call.call}")
+        if method.room:
+            reason = f"{http_call.call} is for members of a room, and an HTTP request has no session"
+            raise ClientError("forbidden", reason)
+        if (error := missing_role(method, caller)) is not None:
+            raise error
+        return caller
+
+    def _run(self, http_call: HttpCall, route: HttpRoute | None, target: Target, caller: Caller) -> Outcome:
+        dispatcher, now = self._group.dispatcher, self._group.now
+        if route is None:
+            return dispatcher.call(
+                http_call.call, http_call.arguments, me=caller.user, caller=caller, now=now
+            )
+        outcome = dispatcher.http(
+            route,
+            _plugin_request(http_call),
+            partition=target.partition,
+            me=target.me,
+            named=target.name if route.run.create else "",
+            caller=caller,
+            now=now,
+        )
+        if target.me is not None and not route.run.create:
+            name_missing_object(outcome, dispatcher, target.me, target.name)
+        return outcome
+
+
+def refusal(error: ClientError) -> bytes:
+    """Pack the reply to a refused request."""
+    return pack_reply(HTTP, None, {**error.fields()})
+
+
+def _slot(http_call: HttpCall, route: HttpRoute | None, key: Key, target: Target) -> AnswerSlot:
+    scope = http_call.call if route is None else route.key_scope
+    return slot_of(target.partition, f"{scope} {target.me} {key.text}")
+
+
+def _content_of(http_call: HttpCall) -> int:
+    """A hash of what a request sent; the order of arguments does not matter."""
+    sent = json.dumps(http_call.arguments, sort_keys=True).encode() if http_call.call else http_call.body
+    sent += http_call.target.encode()
+    return int.from_bytes(blake2b(sent, digest_size=7).digest(), "big")
+
+
+def _plugin_request(http_call: HttpCall) -> HttpRequest:
+    return HttpRequest(http_call.method, http_call.target, http_call.headers, http_call.body)

@@ -1,0 +1,199 @@
+"""Validates the inputs that gateways send directly to a room's group.
+
+Inputs bypass the session's group, so membership, roles and `rate_hz` are checked here, against the room's
+record of the subscriber.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import ceil, inf
+from typing import Final
+
+import msgpack
+import msgspec
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import OutputKind
+from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S, InputFrame, InputMethods, Receipts
+from connserver.errors import ClientError
+from connserver.limits import Limits
+from connserver.protocol.model import Message, is_name, pack
+from connserver.protocol.names import composed
+from partition.callbacks.batches import Step
+from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.input_arguments import InputArguments
+from partition.callbacks.plugin_table import Method, PluginTable
+from partition.features.inputs.runs import InputRuns
+from partition.features.rooms.room import Room
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.sessions.held_calls import HeldCalls
+from partition.kernel.turn import TurnBuilder
+from partition.messages.operations import Binding
+
+REJECTIONS_HZ: Final = 1.0
+"""The rate limit for rejection events to one connection."""
+
+_DECODERS: Final = msgspec.msgpack.Decoder(InputFrame).decode, msgspec.json.Decoder(InputFrame).decode
+
+AvatarInput = Callable[[Binding, InputFrame, bool, ClientError | None], bool]
+"""Runs an input for a zone of a world; see `partition.features.worlds.inputs`."""
+
+
+class InputRequests:
+    """The receiving end of the input streams of a group."""
+
+    def __init__(
+        self,
+        rooms: RoomRegistry,
+        runs: InputRuns,
+        held: HeldCalls,
+        dispatcher: Dispatcher,
+        turn: TurnBuilder,
+        limits: Limits,
+        avatar_input: AvatarInput,
+    ) -> None:
+        self._avatar_input = avatar_input
+        self._room = rooms.get
+        self._runs = runs
+        self._held = held
+        self._dispatcher = dispatcher
+        self._turn = turn
+        self._limits = limits
+        self._methods: dict[tuple[str, str], tuple[Method, InputArguments]] = {}
+        """By kind of room and name; filled on demand."""
+        self.receipts: dict[int, tuple[list[int], Receipts]] = {}
+        """By gateway: the connections and replies of this turn's calls."""
+        self._gateways: set[int] = set()
+        self._announced: InputMethods = {}
+
+    def receive(self, gateway: int, connection: int, body: bytes, refusal: ClientError | None = None) -> bool:
+        """Handle one input, or reject it with `refusal`. Returns whether handlers have run."""
+        is_json = body[0] < 0x80  # a MessagePack list begins with a byte above ASCII
+        try:
+            frame = _DECODERS[is_json](body)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return False  # the gateway has decoded it, so only the nesting can be too deep here
+        sender = gateway, connection
+        worlds = self._dispatcher.plugins.worlds
+        if worlds and frame.number and frame.room.partition(":")[0] in worlds:
+            try:
+                return self._avatar_input(sender, frame, is_json, refusal)
+            except ClientError as rejection:
+                self.reject(sender, frame, rejection)
+                return False
+        room = self._room(frame.room) or self._room(composed(frame.room))
+        viewer = room.by_binding.get(sender) if room is not None else None
+        if room is None or viewer is None:
+            # Inputs bypass the session's group, so one can also arrive before its join or after a leave.
+            reason = f"not a member of {frame.room}: send room.join first"
+            self.reject(sender, frame, ClientError("forbidden", reason))
+            return False
+        if refusal is not None:
+            self.reject(sender, frame, refusal)
+            return False
+        step = None
+        try:
+            method, arguments = self._methods.get((room.kind, frame.method)) or self._find(room, frame.method)
+            if viewer.watches:
+                raise ClientError("forbidden", f"spectators of {room.name} cannot call {method.name}")
+            member, caller = room.senders.get(viewer.session) or room.sender(viewer)
+            if (method.roles or method.rate_hz) and (
+                error := self._dispatcher.refusal(method, caller, self._turn.now)
+            ):
+                raise error
+            positional, keywords = arguments.decode(frame.arguments, is_json)
+        except ClientError as error:
+            self.reject(sender, frame, error)
+        else:
+            # Drop the input rather than let it overtake a call to its room that is held behind a join.
+            if not (self._held.calls and self._held.mentions(sender, room.name)):
+                step = Step(method, caller, (member, *positional), keywords, frame.render_time)
+            if not frame.number:
+                # The gateway has converted a call into this input, and its client expects a reply.
+                self._add_receipt(sender, frame.method)
+        # A rejected or dropped input has no step, but its number must still be acknowledged in order.
+        return self._runs.add(room, viewer, step, frame.number)
+
+    def _find(self, room: Room, name: str) -> tuple[Method, InputArguments]:
+        kind = self._dispatcher.plugins.rooms.get(room.kind)
+        method = kind.methods.get(name) if kind is not None else None
+        if kind is None or method is None:
+            raise ClientError("unknown_method", f"{room.name} has no method {name}")
+        if name not in kind.inputs:
+            reason = f"{name} does not accept inputs: call it, or declare it with fast=True and no guard"
+            raise ClientError("bad_argument", reason)
+        entry = self._methods[room.kind, name] = method, InputArguments(method.signature, self._limits)
+        return entry
+
+    def reject(self, sender: Binding, frame: InputFrame, error: ClientError) -> None:
+        """Tell a client why its input has not run."""
+        gateway, connection = sender
+        if not frame.number:
+            self._add_receipt(sender, {"msg": frame.method, **error.fields()})
+        elif not self._dispatcher.too_often(connection, f"rejected {gateway}", REJECTIONS_HZ, self._turn.now):
+            event: Message = {
+                "msg": "room.rejected",
+                "room": frame.room if frame.room.isprintable() else "",
+                "input": frame.number,
+                "method": frame.method if is_name(frame.method) else "",
+                "error": error.error,
+                "reason": error.reason if error.reason.isprintable() else repr(error.reason),
+            }
+            self._turn.output(gateway, [connection], OutputKind.EVENT, pack(event), reads=False)
+
+    def _add_receipt(self, sender: Binding, reply: str | Message) -> None:
+        receipts = self.receipts.get(sender[0])
+        if receipts is None:
+            receipts = self.receipts[sender[0]] = [], []
+        receipts[0].append(sender[1])
+        receipts[1].append(reply)
+
+    def send_receipts(self) -> None:
+        """Answer the calls that have arrived as inputs."""
+        for gateway, (connections, replies) in self.receipts.items():
+            self._turn.output(gateway, connections, OutputKind.RECEIVED, msgpack.packb(replies))
+        self.receipts.clear()
+
+    # --- telling gateways which methods accept inputs ---
+
+    def gateway_connected(self, gateway: int) -> None:
+        """Announce the input methods on a gateway's new stream."""
+        self._gateways.add(gateway)
+        if self._announced:
+            self._announce_to(gateway)
+
+    def gateway_lost(self, gateway: int) -> None:
+        """Stop announcing to a crashed gateway."""
+        self._gateways.discard(gateway)
+
+    def refresh(self) -> None:
+        """Update the input methods after a change of plugins or of the feature level."""
+        self._methods.clear()
+        methods = (
+            input_methods(self._dispatcher.plugins) if self._dispatcher.level >= FeatureLevel.INPUTS else {}
+        )
+        if methods != self._announced:
+            self._announced = methods
+            for gateway in sorted(self._gateways):
+                self._announce_to(gateway)
+
+    def _announce_to(self, gateway: int) -> None:
+        self._turn.output(gateway, [], OutputKind.INPUT_METHODS, msgpack.packb(self._announced))
+
+
+def input_methods(plugins: PluginTable) -> InputMethods:
+    """The names that accept inputs in every kind of room that has them, with the period of their ticks."""
+    periods: dict[str, set[float]] = {}
+    for kind in plugins.rooms.values():
+        period = kind.tick_period_s if kind.tick_period_s <= MAX_INPUT_DELAY_S else 0.0
+        for name in kind.methods:
+            periods.setdefault(name, set()).add(period if name in kind.inputs else inf)
+    for name, world in plugins.worlds.items():
+        tick_s = 1 / world.declared.hz
+        periods[f"{name}:"] = {tick_s / ceil(tick_s / MAX_INPUT_DELAY_S)}
+    return {
+        name: min(values) if len(values) == 1 else 0.0
+        for name, values in periods.items()
+        if inf not in values
+    }

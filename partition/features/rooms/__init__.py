@@ -1,0 +1,16 @@
+"""Rooms: named channels with members from any partition, and a single order of events.
+
+A *member* is a user, and each of its sessions in the room is a *viewer* (see `room`). All kinds of rooms work
+the same way. A plain room is the built-in kind without an object (`PLAIN` in
+`partition.callbacks.plugin_table`).
+
+* `joins` admits users according to the room's rules and its `on_join`.
+* `search` does matchmaking, and `seats` tracks free and reserved seats.
+* `members` handles disconnects, leaves, and the start and end of a room. `attendance` lists members for
+  plugins.
+* `room_requests` executes members' requests, and `resumes` moves viewers to new connections.
+* `downtime` extends deadlines after an outage.
+
+`partition.features.sync` sends a room's state to its viewers. `partition.features.sessions.memberships` is
+the session's side of a membership.
+"""

@@ -1,0 +1,71 @@
+"""A room's members and spectators, as its plugin sees them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from connserver.plugin.rooms import Member
+from connserver.protocol.references import Ref
+from partition.features.rooms.room import NOT_CONNECTED, key_of
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.messages.operations import Join
+
+
+class Attendance:
+    """The members and spectators of a group's rooms."""
+
+    def __init__(self, rooms: RoomRegistry) -> None:
+        self._rooms = rooms
+        self._joining: tuple[str, Member] | None = None
+        """The room and the user whose `on_join` is running."""
+
+    @staticmethod
+    def newcomer(join: Join, secret: str) -> Member:
+        """Build the `Member` for a joining user."""
+        return Member(
+            name=join.name,
+            key=key_of(join.user, join.name, secret),
+            user=Ref(join.user, join.name),
+            online=join.binding != NOT_CONNECTED or join.is_bot,
+            is_bot=join.is_bot,
+            roles=join.roles,
+            profile=join.profile,
+        )
+
+    @contextmanager
+    def joining(self, join: Join, secret: str) -> Iterator[Member]:
+        """Treat a user as a member while its `on_join` runs, so that the plugin already sees it in the
+        room.
+        """
+        member = self.newcomer(join, secret)
+        self._joining = join.room, member
+        try:
+            yield member
+        finally:
+            self._joining = None
+
+    def all(self, name: str) -> list[Member]:
+        """Return a room's members sorted by name, including one whose `on_join` is running."""
+        room = self._rooms.get(name)
+        members = [room.member(user) for user in room.users] if room is not None else []
+        if self._joining is not None and self._joining[0] == name:
+            members.append(self._joining[1])
+        return sorted(members, key=lambda member: (member.name, member.user))
+
+    def spectators(self, name: str) -> list[Member]:
+        """Return a room's spectators sorted by name."""
+        room = self._rooms.get(name)
+        by_user = (
+            {spectator.user: spectator for spectator in room.spectators.values()} if room is not None else {}
+        )
+        members = [room.member_of([viewer]) for viewer in by_user.values()] if room is not None else []
+        return sorted(members, key=lambda member: (member.name, member.user))
+
+    def member(self, name: str, user: int) -> Member | None:
+        """Return a member of a room, including one whose `on_join` is running, or None."""
+        room = self._rooms.get(name)
+        if room is not None and user in room.users:
+            return room.member(user)
+        joining = self._joining
+        return joining[1] if joining and joining[0] == name and joining[1].user.oid == user else None

@@ -1,0 +1,298 @@
+"""Handles joins in the room's own group, where the room's rules and its `on_join` decide.
+
+One log entry holds the new member, the changes of `on_join` and, for the first member, the room and its
+object.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from connserver.errors import NOT_NOW, ClientError
+from connserver.limits import INITIAL_STATE_MAX_BYTES
+from connserver.protocol.model import Message, Value
+from partition.callbacks.context_objects import room_object_id
+from partition.callbacks.effects import Outcome, SetView
+from partition.callbacks.plugin_table import PLAIN, RoomKind
+from partition.features.rooms.members import CLOSED, Members
+from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.rooms.search import continue_search
+from partition.features.sync.following import followed_view
+from partition.features.sync.shared_state import SharedState
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.outcomes import Outcomes
+from partition.messages.operations import Join, Joined, Refusal, Return
+
+DIFFERENT = "different"
+"""The error code for a join whose matchmaking criteria do not match the room."""
+
+
+class Joins:
+    """Executes joins, and answers the sessions' groups."""
+
+    def __init__(
+        self,
+        rooms: RoomRegistry,
+        members: Members,
+        outcomes: Outcomes,
+        router: CallRouter,
+        shared: SharedState,
+    ) -> None:
+        self._rooms = rooms
+        self._members = members
+        self._outcomes = outcomes
+        self._router = router
+        self._shared = shared
+        router.handle(Join, self._on_join)
+
+    def _on_join(self, join: Join) -> None:
+        room, kind = self._rooms.get(join.room), self._outcomes.plugins.room_kind(join.room)
+        if room is not None and kind is not PLAIN and not room.kind:
+            self._members.close_now(room)  # it was a plain room before the plugin declared its kind
+            room = self._rooms.get(join.room)
+        secret = self._members.secret_of(room, kind)
+        outcome = Outcome(error=self._router.quarantined)
+        if outcome.error is None and join.question is not None:
+            outcome.error = self._shared.rates.refusal(join.user, INITIAL_STATE_MAX_BYTES)
+        is_member = room is not None and _is_member(room, join)
+        watches = not is_member and kind.is_watched(join.fields)
+        if outcome.error is None and watches:
+            outcome = self._admit_spectator(room, kind, join, secret)
+        elif outcome.error is None and not is_member:
+            outcome = self._admit(room, kind, join, secret)
+            if outcome.error is not None and join.search and not _is_final(room, join, outcome.error):
+                self._continue_search(room, join, outcome.error)
+                return
+        elif outcome.error is None and room is not None and not join.search:
+            outcome.error = self._difference(room, join)
+        if outcome.error is None:
+            room = room or self._members.open(join.room, kind, join.search, secret)
+            self._enter(room, kind, join, outcome, watches=watches)
+        else:
+            self._refuse(room, join, outcome.error)
+        search = join.search or (room.search if room is not None else 0)
+        self._members.seats.report(join.room, search, answered=bool(join.search))
+
+    def _continue_search(self, room: Room | None, join: Join, error: ClientError) -> None:
+        """Try the next room after this one has refused the user."""
+        if room is not None and error.code == DIFFERENT:
+            # The plugin has changed a matchmaking field, so the search must not find the room again.
+            room.search = 0
+            self._rooms.write(room)
+        self._members.seats.report(join.room, join.search, answered=True)
+        continue_search(self._router, join)
+
+    # --- admission ---
+
+    def _admit(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> Outcome:
+        """Apply the rules and run `on_join`; the outcome has an error if the user cannot join."""
+        refusal = self._refusal(room, kind, join)
+        if refusal is not None or kind.join is None or kind.create is None or kind.kind is None:
+            return Outcome(error=refusal)
+        if room is None:
+            for criterion in kind.by:
+                if criterion.required and criterion.name not in join.by:
+                    reason = f"room.join: missing argument `{criterion.name}` ({criterion.type})"
+                    return Outcome(error=ClientError("bad_argument", reason))
+        arguments = {
+            name: value
+            for name, value in join.fields.items()
+            if name not in join.by or kind.join.signature.takes(name)
+        }
+        fields = kind.kind.fields
+        with self._members.attendance.joining(join, secret) as member:
+            return self._outcomes.dispatcher.in_room(
+                kind.create if room is None else kind.join,
+                room_object_id(join.room),
+                member,
+                arguments,
+                caller=join.caller,
+                now=self._outcomes.now,
+                create=join.room if room is None else "",
+                values={name: fields[name].from_stored(value) for name, value in join.by.items()},
+            )
+
+    def _admit_spectator(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> Outcome:
+        """Run `on_watch` for a spectator. The outcome has an error if the user cannot watch."""
+        if room is None or room.closing:
+            return Outcome(error=ClientError("refused", f"there is no room {join.room}", code=CLOSED))
+        if join.session in room.spectators:
+            return Outcome()
+        hook = kind.hooks["on_watch"]
+        arguments = {
+            name: value
+            for name, value in join.fields.items()
+            if name != "watch" and (hook.signature.takes(name) or not kind.takes(name))
+        }
+        return self._outcomes.dispatcher.in_room(
+            hook,
+            room.object,
+            self._members.attendance.newcomer(join, secret),
+            arguments,
+            caller=join.caller,
+            now=self._outcomes.now,
+        )
+
+    def _refusal(self, room: Room | None, kind: RoomKind, join: Join) -> ClientError | None:
+        """Return why the room's rules reject this join, or None if `on_join` decides."""
+        if room is None:
+            gone = ClientError("refused", f"there is no room {join.room}", code=CLOSED)
+            return None if join.create else gone
+        if room.kind != kind.name:
+            return ClientError("unavailable", f"{room.name}: the plugin of this room is not attached")
+        if join.search not in (0, room.search):
+            return ClientError(
+                "refused", f"{room.name} does not match the user's matchmaking criteria", code="other"
+            )
+        if room.closing:
+            return ClientError("refused", f"{room.name} is being closed", code=CLOSED)
+        declared = kind.declared
+        seats = self._members.seats
+        is_expected = join.user in seats.expected(room)
+        if room.started and not declared.late and join.user not in room.former and not is_expected:
+            return ClientError("refused", f"{room.name} has started", code="started")
+        if (
+            declared.max_members is not None
+            and seats.taken(room) + seats.needed(room, join) > declared.max_members
+        ):
+            return ClientError("refused", f"{room.name} is full", code="full")
+        return self._difference(room, join)
+
+    def _difference(self, room: Room, join: Join) -> ClientError | None:
+        """Return an error if the join's matchmaking criteria (`by`) do not match the room."""
+        live = self._outcomes.dispatcher.store.live(room.object) if join.by else None
+        for name, value in join.by.items():
+            if name in join.fields and getattr(live, name, value) != value:
+                return ClientError("refused", f"{room.name} has a different {name}", code=DIFFERENT)
+        return None
+
+    # --- the answer ---
+
+    def _enter(self, room: Room, kind: RoomKind, join: Join, outcome: Outcome, *, watches: bool) -> None:
+        """Make the session a viewer. It gets the full state rather than the changes of `on_join`."""
+        self._outcomes.apply_images(outcome)
+        if kind.kind is not None:
+            self._outcomes.save_transients(room_object_id(join.room))
+        is_new, was_online = join.user not in room.users, room.is_online(join.user)
+        known = None if is_new else room.member(join.user).profile
+        former = room.viewers.get(join.session)
+        viewer = self._rooms.add(
+            room, replace(self._viewer(room, former, join, outcome, watches), watches=watches)
+        )
+        answer: Message = {"seq": room.history.last}
+        if room.kind:
+            answer = {"room": room.name, **answer, "key": room.key(join.user, join.name)}
+        elif not room.name.isascii():  # the client may have sent another form of this name
+            answer["room"] = room.name
+        body = join.question.pack_reply(answer) if join.question is not None else b""
+        # The state is sent once per connection (and again when a spectator becomes a member). The history is
+        # sent once per membership.
+        self._shared.send_initial_state(
+            room,
+            viewer,
+            has_state=former is not None and former.binding == join.binding and former.watches == watches,
+            history=join.history if former is None else 0,
+            reply=(join.question.source, body) if join.question is not None and not join.search else None,
+        )
+        self._answer(join, body, inside=True)
+        if watches:
+            self._outcomes.apply_effects(outcome, join.caller)
+            return
+        if is_new and join.user in room.former:
+            room.former.remove(join.user)
+            self._rooms.write(room)
+        self._members.on_arrival(room, kind, join)
+        self._outcomes.apply_effects(outcome, join.caller)
+        if join.user not in room.users:
+            return  # the plugin has already removed the user
+        self._members.free_seat(room, kind)
+        if is_new:
+            self._members.start_if_ready(room, is_first=len(room.users) == 1)
+        elif not was_online:
+            self._members.on_reconnect(room, join.user)
+        self._members.check_profile(room, join.user, known)
+
+    def _viewer(
+        self, room: Room, former: Viewer | None, join: Join, outcome: Outcome, watches: bool
+    ) -> Viewer:
+        """Build the session's `Viewer`. All sessions of a user share one view, so a second one reveals
+        nothing.
+        """
+        known = former or next(iter(room.viewers_of_user(join.user)), None)
+        if known is not None and known.watches and not watches:
+            # A spectator who becomes a member starts like any new member.
+            known = next((other for other in room.viewers_of_user(join.user) if not other.watches), None)
+        view, follow = (known.view, known.follow) if known is not None else (None, None)
+        if view is None and (former is None or known is not former):
+            view = join.view
+        for effect in outcome.effects:
+            if isinstance(effect, SetView) and effect.user == join.user:
+                view, follow = view if effect.follow else effect.view, effect.follow
+        if follow is not None:
+            view = followed_view(self._outcomes.dispatcher.store.live(room.object), follow, view)
+        since = max(0, room.history.last - join.history)
+        if former is not None:
+            since = since if former.since is None else former.since
+        return Viewer(
+            former.oid if former is not None else 0,
+            join.session,
+            join.user,
+            join.name,
+            join.binding,
+            max(join.number, former.number if former is not None else 0),
+            view,
+            join.hears,
+            since,
+            join.roles,
+            lost=join.binding == NOT_CONNECTED and not join.is_bot,
+            profile=join.profile,
+            follow=follow,
+        )
+
+    def _refuse(self, room: Room | None, join: Join, error: ClientError) -> None:
+        if room is not None:
+            self._members.on_refused(room, join.user)
+        inside = room is not None and join.session in room.viewers
+        body = b""
+        if join.question is not None:
+            body = join.question.pack_error(error)
+            if not join.search:
+                self._outcomes.replies.send(join.question.source, body)
+        self._answer(join, body, inside=inside, error=error)
+
+    def _answer(self, join: Join, body: bytes, *, inside: bool, error: ClientError | None = None) -> None:
+        """Send the result to the session's group.
+
+        After a search, only that group replies to the client, because it must know the room before the
+        client's next request arrives.
+        """
+        is_unheard = join.question is None and not join.continuation
+        self._router.send_first(
+            join.session,
+            Joined(
+                join.session,
+                join.number,
+                join.room,
+                inside,
+                join.binding,
+                join.search != 0,
+                join.question,
+                body,
+                Refusal.of(error) if is_unheard else None,
+                later=error is not None and error.error in NOT_NOW,
+            ),
+        )
+        if join.continuation:
+            value: Value = {"room": join.room} if error is None else None
+            self._router.send(join.continuation, Return(join.continuation, value, Refusal.of(error)))
+
+
+def _is_member(room: Room, join: Join) -> bool:
+    """Whether the user is already in the room, and the room matches its search."""
+    return join.user in room.users and join.search in (0, room.search)
+
+
+def _is_final(room: Room | None, join: Join, error: ClientError) -> bool:
+    """Whether trying another room is pointless: the error is not a refusal, or even a new room refused."""
+    return error.error != "refused" or (room is None and join.create)

@@ -1,0 +1,467 @@
+"""The membership of this group's rooms, from the first join to the end of the room.
+
+A member is *online* while one of its sessions has a connection, and otherwise *lost*. The sessions' groups
+report both changes. Before a room starts, a lost member holds its seat only until another user needs it, and
+the room starts without its lost members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from heapq import heappop, heappush
+from math import inf
+from typing import Any
+
+from msgspec.structs import replace
+
+from connserver.cluster.messages import OutputKind
+from connserver.errors import Refused
+from connserver.plugin.rooms import Member
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message
+from connserver.protocol.references import Ref
+from partition.callbacks.context_objects import room_object_id
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, RoomClose, RoomJoin, RoomStart
+from partition.callbacks.plugin_table import PLAIN, RoomKind
+from partition.features.inputs.runs import InputRuns
+from partition.features.rooms.attendance import Attendance
+from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.rooms.seats import SEAT_RESERVATION_S, Seats
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.calls import Calls
+from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.outcomes import Outcomes
+from partition.kernel.suspects import key_of as guard_key
+from partition.kernel.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
+from partition.messages.operations import (
+    Binding,
+    Close,
+    Join,
+    Leave,
+    Lose,
+    Move,
+    Refusal,
+    ReleaseRoom,
+    Removed,
+    Return,
+    ShowProfile,
+)
+from partition.messages.pending_requests import PendingRequest
+
+REMOVED, CLOSED = "removed", "closed"
+"""Values of `reason` in `room.left`."""
+
+
+class Members:
+    """Handles disconnects and leaves, and starts and ends rooms."""
+
+    def __init__(
+        self,
+        rooms: RoomRegistry,
+        outcomes: Outcomes,
+        router: CallRouter,
+        calls: Calls,
+        inputs: InputRuns,
+        turn: TurnBuilder,
+        idle_s: float,
+        secret: Callable[[], str],
+    ) -> None:
+        """`idle_s` is how long an empty plain room is retained. `secret` generates a random token."""
+        self._rooms = rooms
+        self._outcomes = outcomes
+        self._router = router
+        self._calls = calls
+        self._inputs = inputs
+        self.attendance = Attendance(rooms)
+        self.seats = Seats(rooms, outcomes, router, turn)
+        self._turn = turn
+        self._idle_s = idle_s
+        self._secret = secret
+        self._starting: list[tuple[float, str]] = []
+        """A heap of (time, room): when each room may start with its minimum number of members."""
+        self._closing: dict[str, None] = {}
+        """Closing rooms that still have members to remove."""
+        self._left: dict[str, None] = {}
+        """Rooms that members left while the plugin was detached."""
+        router.handle(Leave, self._on_leave)
+        router.handle(Lose, self._on_lose)
+        router.handle(ShowProfile, self._on_profile)
+        router.handle(ReleaseRoom, self._on_release)
+        router.handle(Close, self._on_close)
+        outcomes.handle(RoomClose, lambda effect, caller, request: self.close(effect.room))
+        outcomes.handle(RoomStart, self._start)
+        outcomes.handle(RoomJoin, self._move)
+        outcomes.on_deleted(self._object_deleted)
+
+    def load(self) -> None:
+        """Resume the work that a failover interrupted, or that was waiting for a plugin."""
+        self._starting.clear()
+        now = self._turn.now  # if the clock was set back, no wait lasts longer than one that begins now
+        for room in self._rooms.all():
+            if room.left:
+                self._left[room.name] = None
+            if room.closing:
+                self._closing[room.name] = None
+            elif room.kind and not room.started:
+                if (kind := self.seats.kind_of(room)) is not None and kind is not PLAIN:
+                    room.start_at = min(room.start_at, now + (kind.declared.wait_s or 0.0))
+                heappush(self._starting, (room.start_at, room.name))
+            room.expected = [(user, min(until, now + SEAT_RESERVATION_S)) for user, until in room.expected]
+            for _, until in room.expected:
+                heappush(self._starting, (until, room.name))
+
+    def is_plain(self, name: str, room: Room | None) -> bool:
+        """Whether this is, or would be, a plain room."""
+        return self._outcomes.plugins.room_kind(name) is PLAIN and (room is None or not room.kind)
+
+    def free_seat(self, room: Room, kind: RoomKind) -> None:
+        """Remove a lost member if a new member has taken its seat."""
+        max_members = kind.declared.max_members
+        if max_members is not None and len(room.users) > max_members:
+            for user in room.lost_users()[:1]:
+                self.remove_user(room, user)
+
+    # --- members ---
+
+    def secret_of(self, room: Room | None, kind: RoomKind) -> str:
+        """Return the secret from which member keys are derived, generating one for a new room."""
+        if room is not None:
+            return room.secret
+        return "" if kind.declared.names else self._secret()
+
+    def open(self, name: str, kind: RoomKind, search: int, secret: str) -> Room:
+        """Create a room, which has no members yet."""
+        object_ = room_object_id(name) if kind.kind is not None else 0
+        return self._rooms.open(name, kind=kind.name, object_=object_, search=search, secret=secret)
+
+    def on_arrival(self, room: Room, kind: RoomKind, join: Join) -> None:
+        """Reserve seats for a new member's party, and schedule their expiry."""
+        until = self.seats.reserve_for_party(room, kind, join)
+        if until:
+            heappush(self._starting, (until, room.name))
+
+    def on_refused(self, room: Room, user: int) -> None:
+        """Release the seat reserved for a refused user, if any, and start the room if it was waiting for
+        it.
+        """
+        if self.seats.forget(room, user):
+            self.start_if_ready(room)
+
+    def on_reconnect(self, room: Room, user: int) -> None:
+        """Handle the reconnection of a lost member."""
+        self.run_hook(room, "on_back", user)
+        self.start_if_ready(room)
+        self.seats.report(room.name, room.search)
+
+    def _on_profile(self, shown: ShowProfile) -> None:
+        room = self._rooms.get(shown.room)
+        viewer = room.viewers.get(shown.session) if room is not None else None
+        if room is not None and viewer is not None:
+            known = None if viewer.watches else room.member(viewer.user).profile
+            self._rooms.add(room, replace(viewer, profile=shown.profile))
+            self.check_profile(room, viewer.user, known)
+
+    def check_profile(self, room: Room, user: int, former: Mapping[str, Any] | None) -> None:
+        """Run `on_profile` if a member's profile differs from `former`, which is None for a new member."""
+        if former is not None and user in room.users and room.member(user).profile != former:
+            self.run_hook(room, "on_profile", user)
+
+    def _move(self, effect: RoomJoin, caller: Caller, request: PendingRequest | None) -> None:
+        """Make a user join or leave a room on behalf of a plugin.
+
+        A leave from a local room and a join by a local user are handled immediately, so that the callback's
+        later effects see them.
+        """
+        room = self._rooms.get(effect.room)
+        if not effect.join and room is not None and effect.user in room.users:
+            self.remove_user(room, effect.user)
+        else:
+            continuation = self._calls.wait(
+                effect.origin, effect.then, effect.arguments, caller, request if effect.deferred else None
+            )
+            if self._refuse_large_party(effect, continuation):
+                return
+            origin_room = self._rooms.of_object(effect.origin) if effect.others else None
+            party = [(user, _session_of(origin_room, user)) for user in effect.others]
+            session = caller.session if effect.deferred else _session_of(origin_room, effect.user)
+            self._router.send_first(
+                effect.user,
+                Move(effect.user, effect.room, effect.join, effect.fields, party, continuation, session),
+            )
+
+    def _refuse_large_party(self, effect: RoomJoin, continuation: int) -> bool:
+        """Refuse a party that fits into no room of the kind, and return whether it was refused."""
+        seats, count = (
+            self._outcomes.plugins.room_kind(effect.room).declared.max_members,
+            1 + len(effect.others),
+        )
+        if seats is None or count <= seats:
+            return False
+        reason = f"{effect.room}: the party has {count} users, and only {seats} fit into a room"
+        if continuation:
+            self._router.send(
+                continuation, Return(continuation, None, Refusal.of(Refused("too_many", reason)))
+            )
+        else:
+            self._outcomes.dispatcher.report(
+                f"{reason}\nThe join has no `then` that could receive the error."
+            )
+        return True
+
+    def remove_user(self, room: Room, user: int, reason: str = REMOVED) -> None:
+        """Remove a user from a room, including its spectating sessions, and notify its clients."""
+        watching = [viewer for viewer in room.spectators.values() if viewer.user == user]
+        for viewer in [*watching, *room.users.get(user, {}).values()]:
+            self._remove_viewer(room, viewer, reason)
+
+    def _remove_viewer(self, room: Room, viewer: Viewer, reason: str) -> None:
+        self.leave(room, viewer, reason)
+        self._router.send(viewer.session, Removed(room.name, viewer.session, viewer.number))
+
+    def _on_lose(self, lose: Lose) -> None:
+        room = self._inputs.flush(lose.room)
+        viewer = room.viewers.get(lose.session) if room is not None else None
+        if room is None or viewer is None or viewer.lost:
+            return
+        self._rooms.disconnect(room, viewer.session, lost=True)
+        if not viewer.watches and not room.is_online(viewer.user):
+            self.run_hook(room, "on_lost", viewer.user)
+            if not room.started:
+                self.seats.report(room.name, room.search)
+
+    def _on_leave(self, leave: Leave) -> None:
+        room = self._inputs.flush(leave.room)
+        viewer = room.viewers.get(leave.session) if room is not None else None
+        # A leave that was delayed past a later join of the same session must not cancel that join.
+        if room is not None and viewer is not None and viewer.number <= leave.number:
+            self.leave(room, viewer, REMOVED if leave.removed else "")
+        if leave.question is not None:
+            self._outcomes.replies.reply(leave.question, {}, durable=True)
+
+    def leave(self, room: Room, viewer: Viewer, reason: str = "") -> None:
+        """Remove one session. A `reason` means that the client did not ask to leave, and is notified."""
+        self._turn.send_postponed()  # a newcomer must get its initial state before it is removed
+        user, was_online = viewer.user, room.is_online(viewer.user)
+        self._rooms.remove(room, viewer)
+        if reason:
+            self.notify_left(room.name, viewer.binding, reason)
+        if viewer.watches:
+            return
+        if user not in room.users:
+            self._on_member_left(room, room.member_of([viewer]), user, reason)
+        elif was_online and not room.is_online(user):
+            self.run_hook(room, "on_lost", user)
+
+    def _on_member_left(self, room: Room, member: Member, user: int, reason: str) -> None:
+        """Handle the departure of a member's last session."""
+        kind = self.seats.kind_of(room)
+        if kind is None:
+            room.left.append((user, member.name, member.is_bot))
+            self._left[room.name] = None
+            self._rooms.write(room)
+        elif room.started and not kind.declared.late and not reason:
+            room.former.append(user)
+            self._rooms.write(room)
+        self.run_hook(room, "on_leave", user, member)
+        if room.users or room.closing or kind is None or kind.declared.kept_s:
+            self.seats.report(room.name, room.search)
+        elif room.spectators:
+            self.close_now(room)
+        else:
+            self._delete(room)
+
+    def notify_left(self, room: str, binding: Binding, reason: str) -> None:
+        """Tell a client that it is no longer in a room."""
+        if binding != NOT_CONNECTED:
+            left: Message = {"msg": "room.left", "room": room, "reason": reason}
+            self._turn.message(binding[0], binding[1], OutputKind.EVENT, left)
+
+    # --- hooks ---
+
+    def run_hook(self, room: Room, hook: str, user: int = 0, member: Member | None = None) -> None:
+        """Run a hook on the room's object if its class defines one. `user` is 0 for hooks without a
+        member.
+        """
+        kind = self.seats.kind_of(room)
+        method = kind.hooks.get(hook) if kind is not None else None
+        if method is None or self._router.without_hooks:
+            return
+        if user and member is None:
+            member = room.member(user)
+        caller = Caller(user=user, session=0, name=member.name if member else "", roles=frozenset())
+        outcome = self._outcomes.dispatcher.in_room(
+            method, room.object, member, {}, caller=caller, now=self._turn.now
+        )
+        self._outcomes.save_transients(room.object)
+        self._outcomes.apply(outcome, caller)
+        if outcome.error is not None:
+            self.run_hook(room, f"{hook} failed", user, member)
+
+    # --- starting a room ---
+
+    def start_if_ready(self, room: Room, *, is_first: bool = False) -> None:
+        """Start a room that is full, or that has its minimum number of members and has finished waiting.
+
+        `is_first` means that the first member has just joined, which starts the wait.
+        """
+        kind = self.seats.kind_of(room)
+        if room.expected and self.seats.forget(room):
+            self.seats.report(room.name, room.search)
+        if kind is None or kind is PLAIN or room.started or room.closing:
+            return
+        declared, now = kind.declared, self._turn.now
+        if is_first:
+            room.start_at = now + (declared.wait_s or 0.0)
+            if declared.wait_s:
+                heappush(self._starting, (room.start_at, room.name))
+            self._rooms.write(room)
+        if declared.wait_s is None or room.expected:
+            return
+        lost = room.lost_users()
+        count = len(room.users) - len(lost)
+        if count != declared.max_members and not (count >= declared.min_members and now >= room.start_at):
+            return
+        room.started = True
+        self._rooms.write(room)
+        for user in lost:
+            self.remove_user(room, user)
+        self._begin(room, kind)
+
+    def _start(self, effect: RoomStart, caller: Caller, request: PendingRequest | None) -> None:
+        """Start or restart a room at the request of one of its methods."""
+        room = self._rooms.get(effect.room)
+        kind = self.seats.kind_of(room) if room is not None else None
+        if room is not None and kind is not None and not room.closing:
+            room.started = True
+            self._rooms.write(room)
+            self._begin(room, kind)
+
+    def _begin(self, room: Room, kind: RoomKind) -> None:
+        self.run_hook(room, "on_start")
+        if not kind.declared.late:
+            self.seats.report(room.name, room.search)
+
+    # --- ending a room ---
+
+    def close(self, name: str) -> None:
+        """Remove all members from a room in any group, and delete it."""
+        self._router.send(named_id("room", name), Close(name))
+
+    def _on_close(self, close: Close) -> None:
+        room = self._rooms.get(close.room)
+        if room is not None and not room.closing:
+            self.close_now(room)
+
+    def _object_deleted(self, oid: int) -> None:
+        room = self._rooms.of_object(oid)
+        if room is not None:
+            self.close(room.name)
+            for _ in range(room.transactions):  # they cannot run now, and a recovery may have lost them
+                self._router.send(room.oid, ReleaseRoom(room.name))
+
+    def _on_release(self, release: ReleaseRoom) -> None:
+        room = self._rooms.get(release.room)
+        if room is None or not room.transactions:
+            return
+        room.transactions -= 1
+        self._rooms.write(room)
+        kind = self.seats.kind_of(room)
+        if not room.viewers and (room.closing or (kind is not None and not kind.declared.kept_s)):
+            self._delete(room)
+
+    def close_now(self, room: Room) -> None:
+        """Remove all members and delete the room. A large room is emptied over several ticks."""
+        if not room.closing:
+            room.closing = True
+            self._rooms.write(room)
+            self.seats.report(room.name, room.search)
+        max_size = self._turn.size + CLEANUP_BYTES_PER_TICK
+        for viewer in list(room.viewers.values()):
+            if self._turn.size > max_size:
+                self._closing[room.name] = None
+                return
+            if viewer.session in room.viewers:
+                self._remove_viewer(room, viewer, CLOSED)
+        self._delete(room)
+
+    def _delete(self, room: Room) -> None:
+        """Delete a room without members, unless it still has to pay someone, for example."""
+        if room.object in self._outcomes.dispatcher.store and not (room.transactions or room.has_ended):
+            self.run_hook(room, "on_end")
+            room.closing = room.has_ended = True
+        self._closing.pop(room.name, None)
+        if room.transactions:
+            self._rooms.write(room)
+            self.seats.report(room.name, room.search)
+            return
+        self._left.pop(room.name, None)
+        self._rooms.delete(room)
+        self.seats.report(room.name, room.search)
+        if room.kind and room.object in self._outcomes.dispatcher.store:
+            gone = self._outcomes.dispatcher.admin_delete(room.object, SYSTEM_CALLER, "room.close")
+            self._outcomes.apply_images(gone)
+
+    # --- timed work ---
+
+    def next_due(self) -> float:
+        """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
+        return 0.0 if self._closing else self._starting[0][0] if self._starting else inf
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Start the rooms that have waited long enough, and continue to close large ones."""
+        while self._starting and self._starting[0][0] <= self._turn.now:
+            self._run_timed(guard, heappop(self._starting)[1], "start of room", self.start_if_ready)
+        left, self._left = self._left, {}
+        for name in left:
+            self._run_timed(guard, name, "leaves of room", self._run_missed_leaves)
+        for name in list(self._closing):
+            room = self._rooms.get(name)
+            if room is not None:
+                what = "end of room"
+                self._router.run_timed(guard, guard_key(what, name), what, partial(self.close_now, room))
+
+    def _run_missed_leaves(self, room: Room) -> None:
+        """Run `on_leave` for the members who left while the plugin was detached."""
+        left, room.left = room.left, []
+        self._rooms.write(room)
+        for user, name, is_bot in left:
+            if user not in room.users:
+                gone = Member(name, room.key(user, name), Ref(user, name), online=False, is_bot=is_bot)
+                self.run_hook(room, "on_leave", user, gone)
+
+    def _run_timed(self, guard: CrashGuard, name: str, what: str, action: Callable[[Room], None]) -> None:
+        """Run timed work in a room if its plugin is attached. Otherwise `load` reschedules it on
+        attachment.
+        """
+        room = self._rooms.get(name)
+        kind = self.seats.kind_of(room) if room is not None else None
+        if room is not None and kind is not None:
+            key = guard_key(what, name, *((kind.join.plugin, kind.join.version) if kind.join else ()))
+            self._router.run_timed(guard, key, what, partial(action, room))
+
+    def delete_unused(self, guard: CrashGuard) -> bool:
+        """Delete rooms that have had no members for long enough; False if some are left for the next tick."""
+        max_size = self._turn.size + CLEANUP_BYTES_PER_TICK
+        for name, kept_s in self._idle_timeouts():
+            while room := self._rooms.unused(name, kept_s):
+                if self._turn.size > max_size:
+                    return False
+                self._run_timed(guard, room.name, "end of room", self._delete)
+        return True
+
+    def next_unused(self) -> float:
+        """Return when `delete_unused` next has work, or infinity."""
+        return min(self._rooms.empty_since(name) + kept_s for name, kept_s in self._idle_timeouts())
+
+    def _idle_timeouts(self) -> list[tuple[str, float]]:
+        """Return how long an empty room of each kind is retained."""
+        kinds = self._outcomes.plugins.rooms.items()
+        return [("", self._idle_s), *((name, kind.declared.kept_s) for name, kind in kinds)]
+
+
+def _session_of(room: Room | None, user: int) -> int:
+    """Return a user's session in a room, preferring a connected one, or 0 if it has none."""
+    viewers = room.users.get(user, {}).values() if room is not None else ()
+    return max(viewers, key=lambda viewer: viewer.binding != NOT_CONNECTED).session if viewers else 0

@@ -1,0 +1,328 @@
+"""The rooms that this group owns, and their persistence.
+
+Invariant: a room's events get consecutive numbers (`seq`) in the log entry that holds them, and every viewer
+receives them in that order.
+
+A room, its viewers and its recent events are system objects. Volatile values are not, so a failover loses
+them. Changed views are stored later, by `write_views`.
+
+A game may keep an empty room for each of its players. A new primary therefore leaves *dormant* rooms (see
+`StoredRoom.is_dormant`) as records until they are asked for.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from math import inf
+from operator import itemgetter
+
+from msgspec.structs import replace
+
+from connserver.cluster.admin_api.players import RoomRow
+from connserver.limits import ROOM_HISTORY
+from connserver.protocol.ids import format_oid, named_id, partition_of
+from connserver.protocol.model import Message, pack
+from partition.callbacks.effects import Follow
+from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
+from partition.features.rooms.stored_form import (
+    COMMON_FIELDS,
+    StoredRoom,
+    StoredViewer,
+    stored_room,
+    stored_viewer,
+)
+from partition.features.sync.grid import View
+from partition.features.sync.volatile_values import VolatileValues
+from partition.kernel.event_log import EventLog
+from partition.kernel.system_objects import SystemObjects
+from partition.objects.erased_user import ErasedUser
+
+HISTORY = "cs.room.event"
+ERASED_PAGE = 1_024
+"""The number of events that an erasure scans at once: a few milliseconds of work."""
+
+
+class RoomRegistry:
+    """All rooms of a group. A returned `Room` stays valid until the room is deleted."""
+
+    def __init__(self, objects: SystemObjects) -> None:
+        self._objects = objects
+        self._rooms: dict[str, Room] = {}
+        self._dormant: dict[str, tuple[int, StoredRoom]] = {}
+        """The ids and records of the dormant rooms that nothing has asked for since `load`."""
+        self._empty: defaultdict[str, dict[str, float]] = defaultdict(dict)
+        """Kind → its empty rooms and when they became empty, oldest first. Plain rooms have the empty
+        kind.
+        """
+        self._by_object: dict[int, str] = {}
+        """The names of the rooms with an object, by its id."""
+        self._occupied: defaultdict[str, set[int]] = defaultdict(set)
+        """Kind → the objects of its rooms with members."""
+        self._changed_views: dict[tuple[int, int], Room] = {}
+        """(room, session) of views that have changed and are not stored yet."""
+        self.changed_values: dict[str, Room] = {}
+        """Rooms with volatile values to publish."""
+        self.moved_views: dict[str, Room] = {}
+        """Rooms in which views have changed since fast fields were sent."""
+
+    def __len__(self) -> int:
+        return len(self._rooms) + len(self._dormant)
+
+    def names(self) -> list[str]:
+        """The names of the rooms."""
+        return sorted({*self._rooms, *self._dormant})
+
+    def describe(self, name: str) -> RoomRow:
+        """Describe a room for an operator."""
+        room = self.get(name)
+        assert room is not None
+        return RoomRow(
+            room=name,
+            members=len(room.users),
+            spectators=len({viewer.user for viewer in room.spectators.values()}),
+            seq=room.history.last,
+            kept=len(room.history),
+            object=format_oid(room.object) if room.kind else "",
+        )
+
+    def load(self) -> None:
+        """Load rooms and viewers from the group's objects."""
+        by_oid: dict[int, Room] = {}
+        empty: list[tuple[float, str, str]] = []
+        for oid, record in sorted(self._objects.scan(StoredRoom), key=itemgetter(0)):
+            if record.kind:
+                self._by_object[record.object] = record.name
+            if record.is_dormant:
+                self._dormant[record.name] = oid, record
+                empty.append((record.empty_since, record.kind, record.name))
+            else:
+                by_oid[oid] = self._restore(oid, record)
+        for oid, stored in self._objects.all(StoredViewer):
+            if stored.room not in by_oid:
+                continue  # the room is damaged, and starts over
+            viewer, room = stored.viewer(oid), by_oid[stored.room]
+            room.add(viewer)
+            if room.kind:
+                self._occupied[room.kind].add(room.object)
+        for room in self._rooms.values():
+            if not room.viewers and not room.empty_since:
+                room.empty_since = 1.0  # its members are damaged
+        empty += [(room.empty_since, room.kind, room.name) for room in self.all() if room.empty_since]
+        for since, kind, name in sorted(empty, key=itemgetter(0)):
+            self._empty[kind][name] = since
+
+    def _restore(self, oid: int, record: StoredRoom) -> Room:
+        fields = {name: getattr(record, name) for name in COMMON_FIELDS}
+        room = Room(oid, history=self._history(oid, record.block, is_new=False), loaded=True, **fields)
+        self._rooms[room.name] = room
+        self._dormant.pop(room.name, None)
+        return room
+
+    # --- lookup ---
+
+    def get(self, name: str) -> Room | None:
+        """The room with this name."""
+        room = self._rooms.get(name)
+        return self._restore(*self._dormant[name]) if room is None and name in self._dormant else room
+
+    def all(self) -> list[Room]:
+        """All rooms except dormant ones, in any order."""
+        return list(self._rooms.values())
+
+    def of_object(self, oid: int) -> Room | None:
+        """The room whose object has this id."""
+        name = self._by_object.get(oid)
+        return None if name is None else self._rooms.get(name) or self.get(name)
+
+    def occupied(self, kind: str) -> set[int]:
+        """The objects of the rooms of this kind that have members."""
+        return self._occupied[kind]
+
+    def with_objects(self) -> list[Room]:
+        """All rooms with an object, except dormant ones."""
+        return [room for room in self._rooms.values() if room.kind]
+
+    def at_gateway(self, gateway: int) -> dict[int, list[Room]]:
+        """The sessions, of any group, that are connected to this gateway, with their rooms here."""
+        by_session: dict[int, list[Room]] = {}
+        for room in self._rooms.values():
+            for session in room.at_gateway(gateway):
+                by_session.setdefault(session, []).append(room)
+        return by_session
+
+    def unused(self, kind: str, kept_s: float) -> Room | None:
+        """A room of this kind that has had no members for `kept_s`."""
+        name, since = self._longest_empty(kind)
+        return self.get(name) if self._objects.turn.now - since >= kept_s else None
+
+    def empty_since(self, kind: str) -> float:
+        """Return when the longest-empty room of this kind became empty, or infinity if there is none."""
+        return self._longest_empty(kind)[1]
+
+    def _longest_empty(self, kind: str) -> tuple[str, float]:
+        for name, since in self._empty[kind].items():
+            if name not in self._rooms or not self._rooms[name].transactions:
+                return name, since
+        return "", inf
+
+    @property
+    def has_changed_views(self) -> bool:
+        """Whether `write_views` has something to do."""
+        return bool(self._changed_views)
+
+    # --- rooms ---
+
+    def open(self, name: str, *, kind: str = "", object_: int = 0, search: int = 0, secret: str = "") -> Room:
+        """Create a room, which has no members yet."""
+        oid = named_id("room", name)
+        first = self._objects.allocate(partition_of(oid), ROOM_HISTORY, ROOM_HISTORY)
+        history = self._history(oid, first, is_new=True)
+        room = Room(oid, name, history, kind=kind, object=object_, search=search, secret=secret)
+        self._rooms[name] = room
+        if kind:
+            self._by_object[object_] = name
+        self._mark_empty(room)
+        return room
+
+    def write(self, room: Room) -> None:
+        """Store a changed room."""
+        self._objects.put(room.oid, stored_room(room))
+
+    def touch(self, room: Room) -> None:
+        """Restart an empty room's idle timeout, because an event was sent to it.
+
+        This is not stored. At worst, the empty room is deleted early after a failover.
+        """
+        if room.empty_since:
+            self._empty[room.kind].pop(room.name, None)
+            room.empty_since = self._empty[room.kind][room.name] = self._objects.turn.now
+
+    def _mark_empty(self, room: Room) -> None:
+        room.empty_since = self._empty[room.kind][room.name] = self._objects.turn.now
+        self._occupied[room.kind].discard(room.object)
+        self.write(room)
+
+    def delete(self, room: Room) -> None:
+        """Delete a room without members, and its history."""
+        assert not room.viewers
+        self._empty[room.kind].pop(room.name, None)
+        self._by_object.pop(room.object, None)
+        self.changed_values.pop(room.name, None)
+        self.moved_views.pop(room.name, None)
+        del self._rooms[room.name]
+        self._dormant.pop(room.name, None)  # a callback's time limit may have interrupted `_restore`
+        room.history.delete()
+        self._objects.delete(room.oid, StoredRoom.KIND)
+
+    def _history(self, room: int, first: int, *, is_new: bool) -> EventLog:
+        extra = {"room": room}
+        return EventLog(self._objects, HISTORY, first, ROOM_HISTORY, number="seq", extra=extra, is_new=is_new)
+
+    def erase_events(self, user: ErasedUser, first: int) -> int | None:
+        """Replace the stored events that a user sent, or that name the user, with empty ones.
+
+        Looks at one page of events from the id `first` on, and returns the id of the next page, if any.
+        """
+        images = self._objects.page(HISTORY, first, ERASED_PAGE)
+        for image in images:
+            stored = self._objects.read(image.oid, HISTORY)
+            record = self._objects.get(stored["room"], StoredRoom) if stored is not None else None
+            if stored is None or record is None or (room := self.get(record.name)) is None:
+                continue
+            body, sender = stored["body"], pack({"from": room.shown(user.name)})[1:]
+            if sender in body or (user.is_distinctive and user.is_named_in(body)):
+                empty: Message = {"msg": "room.message", "room": room.name, "seq": stored["seq"], "from": ""}
+                room.history.overwrite(stored["seq"], pack({**empty, "erased": True}))
+        return images[-1].oid + 1 if len(images) == ERASED_PAGE else None
+
+    # --- viewers ---
+
+    def add(self, room: Room, viewer: Viewer) -> Viewer:
+        """Add or replace a viewer. `viewer.oid` is 0 for a new one."""
+        if not viewer.oid:
+            viewer = replace(viewer, oid=self._objects.allocate(partition_of(room.oid)))
+        room.add(viewer)
+        self._write_viewer(room, viewer)
+        if room.kind:
+            self._occupied[room.kind].add(room.object)
+        if viewer.view is not None and room.has_placed_values:
+            self.volatile(room).set_view(viewer.session, viewer.view, fresh=True)
+        if room.empty_since:
+            room.empty_since = 0.0
+            self._empty[room.kind].pop(room.name, None)
+            self.write(room)
+        return viewer
+
+    def remove(self, room: Room, viewer: Viewer) -> None:
+        """Remove a session from a room."""
+        room.remove(viewer)
+        self._objects.delete(viewer.oid, StoredViewer.KIND)
+        self._changed_views.pop((room.oid, viewer.session), None)
+        if room.volatile is not None or room.loaded:  # it may have had values before a failover
+            self.modify_volatile(room).leave(viewer.session)
+        if not room.viewers:
+            self._mark_empty(room)
+
+    def disconnect(self, room: Room, session: int, *, lost: bool = False) -> None:
+        """Stop sending to a session until it resumes."""
+        viewer = replace(room.viewers[session], binding=NOT_CONNECTED, lost=lost)
+        room.add(viewer)
+        self._write_viewer(room, viewer)
+
+    def set_view(self, room: Room, viewer: Viewer, view: View | None) -> None:
+        """Change a session's view (area of interest). With None, it receives everything."""
+        self._changed_views[room.oid, viewer.session] = self.moved_views[room.name] = room
+        self.move_view(room, viewer, view)
+
+    def move_view(self, room: Room, viewer: Viewer, view: View | None) -> None:
+        """Change a view without storing it, in a room whose fast fields are to be published anyway."""
+        room.set_view(viewer, view)
+        if room.has_placed_values:
+            self.modify_volatile(room).set_view(viewer.session, view)
+
+    def set_follow(self, room: Room, viewer: Viewer, follow: Follow | None) -> None:
+        """Change the entry that a session's view follows. This is stored at once: games set it only once."""
+        viewer.follow = follow
+        room.add(viewer)
+        self._write_viewer(room, viewer)
+
+    def place_values(self, room: Room) -> None:
+        """Start applying views to a room's volatile values, because one now has a position."""
+        room.has_placed_values = True
+        for viewer in room.viewers.values():
+            self.volatile(room).set_view(viewer.session, viewer.view, fresh=True)
+
+    def write_views(self, limit: int) -> int:
+        """Store up to `limit` changed views, and return the unused part of `limit`."""
+        while self._changed_views and limit > 0:
+            limit -= 1
+            (_, session), room = next(iter(self._changed_views.items()))
+            del self._changed_views[room.oid, session]
+            self._write_viewer(room, room.viewers[session])
+        return limit
+
+    def volatile(self, room: Room) -> VolatileValues:
+        """The volatile values of a room."""
+        if room.volatile is None:
+            room.volatile = VolatileValues(room.name, restarted=room.loaded)
+        return room.volatile
+
+    def modify_volatile(self, room: Room) -> VolatileValues:
+        """Return a room's volatile values for modification, and schedule their publication."""
+        self.changed_values[room.name] = room
+        return self.volatile(room)
+
+    def _write_viewer(self, room: Room, viewer: Viewer) -> None:
+        self._objects.put(viewer.oid, stored_viewer(room, viewer))
+
+    def check_invariants(self) -> None:
+        """Assert that each room is consistent, and that the indexes agree with the rooms."""
+        for room in self._rooms.values():
+            room.check_invariants()
+        empty = {(room.kind, name) for name, room in self._rooms.items() if not room.viewers}
+        empty |= {(record.kind, name) for name, (_, record) in self._dormant.items()}
+        assert {(kind, name) for kind, rooms in self._empty.items() for name in rooms} == empty
+        occupied = {(room.kind, room.object) for room in self._rooms.values() if room.kind and room.viewers}
+        assert {(kind, oid) for kind, objects in self._occupied.items() for oid in objects} == occupied
+        for (_, session), room in self._changed_views.items():
+            assert session in room.viewers

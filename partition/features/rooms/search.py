@@ -1,0 +1,173 @@
+"""Matchmaking: finds or creates a room with a free seat, for kinds that limit their members.
+
+All joins with the same values for the kind's `by` go to one *search*, which lists the open rooms with free
+seats and forwards each join to the first of them. A room reports its free seats after each join and each
+leave. A room that refuses a user sends the join back, so the search's counts need only be approximate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+from random import Random
+
+import msgspec
+from msgspec import Struct, field
+
+from connserver.protocol.ids import ObjectId, named_id, partition_of
+from partition.callbacks.dispatch import Dispatcher
+from partition.features.rooms.stored_form import LegacySearch, StoredOpening
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.system_objects import SystemObjects
+from partition.messages.operations import Find, Join, Report
+
+MAX_REFUSALS = 8
+"""After this many consecutive refusals, the user gets a new room."""
+
+MAX_SCANNED_ROOMS = 256
+"""The maximum number of rooms to examine for one with enough seats for a party."""
+
+_LETTERS = "abcdefghijkmnpqrstuvwxyz23456789"
+_NAME_LETTERS = 10
+
+
+class _Search(Struct):
+    """The open rooms of one search. `free` lists the rooms with more free seats than unanswered joins."""
+
+    openings: dict[str, tuple[int, StoredOpening]] = field(default_factory=dict)
+    """Room name → (id, stored opening)."""
+    free: dict[str, None] = field(default_factory=dict)
+
+
+class RoomSearch:
+    """The searches of a group."""
+
+    def __init__(self, objects: SystemObjects, dispatcher: Dispatcher, router: CallRouter) -> None:
+        self._objects = objects
+        self._dispatcher = dispatcher
+        self._router = router
+        self._searches: dict[int, _Search] = {}
+        self._legacy: dict[int, str] = {}
+        """Searches that an earlier release stored as one object. Each is converted when it first changes."""
+        router.handle(Find, self._on_find)
+        router.handle(Report, self._on_report)
+
+    def load(self) -> None:
+        """Load the searches from the group's objects."""
+        self._searches.clear()
+        for oid, opening in self._objects.all(StoredOpening):
+            self._list(oid, opening)
+        for search, legacy in self._objects.all(LegacySearch):
+            self._legacy[search] = legacy.kind
+            for room, (free, sent) in legacy.rooms.items():
+                self._list(0, StoredOpening(search, legacy.kind, room, free, sent))
+
+    def _on_find(self, find: Find) -> None:
+        """Send a join to a room."""
+        kind = self._dispatcher.plugins.rooms.get(find.kind)
+        max_members = kind.declared.max_members if kind is not None else None
+        if max_members is None:
+            # the plugin has changed since the join was sent
+            self._enter(msgspec.structs.replace(find.join, room=find.kind, search=0))
+            return
+        search, refused = self._modify(find.search), find.join.refused
+        open_rooms = self._with_seats(search, 1 + len(find.join.party))
+        open_rooms = islice(open_rooms, len(refused) + 1 if len(refused) < MAX_REFUSALS else 0)
+        name = next((room for room in open_rooms if room not in refused), "")
+        create = not name
+        if create:
+            name = f"{find.kind}:{_random_name(self._dispatcher.random)}"
+        free, sent = self._seats(search, name) if not create else (max_members, 0)
+        self._write(StoredOpening(find.search, find.kind, name, free, sent + 1))
+        self._enter(msgspec.structs.replace(find.join, room=name, create=create))
+
+    @staticmethod
+    def _with_seats(search: _Search, count: int) -> Iterable[str]:
+        """Return the rooms that are believed to have at least `count` free seats."""
+        if count == 1:
+            return search.free
+        openings = ((room, search.openings[room][1]) for room in islice(search.free, MAX_SCANNED_ROOMS))
+        return (room for room, opening in openings if opening.free - opening.sent >= count)
+
+    def _enter(self, join: Join) -> None:
+        self._router.send(named_id("room", join.room), join)
+
+    def _on_report(self, report: Report) -> None:
+        """Update a room's number of free seats."""
+        search = self._modify(report.search)
+        sent = max(0, self._seats(search, report.room)[1] - report.answered)
+        if report.free > 0 or sent:
+            self._write(StoredOpening(report.search, report.kind, report.room, report.free, sent))
+        elif report.room in search.openings:
+            oid, _ = search.openings.pop(report.room)
+            search.free.pop(report.room, None)
+            self._objects.delete(oid, StoredOpening.KIND)
+        if not search.openings:
+            del self._searches[report.search]
+
+    @staticmethod
+    def _seats(search: _Search, room: str) -> tuple[int, int]:
+        """The free seats of a room, and how many joins it has not answered yet."""
+        opening = search.openings.get(room)
+        return (opening[1].free, opening[1].sent) if opening is not None else (0, 0)
+
+    def _modify(self, search: int) -> _Search:
+        """Return a search for modification, converting it from the legacy format if necessary."""
+        state = self._searches.setdefault(search, _Search())
+        if self._legacy.pop(search, ""):
+            self._objects.delete(search, LegacySearch.KIND)
+            for _, opening in list(state.openings.values()):
+                self._write(opening)
+        return state
+
+    def _write(self, opening: StoredOpening) -> None:
+        known = self._searches[opening.search].openings.get(opening.room)
+        oid = known[0] if known is not None else 0
+        if not oid:
+            oid = self._objects.allocate(partition_of(opening.search))
+        self._objects.put(oid, opening)
+        self._list(oid, opening)
+
+    def _list(self, oid: int, opening: StoredOpening) -> None:
+        search = self._searches.setdefault(opening.search, _Search())
+        search.openings[opening.room] = oid, opening
+        if opening.free > opening.sent:
+            search.free[opening.room] = None
+        else:
+            search.free.pop(opening.room, None)
+
+    def check_invariants(self) -> None:
+        """Assert that each open room is stored, and listed as free exactly if it has unclaimed seats."""
+        stored = {(record.search, record.room): record for _, record in self._objects.all(StoredOpening)}
+        for number, search in self._searches.items():
+            assert search.openings or number in self._legacy
+            for room, (oid, opening) in search.openings.items():
+                assert not oid or stored.pop((number, room)) == opening
+                assert (room in search.free) == (opening.free > opening.sent)
+        assert not stored
+
+
+def search_id(kind: str, values: list[object]) -> ObjectId:
+    """Return the id of the search for a kind and its `by` values. Equal values give the same id."""
+    values = [int(value) if isinstance(value, float) and value.is_integer() else value for value in values]
+    return named_id("room.search", f"{kind}:{values!r}")
+
+
+def continue_search(router: CallRouter, join: Join) -> None:
+    """Send a join to the next room that the user is already in or, if none is left, to its search.
+
+    `join.room` is the kind, or the room that last refused the join.
+    """
+    kind, _, room = join.room.partition(":")
+    if room:
+        join = msgspec.structs.replace(join, refused=[*join.refused, join.room])
+    if join.present:
+        room, *present = join.present
+        join = msgspec.structs.replace(join, room=room, present=present, create=False)
+        router.send(named_id("room", room), join)
+    else:
+        router.send(join.search, Find(join.search, kind, join))
+
+
+def _random_name(random: Random) -> str:
+    return "".join(random.choices(_LETTERS, k=_NAME_LETTERS))

@@ -1,0 +1,101 @@
+"""Free and reserved seats in rooms that limit their members.
+
+Users can join as a party: the first one finds the room, and seats are reserved until the others arrive. The
+party can therefore span partition groups, and an offline user delays the rest only briefly.
+"""
+
+from __future__ import annotations
+
+from partition.callbacks.plugin_table import PLAIN, RoomKind
+from partition.features.rooms.room import Room
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.outcomes import Outcomes
+from partition.kernel.turn import TurnBuilder
+from partition.messages.operations import Join, Move, Report
+
+SEAT_RESERVATION_S = 10.0
+
+
+class Seats:
+    """The seats in the rooms of a group."""
+
+    def __init__(
+        self, rooms: RoomRegistry, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder
+    ) -> None:
+        self._rooms = rooms
+        self._outcomes = outcomes
+        self._router = router
+        self._turn = turn
+
+    def kind_of(self, room: Room) -> RoomKind | None:
+        """The kind of a room; None while its plugin is not attached."""
+        return self._outcomes.plugins.rooms.get(room.kind) if room.kind else PLAIN
+
+    def free(self, room: Room, kind: RoomKind) -> int:
+        """Return how many more users a room would admit, or 0 if its kind has no limit."""
+        declared = kind.declared
+        if declared.max_members is None or room.closing or (room.started and not declared.late):
+            return 0
+        return declared.max_members - self.taken(room)
+
+    def taken(self, room: Room) -> int:
+        """Return how many seats are unavailable to a new user."""
+        present = len(room.users) - (0 if room.started else len(room.lost_users()))
+        return present + len(self.expected(room))
+
+    def report(self, name: str, search: int, *, answered: bool = False) -> None:
+        """Report a room's free seats to a search. `answered` means that this answers a join from that
+        search.
+        """
+        if search:
+            room = self._rooms.get(name)
+            kind = self.kind_of(room) if room is not None and room.search == search else None
+            free = self.free(room, kind) if room is not None and kind is not None else 0
+            self._router.send(search, Report(search, name.partition(":")[0], name, free, int(answered)))
+
+    # --- parties ---
+
+    def expected(self, room: Room) -> list[int]:
+        """Return the users with a reserved seat."""
+        return [user for user, until in room.expected if until > self._turn.now]
+
+    def needed(self, room: Room, join: Join) -> int:
+        """Return how many more seats a joining user and its party need."""
+        return (join.user not in self.expected(room)) + len(self._without_seat(room, join))
+
+    def _without_seat(self, room: Room, join: Join) -> list[tuple[int, int]]:
+        """Return the party members who are neither in the room nor expected."""
+        known = {*room.users, *self.expected(room)}
+        return [(user, session) for user, session in dict(join.party).items() if user not in known]
+
+    def reserve_for_party(self, room: Room, kind: RoomKind, join: Join) -> float:
+        """Reserve seats for a new member's party, and make the party join.
+
+        Returns when the reservations expire, or 0 if none were made.
+        """
+        self.forget(room, join.user)
+        party, max_members = self._without_seat(room, join), kind.declared.max_members
+        if max_members is not None:
+            party = party[: max(0, max_members - self.taken(room))]
+        if not party:
+            return 0.0
+        until = self._turn.now + SEAT_RESERVATION_S
+        room.expected += [(user, until) for user, _ in party]
+        self._rooms.write(room)
+        for user, session in party:
+            self._router.send(user, Move(user, room.name, True, join.fields, session=session))
+        return until
+
+    def forget(self, room: Room, user: int = 0) -> bool:
+        """Drop a user's reservation and all expired ones. Return whether any were dropped."""
+        remaining = [
+            reservation
+            for reservation in room.expected
+            if reservation[0] != user and reservation[1] > self._turn.now
+        ]
+        if len(remaining) == len(room.expected):
+            return False
+        room.expected = remaining
+        self._rooms.write(room)
+        return True

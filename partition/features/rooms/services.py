@@ -1,0 +1,33 @@
+"""Builds the objects that operate a group's rooms."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from partition.features.core import Core
+from partition.features.inputs.runs import InputRuns
+from partition.features.rooms.downtime import Downtime
+from partition.features.rooms.joins import Joins
+from partition.features.rooms.members import Members
+from partition.features.rooms.resumes import Resumes
+from partition.features.rooms.room_requests import RoomRequests
+from partition.features.rooms.search import RoomSearch
+from partition.features.sync.shared_state import SharedState
+
+
+class RoomServices:
+    """Handles the joins, calls, resumes and departures of members, and the search for rooms.
+
+    A plain room is deleted after `idle_s` without members. `secret` generates random tokens.
+    """
+
+    def __init__(
+        self, core: Core, inputs: InputRuns, shared: SharedState, idle_s: float, secret: Callable[[], str]
+    ) -> None:
+        rooms, outcomes, router, turn = core.rooms, core.outcomes, core.router, core.turn
+        self.members = Members(rooms, outcomes, router, core.calls, inputs, turn, idle_s, secret)
+        self.search = RoomSearch(core.objects, core.dispatcher, router)
+        self.requests = RoomRequests(rooms, inputs, outcomes, router, turn)
+        self.joins = Joins(rooms, self.members, outcomes, router, shared)
+        self.resumes = Resumes(rooms, self.members, shared, router, turn)
+        self.downtime = Downtime(core.objects, core.first_partition, rooms, outcomes, core.timers)

@@ -1,0 +1,130 @@
+"""The stored forms of rooms, their viewers, and the open rooms that searches list."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from connserver.protocol.records import field
+from partition.callbacks.effects import Follow
+from partition.features.rooms.room import Room, Viewer
+from partition.features.sync.grid import View
+from partition.kernel.system_objects import Fields, StoredRecord
+
+
+class StoredRoom(StoredRecord):
+    """A room; the fields are those of `Room`. `block`: the first id of its history."""
+
+    KIND: ClassVar[str] = "cs.room"
+
+    name: str
+    block: int
+    empty_since: float
+    kind: str = ""
+    object: int = 0
+    search: int = 0
+    start_at: float = 0.0
+    started: bool = False
+    closing: bool = False
+    left: list[tuple[int, str, bool]] = field(default_factory=list)
+    secret: str = ""
+    former: list[int] = field(default_factory=list)
+    expected: list[tuple[int, float]] = field(default_factory=list)
+    transactions: int = 0
+    has_ended: bool = False
+
+    @property
+    def is_dormant(self) -> bool:
+        """Whether the room is empty, and nothing but its expiry happens in it unless it is addressed."""
+        has_work = self.left or self.closing or self.expected or (self.kind and not self.started)
+        return bool(self.empty_since) and not (has_work or self.transactions)
+
+
+COMMON_FIELDS = tuple(name for name in StoredRoom.__struct_fields__ if name != "block")
+"""The fields that `Room` and `StoredRoom` share."""
+
+
+def stored_room(room: Room) -> StoredRoom:
+    """The stored form of a room."""
+    return StoredRoom(block=room.history.first, **{name: getattr(room, name) for name in COMMON_FIELDS})
+
+
+class StoredViewer(StoredRecord):
+    """A session in a room; the fields are those of `Viewer`."""
+
+    KIND: ClassVar[str] = "cs.member"
+
+    room: int
+    session: int
+    user: int
+    name: str
+    gateway: int
+    connection: int
+    view: View | None = None
+    hears: str = ""
+    since: int | None = None
+    roles: list[str] = field(default_factory=list)
+    lost: bool = False
+    number: int = 0
+    profile: Fields = field(default_factory=dict)
+    watches: bool = False
+    follow: Follow | None = None
+
+    def viewer(self, oid: int) -> Viewer:
+        """Rebuild the viewer."""
+        return Viewer(
+            oid,
+            self.session,
+            self.user,
+            self.name,
+            (self.gateway, self.connection),
+            self.number,
+            self.view,
+            self.hears,
+            self.since,
+            frozenset(self.roles),
+            self.lost,
+            self.profile,
+            self.watches,
+            follow=self.follow,
+        )
+
+
+def stored_viewer(room: Room, viewer: Viewer) -> StoredViewer:
+    """The stored form of a session in a room."""
+    return StoredViewer(
+        room.oid,
+        viewer.session,
+        viewer.user,
+        viewer.name,
+        *viewer.binding,
+        viewer.view,
+        viewer.hears,
+        viewer.since,
+        sorted(viewer.roles),
+        viewer.lost,
+        viewer.number,
+        viewer.profile,
+        viewer.watches,
+        follow=viewer.follow,
+    )
+
+
+class StoredOpening(StoredRecord):
+    """An open room in a search. `sent` counts the joins that the room has not answered yet."""
+
+    KIND: ClassVar[str] = "cs.room.open"
+
+    search: int
+    kind: str
+    room: str
+    free: int
+    sent: int = 0
+
+
+class LegacySearch(StoredRecord):
+    """All open rooms of one search, as stored until 2b6767f: room → [free, sent]."""
+
+    KIND: ClassVar[str] = "cs.room.search"
+
+    kind: str
+    rooms: dict[str, tuple[int, int]]

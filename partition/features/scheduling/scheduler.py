@@ -1,0 +1,76 @@
+"""Builds a group's timed work, and fixes the order in which it runs."""
+
+from __future__ import annotations
+
+from partition.features.background.jobs import Jobs
+from partition.features.core import Core
+from partition.features.http.answers import HttpAnswers
+from partition.features.inputs.runs import InputRuns
+from partition.features.rooms.services import RoomServices
+from partition.features.scheduling.housekeeping import DelayedWrites, Expiry
+from partition.features.scheduling.periodic_tasks import PeriodicTasks
+from partition.features.scheduling.saturation import Saturation
+from partition.features.scheduling.sweeps import Sweeps
+from partition.features.sessions.held_calls import HeldCalls
+from partition.features.sessions.services import SessionServices
+from partition.features.sessions.waiting_logins import WaitingLogins
+from partition.features.sync.state_sync import StateSync
+from partition.features.worlds.services import WorldServices
+from partition.kernel.ticks import Ticks
+from partition.kernel.timers import TimerRuns
+
+
+class Scheduler:
+    """Owns the time-driven objects of a group. `ticks` runs them, and those of the other subsystems."""
+
+    def __init__(
+        self,
+        core: Core,
+        *,
+        sync: StateSync,
+        rooms: RoomServices,
+        sessions: SessionServices,
+        worlds: WorldServices,
+        waiting_logins: WaitingLogins,
+        inputs: InputRuns,
+        held_calls: HeldCalls,
+        http_answers: HttpAnswers,
+        jobs: Jobs,
+    ) -> None:
+        outcomes, router, turn = core.outcomes, core.router, core.turn
+        self.sweeps = Sweeps(core.number, core.objects, core.calls, outcomes, router, turn)
+        self.periodic_tasks = PeriodicTasks(core.rooms, inputs, sync.tick_updates, outcomes, router, turn)
+        self.delayed_writes = DelayedWrites(core.sessions, core.rooms, core.transients)
+        expiry = Expiry(rooms.members, sessions.terminator, router, turn)
+        self.ticks = Ticks(
+            [
+                rooms.downtime,  # first, because it postpones timers and deadlines after an outage
+                core.loans,
+                TimerRuns(core.timers, outcomes, router, turn),
+                inputs.deferred,
+                self.periodic_tasks,
+                sync.tick_updates,
+                worlds.ticks,
+                worlds.zones.states,
+                rooms.members,
+                sessions.presence,
+                held_calls,
+                self.sweeps,
+                jobs,
+                sessions.erasures,
+                sync.publishing,
+                sessions.token_roles,
+                waiting_logins,
+                expiry,
+                http_answers,
+                self.delayed_writes,
+            ],
+            slow=(rooms.downtime, waiting_logins, expiry, http_answers, worlds.zones.states),
+        )
+        self._may_be_slow = self.periodic_tasks, inputs.deferred, worlds.ticks
+        self._saturation = Saturation(core.dispatcher)
+
+    def slow(self) -> list[dict[str, str]]:
+        """The handlers that overload keeps from running as often as they should, or else its main cause."""
+        late = [row for part in self._may_be_slow for row in part.slow()]
+        return late or self._saturation.slow()

@@ -1,0 +1,241 @@
+"""Implements `ctx.each`, which runs an internal method on all objects of a kind in the background.
+
+The groups take turns, each going through its objects in id order. Progress is stored in the same entry as
+each object's changes, so a new primary continues where the last one stopped and no object is processed twice.
+
+The body of an entity can move past that progress in either direction, so entities are visited in the order of
+their own ids. Home calls those that are away, and the group's turn ends when all those calls have returned.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from math import inf
+from typing import ClassVar
+
+from msgspec.structs import replace
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import PARTITIONS, format_oid, object_id, partition_of
+from partition.callbacks.effects import Caller, EachObject
+from partition.features.worlds.records import Locator, locator_id
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.calls import Calls
+from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.outcomes import Outcomes
+from partition.kernel.suspects import key_of
+from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
+from partition.kernel.turn import TurnBuilder
+from partition.messages.operations import CallObject, Return, Sweep
+from partition.messages.world_operations import NOT_VISITED, CallEntity
+from partition.objects.kinds import USER
+from partition.objects.stored_form import readable
+
+PAGE = 1_024
+"""The number of ids to fetch at once."""
+
+MAX_PENDING_CALLS = 32
+
+
+class StoredSweep(StoredRecord):
+    """One group's part of a `Sweep`. The objects with ids through `after` are done, except for the
+    `pending` calls, whose results are addressed to this record.
+    """
+
+    KIND: ClassVar[str] = "cs.sweep"
+
+    kind: str
+    method: str
+    arguments: Fields
+    caller: Caller
+    continuation: int
+    after: int
+    objects: int = 0
+    failed: int = 0
+    by_home: bool = False
+    pending: int = 0
+
+
+class Sweeps:
+    """The sweeps that are running in this group."""
+
+    def __init__(
+        self,
+        group: int,
+        objects: SystemObjects,
+        calls: Calls,
+        outcomes: Outcomes,
+        router: CallRouter,
+        turn: TurnBuilder,
+    ) -> None:
+        self._first, self._last = router.groups.partitions(group)
+        self._objects = objects
+        self._calls = calls
+        self._outcomes = outcomes
+        self._router = router
+        self._turn = turn
+        self._running: dict[int, StoredSweep] = {}
+        self._next: dict[int, deque[int]] = {}
+        """The prefetched ids of each sweep."""
+        outcomes.handle(EachObject, lambda effect, caller, request: self._begin(effect, caller))
+        router.handle(Sweep, self._on_sweep)
+        calls.on_other_result = self._on_result
+
+    def load(self) -> None:
+        """Continue after a failover."""
+        self._running = dict(self._objects.all(StoredSweep))
+
+    def _begin(self, effect: EachObject, caller: Caller) -> None:
+        continuation = self._calls.wait(effect.origin, effect.then, effect.arguments, caller)
+        plugins = self._outcomes.plugins
+        is_entity = plugins.kinds.by_name[effect.kind].cls in plugins.entities
+        by_home = is_entity and self._outcomes.dispatcher.level >= FeatureLevel.CLUSTER_TIME
+        sweep = Sweep(effect.kind, effect.method, effect.arguments, caller, continuation, 0, by_home=by_home)
+        self._router.send(object_id(0, 0), sweep)
+
+    def _on_sweep(self, sweep: Sweep) -> None:
+        oid = self._objects.allocate(self._first)
+        after = max(sweep.after, object_id(max(self._first, sweep.partition), 0))
+        self._running[oid] = StoredSweep(
+            sweep.kind,
+            sweep.method,
+            sweep.arguments,
+            sweep.caller,
+            sweep.continuation,
+            after,
+            sweep.objects,
+            sweep.failed,
+            sweep.by_home,
+        )
+        self._objects.put(oid, self._running[oid])
+
+    def hand_over(self, partition: int) -> None:
+        """In a split at `partition`, move the sweeps that have already reached it to the new group.
+
+        One with pending calls stays where their results arrive, and is handed on afterwards.
+        """
+        for oid, sweep in self._running.items():
+            if sweep.after >= object_id(partition, 0) and not sweep.pending:
+                self._objects.delete(oid, StoredSweep.KIND)
+                self._objects.put(self._objects.allocate(partition), sweep)
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Process objects until the time slice ends."""
+        for oid in list(self._running):
+            while self._can_run(oid):
+                if (target := self._next_target(oid)) is None:
+                    self._hand_on(oid)
+                    break
+                self._run_on(oid, target, guard)
+                if not has_time_left():
+                    return
+
+    def next_due(self) -> float:
+        """Return 0 if a sweep can run, and otherwise infinity."""
+        return 0.0 if self._running and any(map(self._can_run, self._running)) else inf
+
+    def _can_run(self, oid: int) -> bool:
+        """Whether a sweep waits neither for its plugin nor for results. Each page ends with none pending."""
+        sweep = self._running[oid]
+        max_pending = MAX_PENDING_CALLS if self._next.get(oid) else 1
+        return sweep.pending < max_pending and sweep.method in self._outcomes.plugins.internals
+
+    def _next_target(self, oid: int) -> int | None:
+        """Return a sweep's next object, or None if this group has no more."""
+        sweep, known = self._running[oid], self._next.setdefault(oid, deque())
+        if not known:
+            plugins, store = self._outcomes.plugins, self._outcomes.dispatcher.store
+            # User objects created before a plugin declared their kind still have the built-in kind.
+            kinds = {sweep.kind, USER} if sweep.kind == plugins.user_kind else {sweep.kind}
+            oids = {image.oid for kind in kinds for image in store.page(kind, sweep.after, PAGE)}
+            if sweep.by_home:
+                oids.update(self._entities_away(sweep.after))
+            known.extend(sorted(oids)[:PAGE])
+        return known.popleft() if known else None
+
+    def _entities_away(self, after: int) -> list[int]:
+        """Return at least the next page of entities, of any kind, that have left their homes here."""
+        entities: list[int] = []
+        for partition in self._outcomes.dispatcher.store.partitions(Locator.KIND):
+            if partition >= partition_of(after) and len(entities) < PAGE:
+                locators = self._objects.in_partition(Locator, partition)
+                entities += (locator.entity for _, locator in locators if locator.entity > after)
+        return entities
+
+    def _run_on(self, oid: int, target: int, guard: CrashGuard) -> None:
+        """Run the method on one object, unless it was deleted meanwhile."""
+        sweep, dispatcher = self._running[oid], self._outcomes.dispatcher
+        method = self._outcomes.plugins.internals[sweep.method]
+        image = dispatcher.store.image(target)
+        is_here, is_away = image is not None, sweep.by_home and locator_id(target) in dispatcher.store
+        if sweep.by_home and image is not None:
+            # An entity of another kind may have come home since its id was fetched.
+            is_here = image.kind == sweep.kind and not _has_other_home(image)
+        if is_here or is_away:
+            key = key_of("each", format_oid(target), method.name, method.plugin, method.version)
+            if not guard.allows(key, method.name, method.plugin, method.version):
+                sweep = _counted(sweep, has_failed=True)
+            else:
+                guard.enter(key)
+                sweep = self._visit(oid, sweep, target, is_away=is_away)
+        self._save(oid, replace(sweep, after=target))
+        self._router.deliver_local()  # while the crash guard still has its key
+        self._turn.end_if_large()
+
+    def _visit(self, oid: int, sweep: StoredSweep, target: int, *, is_away: bool) -> StoredSweep:
+        """Run the method now, or as a call if the object is away or lent. Returns the new progress."""
+        if not is_away:
+            outcome = self._outcomes.dispatcher.internal(
+                sweep.method, sweep.arguments, me=target, caller=sweep.caller, now=self._turn.now
+            )
+            if not outcome.waits_for:
+                self._outcomes.apply(outcome, sweep.caller)
+                return _counted(sweep, has_failed=outcome.error is not None)
+        call = CallObject(target, sweep.method, sweep.arguments, sweep.caller, oid)
+        self._router.send(target, CallEntity(call, kind=sweep.kind) if sweep.by_home else call)
+        return replace(sweep, pending=sweep.pending + 1)
+
+    def _on_result(self, result: Return) -> None:
+        sweep = self._running.get(result.continuation)
+        if sweep is not None:
+            if result.error != NOT_VISITED:
+                sweep = _counted(sweep, has_failed=result.error is not None)
+            self._save(result.continuation, replace(sweep, pending=sweep.pending - 1))
+
+    def _save(self, oid: int, sweep: StoredSweep) -> None:
+        self._running[oid] = sweep
+        self._objects.put(oid, sweep)
+
+    def _hand_on(self, oid: int) -> None:
+        """Forward the sweep to the next group, or return its result after the last one."""
+        sweep = self._running.pop(oid)
+        del self._next[oid]
+        self._objects.delete(oid, StoredSweep.KIND)
+        if self._last + 1 < PARTITIONS:
+            following = Sweep(
+                sweep.kind,
+                sweep.method,
+                sweep.arguments,
+                sweep.caller,
+                sweep.continuation,
+                self._last + 1,
+                sweep.objects,
+                sweep.failed,
+                sweep.by_home,
+                sweep.after,
+            )
+            self._router.send(object_id(self._last + 1, 0), following)
+        elif sweep.continuation:
+            result = {"objects": sweep.objects, "failed": sweep.failed}
+            self._router.send(sweep.continuation, Return(sweep.continuation, result))
+        self._router.deliver_local()
+
+
+def _counted(sweep: StoredSweep, *, has_failed: bool) -> StoredSweep:
+    return replace(sweep, objects=sweep.objects + 1, failed=sweep.failed + has_failed)
+
+
+def _has_other_home(body: Image) -> bool:
+    return any(fields.get("entity_id") != format_oid(body.oid) for _, fields in readable([body]))

@@ -1,0 +1,178 @@
+"""Runs the calls of clients exactly once, by a built-in method or a plugin's.
+
+A session's calls run in order, so they are held while an earlier one borrows objects or waits for a lent one.
+After STALLED_LOAN_S they go ahead, so that an outage of another group does not block the whole session.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from connserver.cluster.messages import OutputKind
+from connserver.errors import ClientError
+from connserver.limits import STALLED_LOAN_S
+from connserver.protocol.model import Message, Value, unpack_trusted
+from partition.features.sessions.builtins import BUILTINS, ROOM_METHOD
+from partition.features.sessions.reply_cache import CACHE_BYTES
+from partition.features.sessions.session import Session, caller_of_session
+from partition.messages.operations import Binding, TransactionEnded
+from partition.messages.pending_requests import PendingRequest, pack_reply, request_key
+from partition.objects.memory import MemoryLimitReached
+from partition.objects.transaction import ObjectLent
+
+if TYPE_CHECKING:
+    from partition.group import Group
+
+USER_REPLY_BYTES: Final = 4 * CACHE_BYTES
+"""The limit on a user's cached replies, across all sessions, while memory is short."""
+ALWAYS_ALLOWED: Final = frozenset({"logout", "ping", "room.leave"})
+
+_REPLY = OutputKind.REPLY  # cached, because Enum members are slow to look up in Python 3.11
+
+
+class ClientCalls:
+    """Finds the session of a call, deduplicates the call by its ID, runs the method and sends the reply."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        group.router.handle(TransactionEnded, self._on_transaction_ended)
+
+    def is_repeated(self, gateway: int, connection: int, sequence: int, body: bytes) -> bool:
+        """Whether this call has run or is in progress, so that it will not run again."""
+        group = self._group
+        session, request_id = group.sessions.at(gateway, connection), unpack_trusted(body).get("id")
+        source = gateway, connection, sequence
+        key = request_key(request_id, source)
+        return session is not None and session.replies.find(key, source) is not None
+
+    def receive(self, gateway: int, connection: int, sequence: int, body: bytes) -> None:
+        """Run a call, hold it, or repeat the stored reply if it has run before."""
+        group = self._group
+        if group.inputs.receipts:
+            group.inputs.send_receipts()  # clients without ids match replies by their order
+        if group.held.calls and (gateway, connection) in group.held.calls:
+            group.held.hold((gateway, connection), sequence, body)
+            return
+        session, message = group.sessions.at(gateway, connection), unpack_trusted(body)
+        msg, request_id = str(message["msg"]), message.get("id")
+        if session is None:
+            # Either the client has no session, or it has sent this behind a resume that awaits confirmation.
+            # In that case, the gateway resends the call with the confirmation.
+            if not group.session_services.connections.awaits_confirmation(gateway, connection):
+                self._reply_without_session(gateway, connection, sequence, msg, request_id)
+            return
+        source = gateway, connection, sequence
+        key = request_key(request_id, source)
+        if (cached := session.replies.find(key, source)) is not None:
+            # The gateway has resent the call after a failover, or the client after a reconnect.
+            group.reply_sender.repeat(session, cached, source)
+            if msg == "room.join":
+                group.session_services.memberships.join_repeated(
+                    session, session.replies[cached], str(message.get("room"))
+                )
+            method = group.plugins.methods.get(msg)
+            if method is not None and method.signature.borrows and session.replies[cached] is None:
+                session.transaction = key, group.turn.world_time
+            return
+        request = PendingRequest(session.oid, key, source, msg, request_id)
+        # Its reply may have been evicted, so running the request could execute it twice.
+        if session.replies.is_expired(key):
+            error = ClientError(
+                "id_expired",
+                f"the reply to id {key} is no longer cached, or the request arrived too late: it may have "
+                "run",
+            )
+            group.turn.output(gateway, [connection], _REPLY, request.pack_error(error), sequence)
+            return
+        if (session.transaction and self._awaits_transaction(session)) or (
+            msg == "room.join" and group.sync.initial_state_rates.must_wait(session.user)
+        ):
+            group.held.hold((gateway, connection), sequence, body)
+            return
+        if group.dispatcher.memory is not None and (
+            refusal := memory_refusal(group, session, msg, len(body))
+        ):
+            group.reply_sender.reply(request, {}, refusal, durable=False)
+            return
+        try:
+            self._run(session, request, message)
+        except ClientError as error:
+            if isinstance(error, ObjectLent) and not group.loans.is_stalled(error.oid):
+                group.held.hold((gateway, connection), sequence, body)
+                self._retry_held((gateway, connection), error.oid)
+            else:
+                group.reply_sender.reply(request, {}, error, durable=False)
+
+    def _awaits_transaction(self, session: Session) -> bool:
+        assert session.transaction is not None
+        key, since = session.transaction
+        is_pending = key in session.replies and session.replies[key] is None
+        if not (is_pending and 0 <= self._group.turn.world_time - since <= STALLED_LOAN_S):
+            session.transaction = None
+        return session.transaction is not None
+
+    def _on_transaction_ended(self, ended: TransactionEnded) -> None:
+        session = self._group.sessions.get(ended.session)
+        # The session may have stopped waiting for that transaction, and begun another.
+        if session is not None and session.transaction and session.transaction[0] == ended.key:
+            session.transaction = None
+            if session.binding in self._group.held.calls:
+                self._retry_held(session.binding, 0)
+
+    def _retry_held(self, binding: Binding, lent: int) -> None:
+        self._group.loans.retry(lent, binding, lambda guard: self._group.held.retry(binding))
+
+    def _run(self, session: Session, request: PendingRequest, message: Message) -> None:
+        group = self._group
+        builtin = BUILTINS.get(request.msg)
+        if builtin is None:
+            method = group.dispatcher.plugins.methods.get(request.msg)
+            builtin = ROOM_METHOD if method is not None and method.room else None
+            if method is not None and method.signature.borrows:
+                session.transaction = request.key, group.turn.world_time
+            elif method is not None and builtin is None and session.user in group.store.lent:
+                raise ObjectLent(session.user)  # before the call counts against its rate limit
+        if builtin is None:
+            arguments = {name: value for name, value in message.items() if name not in ("msg", "id")}
+            caller = caller_of_session(session)
+            outcome = group.dispatcher.call(
+                request.msg, arguments, me=session.user, caller=caller, now=group.turn.now
+            )
+            if type(outcome.error) is ObjectLent:
+                raise outcome.error
+            group.outcomes.apply(outcome, caller, request)
+            return
+        fields = builtin.run(group, session, request, message)
+        if fields is not None:
+            # A built-in that returns None sends its own reply, possibly from another group.
+            group.reply_sender.reply(request, fields, None, durable=False)
+
+    def _reply_without_session(
+        self, gateway: int, connection: int, sequence: int, msg: str, request_id: Value
+    ) -> None:
+        group = self._group
+        if msg == "methods":
+            fields: Message = {"status": 0, "methods": group.describe(frozenset(), logged_in=False)}
+        else:
+            fields = {**ClientError("unauthorized", f"{msg}: log in first").fields()}
+        body = pack_reply(msg, request_id, fields)
+        group.turn.output(gateway, [connection], _REPLY, body, sequence)
+
+
+def memory_refusal(group: Group, session: Session, msg: str, size: int) -> MemoryLimitReached | None:
+    """Why a request of `size` bytes would use up the worker's memory reserve, or None.
+
+    A transaction checks the objects that it writes. Replies and the events of `room.send` are stored outside
+    transactions, so they are checked here, before the request runs.
+    """
+    memory, stored = group.dispatcher.memory, group.store.size
+    if memory is None or memory.has_room(stored) or msg in ALWAYS_ALLOWED:
+        return None
+    try:
+        if sum(other.replies.size for other in group.sessions.of_user(session.user)) > USER_REPLY_BYTES:
+            memory.require_room(stored, "more replies to this user")
+        if msg == "room.send":
+            memory.check(size, size, stored, begun=False)
+    except MemoryLimitReached as error:
+        return error
+    return None

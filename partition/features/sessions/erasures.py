@@ -1,0 +1,307 @@
+"""Erases users: their sessions, their user object, what plugins store about them, and their history.
+
+An erasure is a system object in the user's partition, so the next primary continues it after a crash. It
+passes through three phases:
+
+1. `rooms`: the user's sessions end, and each group in turn removes the user's events from its rooms. The
+   visit follows the sessions' departures in the same stream, so what rooms do in `on_leave`, such as
+   submitting a score, has started before the next phase cleans up. It also cancels the user's jobs.
+2. `objects`: the user object is deleted and the `on_delete` handlers run. A handler that fails is retried.
+   Both wait for a current loan, ahead of other transactions. The user is not lent again from phase 1 on.
+3. `history`: the archive removes the user from the history, once the calls of phase 2 have ended.
+
+Invariant: the user cannot log in before phase 2 has ended, so a retried handler never deletes new data.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from math import inf
+from typing import ClassVar, Final
+
+from connserver.cluster.admin_api import players
+from connserver.cluster.states import ErasurePhaseName
+from connserver.errors import ClientError
+from connserver.protocol.ids import PARTITIONS, format_oid, named_id, object_id, partition_of
+from connserver.protocol.records import field, replace
+from connserver.util.backoff import Backoff
+from partition.callbacks.causes import new_action
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, Erase, operator
+from partition.features.http.answers import HttpAnswers
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.sessions.presence import NO_GUARD
+from partition.features.sessions.roles import UserRoles
+from partition.features.sessions.termination import SessionTerminator
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.outcomes import Outcomes
+from partition.kernel.suspects import key_of
+from partition.kernel.system_objects import StoredRecord, SystemObjects
+from partition.messages.operations import EraseEvents, EraseUser, EventsErased
+from partition.objects.erased_user import ErasedUser
+from partition.objects.kinds import USER
+from partition.objects.transaction import ObjectLent
+
+CAUSE: Final = "user.erase"
+"""What the history shows as the cause of the deletion."""
+RETRY_S: Final = Backoff(1.0, 60.0)
+SETTLE_S: Final = 2.0
+"""The purge waits this long, for `on_delete` handlers that continue with a timer."""
+BATCH: Final = 100
+"""The number of users that one pass over the history purges."""
+
+Purge = Callable[[Sequence[ErasedUser]], None]
+"""Starts a purge of the history. Its result comes back through `Erasures.purged`."""
+
+
+class Erasure(StoredRecord):
+    """An unfinished erasure. `handlers`: the `on_delete` handlers that have yet to succeed."""
+
+    KIND: ClassVar[str] = "cs.erasure"
+
+    name: str
+    action: bytes
+    operator: str = ""
+    phase: ErasurePhaseName = "rooms"
+    handlers: list[str] = field(default_factory=list)
+
+
+class Erasures:
+    """The erasures of this group's users.
+
+    The worker sets `purge` if the cluster keeps a history, and `on_deleted` to log the end of phase 2.
+    """
+
+    def __init__(
+        self,
+        objects: SystemObjects,
+        outcomes: Outcomes,
+        router: CallRouter,
+        rooms: RoomRegistry,
+        terminator: SessionTerminator,
+        roles: UserRoles,
+        http_answers: HttpAnswers,
+    ) -> None:
+        self.purge: Purge | None = None
+        self.on_deleted: Callable[[str], None] = lambda name: None
+        self.cancel_jobs: Callable[[int], None] = lambda user: None
+        self._objects = objects
+        self._outcomes = outcomes
+        self._router = router
+        self._rooms = rooms
+        self._terminator = terminator
+        self._roles = roles
+        self._http_answers = http_answers
+        self._records: dict[int, Erasure] = {}
+        self._locked_out: dict[int, int] = {}
+        """The users who cannot log in, with their erasures."""
+        outcomes.loans.withheld = self._locked_out
+        self._due: dict[int, float] = {}
+        """When to continue each erasure that is not waiting for another group, a loan or the archive."""
+        self._attempts: Counter[int] = Counter()
+        self._problems: dict[int, str] = {}
+        self._is_purging = False
+        outcomes.handle(Erase, lambda effect, caller, request: self._request(effect.name))
+        router.handle(EraseUser, lambda operation: self.begin(operation.name))
+        router.handle(EraseEvents, self._on_erase_events)
+        router.handle(EventsErased, self._on_events_erased)
+
+    def load(self) -> None:
+        """Continue after a failover. The messages of phase 1 are in the outbox, so they need no resending."""
+        for oid, record in self._objects.all(Erasure):
+            self._track(oid, record)
+            if record.phase != "rooms":
+                self._due[oid] = 0.0
+
+    def refusal(self, name: str) -> ClientError | None:
+        """The error for a login of a user who is being erased."""
+        if not self._locked_out or named_id(USER, name) not in self._locked_out:
+            return None
+        return ClientError("unauthorized", f"{name} is being deleted", code="erasing", retry_after_ms=1000)
+
+    def describe(self, name: str) -> list[players.Erasure]:
+        """The unfinished erasures of a user, or of all users, for an operator."""
+        return [
+            players.Erasure(user=record.name, phase=record.phase, problem=self._problems.get(oid, ""))
+            for oid, record in self._records.items()
+            if name in ("", record.name)
+        ]
+
+    # --- phase 1: sessions and rooms ---
+
+    def _request(self, name: str) -> None:
+        self._router.send(named_id(USER, name), EraseUser(name))
+
+    def begin(self, name: str, by: str = "") -> None:
+        """Begin to erase a user of this group, unless that has begun. `by`: the name of an operator."""
+        user, dispatcher = named_id(USER, name), self._outcomes.dispatcher
+        if user in self._locked_out:
+            return
+        oid = self._objects.allocate(partition_of(user))
+        action = new_action(self._outcomes.now, dispatcher.random).to_bytes(16, "big")
+        self._store(oid, Erasure(name, action, by))
+        self._terminator.kick(user, deletes_guest=False)
+        self._router.send(0, EraseEvents(oid, name, 0))
+
+    def _on_erase_events(self, operation: EraseEvents) -> None:
+        user = ErasedUser(operation.record, named_id(USER, operation.name), operation.name, b"")
+        following = self._rooms.erase_events(user, operation.first)
+        if following is None:
+            self.cancel_jobs(user.user)
+            _, last = self._router.groups.partitions(self._router.groups.of(operation.first))
+            following = object_id(last + 1, 0) if last + 1 < PARTITIONS else None
+        self._router.send(operation.record, EventsErased(operation.record, following))
+
+    def _on_events_erased(self, result: EventsErased) -> None:
+        record = self._records[result.record]
+        if result.following is not None:
+            self._router.send(result.following, EraseEvents(result.record, record.name, result.following))
+            return
+        handlers = [method.name for method in self._outcomes.plugins.deletions]
+        self._store(result.record, replace(record, phase="objects", handlers=handlers))
+        self._due[result.record] = 0.0
+        if not self._router.without_hooks:  # else a handler has crashed workers, and needs the crash guard
+            self._erase_objects(result.record, NO_GUARD)
+
+    # --- phase 2: objects ---
+
+    def next_due(self) -> float:
+        """When `run` is needed."""
+        if not self._due:
+            return inf
+        return min((due for oid, due in self._due.items() if not self._awaits_purge(oid)), default=inf)
+
+    def _awaits_purge(self, oid: int) -> bool:
+        return self._is_purging and self._records[oid].phase == "history"
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Continue the erasures that are due."""
+        now = self._outcomes.now
+        ready = [oid for oid, due in self._due.items() if due <= now and not self._awaits_purge(oid)]
+        self._start_purge([oid for oid in ready if self._records[oid].phase == "history"][:BATCH])
+        for oid in ready:
+            if oid in self._due and self._records[oid].phase == "objects" and has_time_left():
+                self._erase_objects(oid, guard)
+
+    def _erase_objects(self, oid: int, guard: CrashGuard) -> None:
+        record = self._records[oid]
+        cause = operator(record.operator) if record.operator else SYSTEM_CALLER
+        caller = replace(cause, action=record.action)
+        error = self._delete_user_object(record.name, caller)
+        if isinstance(error, ObjectLent):
+            self._await_loan(oid, error.oid)
+            return
+        if error is not None:
+            self._postpone(oid, f"the user object cannot be deleted: {error.reason}")
+            return
+        self.cancel_jobs(named_id(USER, record.name))  # those that have been started since phase 1
+        self._http_answers.erase(self._erased_user(oid))
+        remaining, lent = self._run_handlers(record, replace(caller, depth=1), guard)
+        if remaining:
+            self._store(oid, replace(record, handlers=remaining))
+            if lent:
+                self._await_loan(oid, lent)
+            else:
+                self._postpone(oid, f"{', '.join(remaining)} failed; fix the plugin and reload it")
+            return
+        self.on_deleted(record.name)
+        if self.purge is None:
+            self._finish(oid)
+        else:
+            self._store(oid, replace(record, phase="history", handlers=[]))
+            self._problems.pop(oid, None)
+            self._attempts.pop(oid, None)
+            self._due[oid] = self._outcomes.now + SETTLE_S
+
+    def _await_loan(self, oid: int, lent: int) -> None:
+        self._due.pop(oid, None)
+        self._problems[oid] = f"a transaction has borrowed object {format_oid(lent)}; see `cs-cluster status`"
+        self._outcomes.loans.retry(lent, (Erasure, oid), partial(self._erase_objects, oid))
+
+    def _delete_user_object(self, name: str, caller: Caller) -> ClientError | None:
+        user, dispatcher = named_id(USER, name), self._outcomes.dispatcher
+        self._roles.forget(user)
+        if user not in dispatcher.store:
+            return None
+        outcome = dispatcher.admin_delete(user, caller, CAUSE)
+        dispatcher.store.deleted_users.clear()  # `_run_handlers` tells the plugins, and can retry
+        self._outcomes.apply(outcome, caller)
+        return outcome.error
+
+    def _run_handlers(self, record: Erasure, caller: Caller, guard: CrashGuard) -> tuple[list[str], int]:
+        """Run the remaining `on_delete` handlers.
+
+        Returns the names of those that must run again, and a lent object that one of them needs, or 0.
+        """
+        failed, lent = [], 0
+        for method in self._outcomes.plugins.deletions:
+            if method.name not in record.handlers:
+                continue
+            user = format_oid(named_id(USER, record.name))
+            key = key_of("on_delete", user, method.name, method.plugin, method.version)
+            if not guard.allows(key, method.name, method.plugin, method.version):
+                failed.append(method.name)
+                continue
+            guard.enter(key)
+            outcome = self._outcomes.dispatcher.about_user(
+                method, record.name, self._outcomes.now, caller, temporary=False
+            )
+            self._outcomes.apply(outcome, caller)
+            if guard is not NO_GUARD:
+                self._router.deliver_local()  # while the crash guard still has its key
+            if outcome.failed or outcome.waits_for:
+                failed.append(method.name)
+                lent = lent or outcome.waits_for
+        return failed, lent
+
+    # --- phase 3: the history ---
+
+    def _start_purge(self, oids: list[int]) -> None:
+        if self.purge is None:  # the history was switched off, which deletes all of it
+            for oid in oids:
+                self._finish(oid)
+        elif oids:
+            self._is_purging = True
+            self.purge([self._erased_user(oid) for oid in oids])
+
+    def _erased_user(self, oid: int) -> ErasedUser:
+        record = self._records[oid]
+        return ErasedUser(oid, named_id(USER, record.name), record.name, record.action)
+
+    def purged(self, users: Sequence[ErasedUser], done: Collection[int], problem: str) -> None:
+        """A purge has ended. The erasures whose `record` is not in `done` are retried."""
+        self._is_purging = False
+        for user in users:
+            if user.record in done:
+                self._finish(user.record)
+            else:
+                self._postpone(user.record, problem)
+
+    # --- records ---
+
+    def _postpone(self, oid: int, problem: str) -> None:
+        self._attempts[oid] += 1
+        self._problems[oid] = problem
+        self._due[oid] = self._outcomes.now + RETRY_S.delay(self._attempts[oid])
+
+    def _store(self, oid: int, record: Erasure) -> None:
+        self._objects.put(oid, record)
+        self._track(oid, record)
+
+    def _track(self, oid: int, record: Erasure) -> None:
+        self._records[oid] = record
+        user = named_id(USER, record.name)
+        if record.phase != "history":
+            self._locked_out[user] = oid
+        elif self._locked_out.get(user) == oid:
+            del self._locked_out[user]
+
+    def _finish(self, oid: int) -> None:
+        user = named_id(USER, self._records.pop(oid).name)
+        if self._locked_out.get(user) == oid:
+            del self._locked_out[user]
+        for state in (self._due, self._attempts, self._problems):
+            state.pop(oid, None)
+        self._objects.delete(oid, Erasure.KIND)

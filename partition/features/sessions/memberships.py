@@ -1,0 +1,402 @@
+"""The session's side of room membership. `partition.features.rooms` is the room's side.
+
+A join is *searching* until a room is found for it. The session counts as *in* a room from the moment it asks
+to join, although the room may still refuse. Joins are numbered, so both sides agree on which of several joins
+and leaves is the latest, even if they take different routes.
+
+A user runs only one search per set of criteria at a time, however many clicks or browser tabs there are.
+Further joins queue behind it, and find the same room.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from connserver.errors import ClientError
+from connserver.limits import MATCHES_PER_USER
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message, unpack
+from partition.callbacks.plugin_table import Method, RoomKind
+from partition.features.rooms.members import REMOVED
+from partition.features.rooms.resumes import SINCE_JOIN
+from partition.features.rooms.room import NOT_CONNECTED
+from partition.features.rooms.search import continue_search, search_id
+from partition.features.sessions.profiles import Profiles
+from partition.features.sessions.session import PendingSearch, Session, caller_of_session
+from partition.features.sessions.session_registry import SessionRegistry
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.outcomes import Outcomes
+from partition.messages.operations import (
+    CallRoom,
+    Join,
+    Joined,
+    Leave,
+    Lose,
+    Move,
+    Refusal,
+    Removed,
+    Resume,
+    Return,
+    error_of,
+)
+from partition.messages.pending_requests import PendingRequest
+from partition.messages.world_operations import SyncAvatar
+
+MAX_QUEUED_JOINS = 8
+"""The maximum number of joins that queue behind one search."""
+
+
+class Memberships:
+    """Sends joins, leaves and calls to the rooms' groups, and records their answers."""
+
+    def __init__(
+        self, sessions: SessionRegistry, profiles: Profiles, outcomes: Outcomes, router: CallRouter
+    ) -> None:
+        self.left_reason: Callable[[Session, str], str] = lambda session, room: REMOVED
+        self._sessions = sessions
+        self._profiles = profiles
+        self._outcomes = outcomes
+        self._router = router
+        router.handle(Joined, self._on_joined)
+        router.handle(Removed, self._on_removed)
+        router.handle(Move, self._on_move)
+
+    # --- joins ---
+
+    def join(
+        self,
+        session: Session,
+        room: str,
+        request: PendingRequest | None,
+        fields: Message,
+        *,
+        history: int = 0,
+        hears: str = "",
+        party: list[tuple[int, int]] | None = None,
+        continuation: int = 0,
+    ) -> None:
+        """Join a room, or find one of a kind. Raises ClientError if the matchmaking criteria are invalid.
+
+        `fields` are the join's arguments for the plugin. For `party` and `continuation`, see `Join`.
+        """
+        if room.partition(":")[0] in self._outcomes.plugins.worlds:
+            raise ClientError(
+                "forbidden",
+                f"{room} belongs to a world, which clients must join themselves, by the world's name",
+            )
+        kind = self._outcomes.plugins.room_kind(room)
+        fields = kind.said(fields)
+        is_search = kind.declared.max_members is not None and ":" not in room
+        if is_search and kind.is_watched(fields):
+            raise ClientError(
+                "bad_argument", f"room.join: `watch` needs the name of a room, as in {room}:k3f9"
+            )
+        if kind.declared.max_members is not None and not kind.is_watched(fields):
+            self._limit_matches(session, room, kind)
+        join = Join(
+            room=room,
+            session=session.oid,
+            user=session.user,
+            name=session.name,
+            binding=session.binding or NOT_CONNECTED,
+            view=session.view,
+            roles=caller_of_session(session).roles,
+            hears=hears,
+            history=history,
+            by=_criteria(kind, fields),
+            fields=fields,
+            profile=self._profiles.of(session) if kind.kind is not None else {},
+            question=request,
+            create=request is None or ":" not in room or kind.declared.create,
+            party=party or [],
+            continuation=continuation,
+        )
+        self._outcomes.replies.mark_pending(request)
+        if not is_search:
+            number = self._sessions.begin_join(session, room, hears)
+            self._router.send(named_id("room", room), msgspec.structs.replace(join, number=number))
+        else:
+            search = search_id(kind.name, [join.by.get(criterion.name) for criterion in kind.by])
+            self._search(session, msgspec.structs.replace(join, search=search))
+
+    def _limit_matches(self, session: Session, room: str, kind: RoomKind) -> None:
+        """ClientError if the user already keeps too many rooms of this kind ticking."""
+        sessions, prefix = self._sessions.of_user(session.user), f"{kind.name}:"
+        rooms = {name for other in sessions for name in other.rooms if name.startswith(prefix)}
+        searches = sum(search.kind == kind.name for other in sessions for search in other.searches.values())
+        if room in rooms or len(rooms) + searches < MATCHES_PER_USER:
+            return
+        if any(kind.kind in every.kinds for every in self._outcomes.plugins.periodic_tasks.values()):
+            reason = f"this user is in {MATCHES_PER_USER} rooms of the kind {kind.name}: leave one first"
+            raise ClientError("conflict", reason)
+
+    def _search(self, session: Session, join: Join) -> None:
+        """Start a search, or queue the join if the user already has the same search running."""
+        for other in self._sessions.of_user(session.user):
+            for search in other.searches.values():
+                if search.search == join.search and len(search.behind) < MAX_QUEUED_JOINS:
+                    self._sessions.queue_behind(other, search, join)
+                    return
+        number = self._sessions.begin_search(session, join)
+        rooms = {room for other in self._sessions.of_user(session.user) for room in other.rooms}
+        present = sorted(room for room in rooms if room.startswith(f"{join.room}:"))
+        continue_search(self._router, msgspec.structs.replace(join, number=number, present=present))
+
+    def _start_queued(self, search: PendingSearch, without: int = 0) -> None:
+        """Start the joins that were queued behind a finished search, except those of the session
+        `without`.
+        """
+        for join in search.behind:
+            session = self._sessions.get(join.session)
+            if session is not None and session.oid != without:
+                binding = session.binding or NOT_CONNECTED
+                self._search(session, msgspec.structs.replace(join, binding=binding))
+            else:
+                self._return(join.continuation, _left(join.room))
+
+    def _refuse_left(self, request: PendingRequest | None, room: str) -> None:
+        """Refuse a join that the client has canceled by leaving."""
+        if request is not None:
+            self._outcomes.replies.reply(request, {}, _left(room), durable=True)
+
+    def _return(self, continuation: int, error: ClientError) -> None:
+        """Report a failed join to the plugin's continuation, if there is one."""
+        if continuation:
+            self._router.send(continuation, Return(continuation, None, Refusal.of(error)))
+
+    def _on_joined(self, joined: Joined) -> None:
+        """Handle a room's answer to a join."""
+        session, room = self._sessions.get(joined.session), joined.room
+        search = session.searches.get(joined.number) if session is not None and joined.searched else None
+        if joined.inside and joined.searched and (search is None or room in search.left):
+            # The session ended or left while the search was running. Undo the join, unless the session is in
+            # the room through another one.
+            if session is None or not self._sessions.is_in(session, room, joined.number):
+                leave = Leave(room, joined.session, joined.number, removed=True)  # the client has the state
+                self._router.send(named_id("room", room), leave)
+            self._refuse_left(joined.question, room)
+            if session is not None and search is not None:
+                self._sessions.end_search(session, joined.number)
+                self._start_queued(search)
+            return
+        if session is not None and search is not None:
+            self._sessions.end_search(session, joined.number, room if joined.inside else "")
+        if joined.question is not None:
+            self._outcomes.replies.keep(
+                joined.question, joined.body, is_sent=not joined.searched, later=joined.later
+            )
+        if session is None:
+            return
+        if not joined.inside:
+            if session.rooms.get(room) == joined.number:
+                self._sessions.leave_room(session, room)
+            error = error_of(joined.error)
+            if error is not None and joined.question is None:
+                self._report_unheard(session, error)
+        elif search is not None:
+            self._sync_binding(session, room, joined)
+        elif not joined.number:  # a join sent by an earlier release
+            session.rooms.setdefault(room, 0)
+        if search is not None:
+            self._start_queued(search)
+
+    def _sync_binding(self, session: Session, room: str, joined: Joined) -> None:
+        """Tell a room if the session disconnected or changed connections during the search."""
+        if session.binding is None and not session.bot:
+            self.report_loss(session, room)
+        elif (session.binding or NOT_CONNECTED) != joined.binding:
+            self._resume(session, room, SINCE_JOIN)
+
+    def _report_unheard(self, session: Session, error: ClientError) -> None:
+        """Report the failure of a plugin-initiated join that has no continuation."""
+        caller = caller_of_session(session)
+        self._outcomes.dispatcher.report_unheard("room.join", session.user, caller, error)
+
+    def join_repeated(self, session: Session, reply: bytes | None, room: str) -> None:
+        """After resending the cached reply to a join, tell the client if it has since been removed."""
+        stored = unpack(reply) if reply is not None else {}
+        name = str(stored.get("room", room))
+        if stored.get("status") == 0 and name not in session.rooms:
+            self.repeat_left(session, name)
+
+    def repeat_left(self, session: Session, room: str) -> None:
+        """Send `room.left` to a client that may have missed it."""
+        reason = self.left_reason(session, room)
+        self._sessions.send(session, {"msg": "room.left", "room": room, "reason": reason})
+
+    # --- leaves ---
+
+    def leave(
+        self, session: Session, room: str, request: PendingRequest | None = None, *, removed: bool = False
+    ) -> None:
+        """Leave a room, even one that has not answered the join yet. Raises ClientError if there is none.
+
+        `removed` means that a plugin is removing the session, so its client is notified.
+        """
+        if room not in session.rooms:
+            if self._cancel_searches(session, room):
+                if request is not None:
+                    self._outcomes.replies.reply(request, {}, durable=True)
+                return
+            # The client may have left by kind, before it learned which room its search had found.
+            removed, matches = True, [name for name in session.rooms if name.startswith(f"{room}:")]
+            if not matches:
+                raise ClientError("not_found", f"not a member of {room}")
+            room = max(matches, key=session.rooms.__getitem__)
+        self._outcomes.replies.mark_pending(request)
+        number = self._sessions.leave_room(session, room)
+        if not self._notify_world(session, room):
+            self._router.send(named_id("room", room), Leave(room, session.oid, number, removed, request))
+        elif request is not None:
+            self._outcomes.replies.reply(request, {}, durable=True)
+        else:
+            self._sessions.send(session, {"msg": "room.left", "room": room, "reason": REMOVED})
+
+    def _notify_world(self, session: Session, room: str) -> bool:
+        """If a room is a world, have the avatar's home check the user's sessions. Returns whether it is
+        one.
+        """
+        is_world = room in self._outcomes.plugins.worlds
+        if is_world:
+            self._router.send(session.user, SyncAvatar(session.user, room))
+        return is_world
+
+    def _cancel_searches(self, session: Session, kind: str) -> bool:
+        """Cancel the session's searches for a kind of room. Return whether there were any."""
+        searches = [search for search in session.searches.values() if search.kind == kind]
+        for search in searches:
+            self._sessions.end_search(session, search.number)
+            for join in search.behind:
+                if join.session == session.oid:
+                    self._refuse_left(join.question, kind)
+            self._start_queued(search, without=session.oid)
+        return bool(searches)
+
+    def _on_removed(self, removed: Removed) -> None:
+        """Forget a membership that a room has ended, unless the session has joined again since."""
+        session = self._sessions.get(removed.session)
+        if session is not None and session.rooms.get(removed.room, removed.number + 1) <= removed.number:
+            self._sessions.leave_room(session, removed.room)
+
+    def end(self, session: Session) -> None:
+        """Remove an ending session from all its rooms and searches."""
+        for room, number in sorted(session.rooms.items()):
+            if not self._notify_world(session, room):
+                self._router.send(named_id("room", room), Leave(room, session.oid, number))
+        searches, session.searches = session.searches, {}
+        for search in searches.values():
+            self._start_queued(search, without=session.oid)
+
+    # --- connections ---
+
+    def report_loss(self, session: Session, room: str) -> None:
+        """Tell a room that a session has no connection."""
+        if not self._notify_world(session, room):
+            self._router.send(named_id("room", room), Lose(room, session.oid))
+
+    def lose_all(self, session: Session) -> None:
+        """Report a session's disconnect to all rooms that track presence."""
+        for room in self.rooms_tracking_presence(session):
+            self.report_loss(session, room)
+
+    def rooms_tracking_presence(self, session: Session) -> list[str]:
+        """Return the session's rooms that track whether it is connected: worlds and those with an object."""
+        kind_of, worlds = self._outcomes.plugins.room_kind, self._outcomes.plugins.worlds
+        return sorted(room for room in session.rooms if kind_of(room).kind is not None or room in worlds)
+
+    def resume(self, session: Session, seen: dict[str, int] | None) -> None:
+        """Redirect the session's rooms to its new connection, and have them replay missed events.
+
+        `seen` maps rooms to the last `seq` that the client has. A room that is missing from it replays
+        everything since the join. If `seen` is None, nothing is replayed.
+        """
+        profile = self._profiles.of(session) if self.rooms_tracking_presence(session) else {}
+        for room in sorted(session.rooms):
+            self._resume(session, room, None if seen is None else seen.get(room, SINCE_JOIN), profile)
+
+    def _resume(self, session: Session, room: str, seq: int | None, profile: Message | None = None) -> None:
+        if self._notify_world(session, room):
+            return
+        session.view_source = ""  # this carries a view, which can cross a newer one that the room has set
+        resume = Resume(
+            room=room,
+            session=session.oid,
+            user=session.user,
+            name=session.name,
+            binding=session.binding or NOT_CONNECTED,
+            number=session.rooms[room],
+            view=session.view,
+            roles=caller_of_session(session).roles,
+            profile=profile,
+            seq=seq,
+        )
+        self._router.send(named_id("room", room), resume)
+
+    # --- calls ---
+
+    def call(
+        self, session: Session, room: str, request: PendingRequest, message: Message, method: Method
+    ) -> None:
+        """Call a room method. A fast method is acknowledged immediately, without waiting for its result."""
+        caller = caller_of_session(session)
+        refusal = self._outcomes.dispatcher.refusal(method, caller, self._outcomes.now)
+        if refusal is not None:
+            raise refusal
+        arguments = {name: value for name, value in message.items() if name not in ("msg", "id", "room")}
+        if method.fast:
+            method.signature.bind(arguments)
+            call = CallRoom(room, method.name, arguments, caller)
+            self._router.send_volatile(named_id("room", room), call)
+            self._outcomes.replies.received(request)
+            return
+        self._outcomes.replies.mark_pending(request)
+        self._router.send(named_id("room", room), CallRoom(room, method.name, arguments, caller, request))
+
+    # --- joins and leaves requested by plugins ---
+
+    def _on_move(self, move: Move) -> None:
+        sessions = [session for session in self._sessions.of_user(move.user) if not session.bot]
+        if move.join:
+            chosen = [session for session in sessions if session.oid == move.session]
+            self._join_all(chosen or sessions, move)
+            return
+        for session in sessions:
+            if move.room in session.rooms:
+                self.leave(session, move.room, removed=True)
+
+    def _join_all(self, sessions: list[Session], move: Move) -> None:
+        """Join these sessions of a user. The first one carries the party and the continuation."""
+        party, continuation = move.party, move.continuation
+        for session in sorted(sessions, key=lambda other: other.binding is None):
+            if session.may_join(move.room):
+                try:
+                    self.join(session, move.room, None, move.fields, party=party, continuation=continuation)
+                    party, continuation = [], 0
+                except ClientError as error:
+                    if continuation:
+                        self._return(continuation, error)
+                        return
+                    self._report_unheard(session, error)
+        self._return(continuation, ClientError("refused", "the user has no session", code="offline"))
+
+
+def _left(room: str) -> ClientError:
+    return ClientError("refused", f"the session has left {room} since it sent this", code="left")
+
+
+def _criteria(kind: RoomKind, fields: Message) -> Message:
+    """Return the matchmaking criteria: the join's values, or else the class's defaults."""
+    values: Message = {}
+    for criterion in kind.by:
+        if criterion.name in fields:
+            try:
+                values[criterion.name] = criterion.convert(fields[criterion.name])
+            except ValueError as error:
+                raise ClientError(
+                    "bad_argument", f"room.join: argument `{criterion.name}`: {error}"
+                ) from None
+        elif not criterion.required:
+            values[criterion.name] = criterion.default
+    return values

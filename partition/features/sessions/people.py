@@ -1,0 +1,90 @@
+"""Answers callbacks' queries about users: who is connected, who is in a room, and what they saw.
+
+Invariant: client addresses are kept only in memory; gateways report them again after a failover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from connserver.plugin.rooms import Member
+from connserver.protocol.model import Message
+from connserver.protocol.objects import Object
+from partition.callbacks.context_views import Smoothing
+from partition.callbacks.effects import Caller
+from partition.features.rooms.attendance import Attendance
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.sessions.session import NO_ROLES
+from partition.features.sessions.session_registry import SessionRegistry
+from partition.features.sync.rewind import rewound
+
+
+class People:
+    """Implements these queries for a group's dispatcher."""
+
+    def __init__(self, sessions: SessionRegistry, rooms: RoomRegistry, attendance: Attendance) -> None:
+        self._rooms = rooms
+        self._sessions = sessions
+        self._attendance = attendance
+        self._request_address = ""
+
+    def is_online(self, user: int) -> bool:
+        """Whether a client of a user of this group is connected."""
+        sessions, leaving = self._sessions.of_user(user), self._sessions.leaving
+        return any(session.binding is not None and session is not leaving for session in sessions)
+
+    def members(self, room: str) -> list[Member]:
+        """The members of a room in the order of their names."""
+        return self._attendance.all(room)
+
+    def member(self, room: str, user: int) -> Member | None:
+        """Return a user as a member of a room, or None if it is not one."""
+        return self._attendance.member(room, user)
+
+    def member_at(self, room: int, session: int) -> Member | None:
+        """Return a session's user as a member of the room with this object, or None if it has left."""
+        registered = self._rooms.of_object(room)
+        viewer = registered.viewers.get(session) if registered is not None else None
+        return registered.member(viewer.user) if registered and viewer and not viewer.watches else None
+
+    def spectators(self, room: str) -> list[Member]:
+        """Return a room's spectators sorted by name."""
+        return self._attendance.spectators(room)
+
+    def rewind(self, room: Object, smoothing: Smoothing, at: float, now: float) -> dict[str, Any]:
+        """Copies of the entries of a room's fast field, as its clients drew them at a time."""
+        registered = self._rooms.of_object(room.oid)
+        return rewound(registered.past if registered is not None else None, room, smoothing, at, now)
+
+    def roles(self, user: int) -> frozenset[str]:
+        """The roles that a user of this group has from its logins, and from operators."""
+        granted = self._sessions.granted_roles.get(user, NO_ROLES)
+        return granted.union(*(session.roles for session in self._sessions.of_user(user)))
+
+    @contextmanager
+    def request_from(self, address: str) -> Iterator[None]:
+        """Set the client address for callbacks that run without a session, during a login or an HTTP
+        request.
+        """
+        self._request_address = address
+        try:
+            yield
+        finally:
+            self._request_address = ""
+
+    def address(self, caller: Caller) -> str:
+        """The IP address of the client that caused a callback, or "".
+
+        It is not a field of `Caller`, because callers are stored with continuations and outbox messages.
+        """
+        if not caller.session:
+            return self._request_address
+        session = self._sessions.get(caller.session)
+        return session.address if session is not None else ""
+
+    def claims(self, session: int) -> Message:
+        """Return the claims from the login of a session in this group."""
+        record = self._sessions.get(session)
+        return record.claims if record is not None else {}

@@ -1,0 +1,55 @@
+"""Builds the objects that operate a group's sessions."""
+
+from __future__ import annotations
+
+from connserver.limits import Limits
+from partition.features.core import Core
+from partition.features.http.answers import HttpAnswers
+from partition.features.sessions.bots import Bots
+from partition.features.sessions.connections import Connections
+from partition.features.sessions.direct_messages import DirectMessages
+from partition.features.sessions.erasures import Erasures
+from partition.features.sessions.logins import Logins, new_user_limit
+from partition.features.sessions.memberships import Memberships
+from partition.features.sessions.missed_outputs import MissedOutputs
+from partition.features.sessions.presence import Presence
+from partition.features.sessions.profiles import Profiles
+from partition.features.sessions.roles import UserRoles
+from partition.features.sessions.termination import SessionTerminator
+from partition.features.sessions.token_roles import TokenRoles
+from partition.features.sync.state_sync import StateSync
+
+
+class SessionServices:
+    """Handles a session from login to logout: its connections, roles, room memberships and presence."""
+
+    def __init__(
+        self, core: Core, sync: StateSync, http_answers: HttpAnswers, limits: Limits, *, login_by_plugin: bool
+    ) -> None:
+        sessions, outcomes, router, turn = core.sessions, core.outcomes, core.router, core.turn
+        self.missed_outputs = MissedOutputs(core.objects, core.first_partition)
+        self.roles = UserRoles(core.objects, sessions)
+        profiles = Profiles(sessions, outcomes, router)
+        memberships = self.memberships = Memberships(sessions, profiles, outcomes, router)
+        self.presence = Presence(sessions, memberships, outcomes, router, turn)
+        self.terminator = SessionTerminator(
+            sessions, memberships, self.presence, outcomes, self.roles, core.router
+        )
+        self.token_roles = TokenRoles(sessions, memberships, turn)
+        self.erasures = Erasures(
+            core.objects, outcomes, router, core.rooms, self.terminator, self.roles, http_answers
+        )
+        self.logins = Logins(
+            sessions,
+            outcomes,
+            self.presence,
+            self.terminator,
+            sync.user_states,
+            self.token_roles,
+            self.erasures,
+            by_plugin=login_by_plugin,
+            new_users=new_user_limit(limits, len(router.groups)),
+        )
+        self.connections = Connections(sessions, memberships, self.presence, sync.shared, router)
+        self.bots = Bots(sessions, memberships, outcomes, router)
+        self.direct_messages = DirectMessages(sessions, self.terminator, outcomes, router)

@@ -1,0 +1,159 @@
+"""A session (one login of one user), and its stored form."""
+
+from __future__ import annotations
+
+from hmac import compare_digest
+from math import inf
+from typing import ClassVar
+
+import msgspec
+from msgspec import Struct, field
+
+from connserver.limits import ROOM_NAME_BYTES, ROOM_NAMES_BYTES, ROOMS_PER_SESSION
+from connserver.protocol.model import Message
+from partition.callbacks.effects import Caller
+from partition.features.sessions.reply_cache import ReplyCache
+from partition.features.sync.grid import View
+from partition.kernel.event_log import EventLog
+from partition.kernel.system_objects import Fields, StoredRecord
+from partition.messages.operations import Binding, Join
+from partition.messages.pending_requests import RequestKey, RequestSource
+
+NO_ROLES: frozenset[str] = frozenset()
+
+
+class PendingSearch(msgspec.Struct):
+    """A join that is searching for a room of a `kind`. For `number` and `hears`, see `Join`.
+
+    `behind` holds the user's other joins for the same `search`. They start when this one ends, so they find
+    the same room. `left` lists the rooms that the session has left since it sent the join.
+    """
+
+    number: int
+    kind: str
+    search: int
+    hears: str = ""
+    behind: list[Join] = msgspec.field(default_factory=list)
+    left: list[str] = msgspec.field(default_factory=list)
+
+
+class StoredSession(StoredRecord):
+    """The stored form of a session; the fields are those of `Session`."""
+
+    KIND: ClassVar[str] = "cs.session"
+
+    user: int
+    name: str
+    roles: list[str]
+    tokens: list[str]
+    place: Binding | None
+    expires: float
+    rooms: list[str]
+    view: View | None = None
+    bot: str = ""
+    hears: dict[str, str] = msgspec.field(default_factory=dict)
+    resumed: RequestSource | None = None
+    lost: bool | None = None
+    joins: int = 0
+    numbers: list[int] = msgspec.field(default_factory=list)
+    searches: list[PendingSearch] = msgspec.field(default_factory=list)
+    logged_in: float = 0.0
+    roles_until: float = inf
+    claims: Fields = msgspec.field(default_factory=dict)
+
+
+class Session(Struct):
+    """One login of one user. While no client is connected, `binding` is None and it ends at `expires`."""
+
+    oid: int
+    user: int
+    name: str
+    roles: frozenset[str]
+    tokens: list[str]
+    """Digests of the secrets that resume it, oldest first; see `connserver.auth.resume_tokens`."""
+    binding: Binding | None
+    expires: float
+    replies: ReplyCache
+    events: EventLog
+    rooms: dict[str, int] = field(default_factory=dict)
+    """The rooms that the session is in or has asked to join, each with the number of its latest join."""
+    joins: int = 0
+    """The number of the last join."""
+    searches: dict[int, PendingSearch] = field(default_factory=dict)
+    """Joins that look for a room, by number."""
+    view: View | None = None
+    """The session's area of interest. A change is stored later, by `write_views`."""
+    view_source: str = ""
+    """The room that has set the view, or ""; not stored."""
+    bot: str = ""
+    """The plugin that controls it; "" for a client's session."""
+    granted_roles: frozenset[str] = frozenset()
+    """Roles that an operator gave to the user; stored with the user by `partition.features.sessions.roles`."""
+    hears: dict[str, str] = field(default_factory=dict)
+    """For a bot: room → the callback that receives the room's messages."""
+    resumed_by: RequestSource | None = None
+    """The resume request that last bound the session. If a new primary gets it again, it must not replay
+    again.
+    """
+    logged_in: float = 0.0
+    """The time of the client's latest login."""
+    roles_until: float = inf
+    """When the token that granted `roles` expires, and the roles with it."""
+    claims: Message = field(default_factory=dict)
+    """The login's claims about the user, for `ctx.claims`."""
+    lost: bool = False
+    """Whether plugins and rooms have been notified of a disconnect; see `presence`."""
+    transaction: tuple[RequestKey, float] | None = None
+    """Its request that is fetching objects, and the world time at which that began. This is not stored."""
+    address: str = ""
+    """Its client's IP address. It is never stored: after a failover the gateway reports it again."""
+
+    @property
+    def token(self) -> str:
+        """The newest resume token, hashed."""
+        return f"{self.oid:016x}.{self.tokens[-1]}"
+
+    def token_index(self, digest: str) -> int:
+        """Return the index of a digest among the valid tokens, or -1."""
+        return next((index for index, token in enumerate(self.tokens) if compare_digest(token, digest)), -1)
+
+    def may_join(self, room: str) -> bool:
+        """Whether the session is in this room, or can join it within the limits on room count and name
+        length.
+        """
+        if room in self.rooms:
+            return True
+        if len(self.rooms) + len(self.searches) >= ROOMS_PER_SESSION:
+            return False
+        if len(self.rooms) * ROOM_NAME_BYTES < ROOM_NAMES_BYTES:
+            return True
+        return sum(len(name.encode()) for name in (*self.rooms, room)) <= ROOM_NAMES_BYTES
+
+    def record(self) -> StoredSession:
+        """The stored form."""
+        return StoredSession(
+            self.user,
+            self.name,
+            sorted(self.roles),
+            self.tokens,
+            self.binding,
+            self.expires,
+            list(self.rooms),
+            self.view,
+            self.bot,
+            self.hears,
+            self.resumed_by,
+            self.lost,
+            self.joins,
+            list(self.rooms.values()),
+            list(self.searches.values()),
+            self.logged_in,
+            self.roles_until,
+            self.claims,
+        )
+
+
+def caller_of_session(session: Session) -> Caller:
+    """The caller of this session's requests, with the roles from its login and those from operators."""
+    roles = session.roles | session.granted_roles if session.granted_roles else session.roles
+    return Caller(user=session.user, session=session.oid, name=session.name, roles=roles)

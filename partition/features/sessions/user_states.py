@@ -1,0 +1,75 @@
+"""Syncs the shared fields of a user's object to that user's clients."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from connserver.cluster.messages import OutputKind
+from connserver.errors import PluginLoadError
+from connserver.protocol.model import Message, pack
+from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.plugin_table import PluginTable
+from partition.features.sessions.session import Session
+from partition.features.sessions.session_registry import SessionRegistry
+from partition.features.sync.room_states import shared_form
+from partition.kernel.turn import TurnBuilder
+from partition.messages.operations import Binding
+from partition.objects.kinds import Kind
+from partition.objects.shared_change import SharedChange, shared_state
+
+
+class UserStates:
+    """Sends the shared fields of a group's users."""
+
+    def __init__(self, sessions: SessionRegistry, dispatcher: Dispatcher, turn: TurnBuilder) -> None:
+        self._sessions = sessions
+        self._dispatcher = dispatcher
+        self._turn = turn
+        self._newcomer: Binding | None = None
+        """The connection that is logging in or resuming, and has not been sent the full state yet."""
+
+    def plugins_changed(self, former: PluginTable) -> list[int]:
+        """Return the connected users if the new plugins share different fields, and otherwise nothing."""
+        old, new = former.kind_of_user(), self._dispatcher.plugins.kind_of_user()
+        if not (old.shared or new.shared) or shared_form(old) == shared_form(new):
+            return []
+        return [session.user for session in self._sessions.all() if session.binding is not None]
+
+    def publish(self, kind: Kind, change: SharedChange) -> None:
+        """Send a change to the user's clients."""
+        sessions = [
+            session for session in self._sessions.of_user(change.image.oid) if session.binding is not None
+        ]
+        difference = change.difference(kind) if sessions else {}
+        if difference:
+            self._send(sessions, {"msg": "session.shared", **difference})
+
+    def hold_changes(self, binding: Binding) -> None:
+        """Send nothing to a connection until `send_own`, so that no change overtakes the full state."""
+        self._newcomer = binding
+
+    def send_own(self, session: Session) -> None:
+        """Send the full state to a client that has logged in or resumed."""
+        self._newcomer = None
+        if self._dispatcher.plugins.kind_of_user().shared:
+            self._send_full_state(session.user, [session])
+
+    def refresh(self, user: int) -> None:
+        """Send the full state to all of a user's clients."""
+        self._send_full_state(user, self._sessions.of_user(user))
+
+    def _send_full_state(self, user: int, sessions: Iterable[Session]) -> None:
+        store = self._dispatcher.store
+        try:
+            store.live(user)  # loading the object determines `Kind.differs`
+        except PluginLoadError:
+            pass  # each callback on the object fails with an incident that has the reason
+        state = shared_state(self._dispatcher.plugins.kind_of_user(), store.image(user))
+        self._send(sessions, {"msg": "session.shared", "set": state, "all": True})
+
+    def _send(self, sessions: Iterable[Session], message: Message) -> None:
+        body = pack(message)
+        for session in sessions:
+            if session.binding is not None and session.binding != self._newcomer:
+                gateway, connection = session.binding
+                self._turn.output(gateway, [connection], OutputKind.EVENT, body)

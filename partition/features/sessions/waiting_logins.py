@@ -1,0 +1,155 @@
+"""Holds a request whose login handler waits for a background function, and its connection's later requests.
+
+Authentication precedes every effect of a request, be it a login, a token renewal or an HTTP request.
+`LoginMustWait` therefore abandons the request, and it runs again with the function's result at hand, so that
+bans and limits are checked when it takes effect. These requests wait in the same way for a lent object.
+
+Invariant: nothing here is stored. A gateway resends its unanswered requests whenever it connects to a worker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from connserver.cluster.messages import RequestKind
+from connserver.cluster.messages.streams import LoginRequest
+from connserver.errors import ClientError
+from connserver.limits import LOGIN_LIMIT, LOGIN_WAIT_S, STALLED_LOAN_S
+from connserver.plugin.results import Result
+from connserver.runtime.rate_limits import AddressLimit
+from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller
+from partition.features.sessions.logins import LoginMustWait
+from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.suspects import key_of
+from partition.messages.operations import Binding
+
+if TYPE_CHECKING:
+    from partition.group import Group
+
+
+@dataclass(slots=True, repr=False)
+class _Wait:
+    """`requests`: sequence → (kind, body), beginning with the one that waits.
+
+    For `finished`, see `Logins`.
+    """
+
+    binding: Binding
+    deadline: float
+    requests: dict[int, tuple[int, bytes]]
+    finished: tuple[LoginRequest, Background, Result] | None
+
+
+@dataclass(slots=True, repr=False)
+class _WorkWait(_Wait):
+    """A wait for background work, rather than for a lent object."""
+
+    login: LoginRequest
+    work: Background
+    is_http: bool
+
+
+class WaitingLogins:
+    """The logins that wait, by connection. `submit` runs a function on one of the worker's threads."""
+
+    def __init__(self, group: Group, submit: Callable[[Background, Caller], None]) -> None:
+        self.waits: dict[Binding, _Wait] = {}
+        self._group = group
+        self._submit = submit
+        per_minute = group.limits.logins_per_minute
+        self._abandoned = AddressLimit(LOGIN_LIMIT, "logins", per_s=per_minute / 60, burst=per_minute)
+        """Gateways count an HTTP request only once it is refused, so those that hang up are counted here."""
+
+    def begin(
+        self, binding: Binding, kind: int, sequence: int, body: bytes, must_wait: LoginMustWait
+    ) -> None:
+        """Hold a request, and start the work that it waits for."""
+        now, work, is_http = self._group.now, must_wait.work, kind == RequestKind.HTTP
+        requests = {sequence: (kind, body)}
+        wait = _WorkWait(binding, now + LOGIN_WAIT_S, requests, None, must_wait.login, work, is_http)
+        self.waits[binding] = wait
+        if not self._group.scheduler.ticks.crash_guard.allows(_crash_key(binding), "login", "", ""):
+            self._refuse(wait, ClientError("quarantined", "this connection's requests have crashed workers"))
+        elif wait.is_http and (limited := self._abandoned.refusal(work.address, now)) is not None:
+            self._refuse(wait, limited)
+        else:
+            self._submit(replace(work, question=wait, is_login=True), SYSTEM_CALLER)
+
+    def await_loan(self, binding: Binding, kind: int, sequence: int, body: bytes, lent: int) -> None:
+        """Hold a request until the loan of an object ends or stalls."""
+        group, finished = self._group, self._group.session_services.logins.finished
+        wait = _Wait(binding, group.now + STALLED_LOAN_S, {sequence: (kind, body)}, finished)
+        self.waits[binding] = wait
+        group.loans.retry(lent, ("request", binding), lambda guard: self._continue(wait))
+
+    def holds(self, binding: Binding, kind: int, sequence: int, body: bytes) -> bool:
+        """Hold a request if it is behind a waiting login, and return whether it is."""
+        wait = self.waits.get(binding)
+        if wait is not None and kind == RequestKind.GONE:
+            self._drop(wait)
+            if isinstance(wait, _WorkWait) and wait.is_http:
+                self._abandoned.count(wait.work.address, self._group.now)
+        elif wait is not None and sequence and kind != RequestKind.INPUT:  # others get no reply
+            wait.requests.setdefault(sequence, (kind, body))
+            return True
+        return False
+
+    def drop_gateway(self, gateway: int) -> None:
+        """Forget the requests of a gateway that has lost its stream, because it may have failed them."""
+        for wait in [wait for wait in self.waits.values() if wait.binding[0] == gateway]:
+            self._drop(wait)
+
+    def _drop(self, wait: _Wait) -> None:
+        del self.waits[wait.binding]
+        wait.requests = {}  # a thread that hangs keeps `wait` alive
+
+    def finish(self, work: Background, result: Result) -> None:
+        """Continue the login that started this work, unless it has timed out or lost its connection."""
+        wait: _WorkWait = work.question
+        wait.finished = wait.login, work, result
+        self._continue(wait)
+
+    def _refuse(self, wait: _WorkWait, error: ClientError) -> None:
+        """Fail a login without running its `then`, which could wait again."""
+        wait.finished = wait.login, replace(wait.work, then=""), Result.of(None, error)
+        self._continue(wait)
+
+    def _continue(self, wait: _Wait) -> None:
+        if self.waits.get(wait.binding) is not wait:
+            return
+        group, requests = self._group, wait.requests
+        logins = group.session_services.logins
+        self._drop(wait)
+        logins.finished = wait.finished
+        for sequence, (kind, body) in requests.items():
+            group.scheduler.ticks.crash_guard.enter(_crash_key(wait.binding))
+            group.request(*wait.binding, kind, sequence, body, group.now)
+            if logins.finished is not None and isinstance(self.waits.get(wait.binding), _WorkWait):
+                self.waits[wait.binding].deadline = wait.deadline  # `then` waits for another function
+            logins.finished = None
+            group.turn.end_if_large()
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """End the waits that have taken too long."""
+        for wait in list(self.waits.values()):
+            if wait.deadline <= self._group.now:
+                if isinstance(wait, _WorkWait):
+                    reason = f"{wait.work.function} has not checked the login in {LOGIN_WAIT_S} s; try again"
+                    self._refuse(wait, ClientError("unavailable", reason, retry_after_ms=1000))
+                else:
+                    self._continue(wait)
+                if not has_time_left():
+                    return
+
+    def next_due(self) -> float:
+        """When the next login times out; infinity if none waits."""
+        return min(wait.deadline for wait in self.waits.values()) if self.waits else inf
+
+
+def _crash_key(binding: Binding) -> int:
+    return key_of("login", *map(str, binding))

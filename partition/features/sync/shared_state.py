@@ -1,0 +1,174 @@
+"""Sends the shared state of rooms and users: the full state to a newcomer, and deltas after that.
+
+Changes and newcomers are buffered until the turn's next output. This coalesces simultaneous changes, and
+keeps them in order with everything else that is sent.
+
+Invariant: a connection gets the full state before any change of it, and never the name of a hidden entry.
+"""
+
+from __future__ import annotations
+
+import itertools
+
+from msgspec import Struct
+
+from connserver.cluster.messages import OutputKind
+from connserver.plugin.rooms import RoomObject
+from partition.callbacks.plugin_table import PluginTable
+from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
+from partition.features.sessions.initial_state_rates import InitialStateRates
+from partition.features.sessions.user_states import UserStates
+from partition.features.sync.full_state import FullStates
+from partition.features.sync.room_states import RoomStates
+from partition.kernel.outcomes import Outcomes
+from partition.kernel.turn import TurnBuilder
+from partition.messages.pending_requests import RequestSource
+from partition.objects.shared_change import SharedChange, combined
+
+REFRESHED_PER_TICK = 256
+"""How many rooms and users are sent their full state per tick after a change of plugins."""
+
+
+class _Newcomer(Struct, frozen=True):
+    """A session that has joined a room, or has a new connection.
+
+    `has_state` means that its client already has the state. `events` is the history to replay, and `reply` is
+    the join's source and reply. `resumed` means that the client may have volatile values that have since been
+    removed.
+    """
+
+    room: Room
+    session: int
+    has_state: bool
+    events: list[bytes]
+    reply: tuple[RequestSource, bytes] | None
+    resumed: bool
+
+
+class SharedState:
+    """The shared fields of a group's rooms and users."""
+
+    def __init__(
+        self,
+        outcomes: Outcomes,
+        room_states: RoomStates,
+        user_states: UserStates,
+        rates: InitialStateRates,
+        turn: TurnBuilder,
+    ) -> None:
+        self._dispatcher = outcomes.dispatcher
+        self._store = outcomes.dispatcher.store
+        self._rooms = room_states.rooms
+        self._room_states = room_states
+        self.user_states = user_states
+        self.rates = rates
+        self._turn = turn
+        self._changes: dict[int, list[SharedChange]] = {}
+        """What has changed since the last output, by object."""
+        self._newcomers: list[_Newcomer] = []
+        """The newcomers since the last output."""
+        self._outdated: dict[int, None] = {}
+        """The objects of rooms and users whose clients still have the state that older plugins shared."""
+        self._send_all = self._send  # `postpone` requires the same function each time
+        outcomes.on_shared_change(self._changed)
+
+    # --- buffering until the next output ---
+
+    def _changed(self) -> None:
+        """Buffer the store's changes to shared objects."""
+        changes, self._store.shared_changes = self._store.shared_changes, []
+        for change in changes:
+            self._changes.setdefault(change.image.oid, []).append(change)
+        self._turn.postpone(self._send_all, 0)
+
+    def send_initial_state(
+        self,
+        room: Room,
+        viewer: Viewer,
+        *,
+        has_state: bool = False,
+        history: int = 0,
+        reply: tuple[RequestSource, bytes] | None = None,
+        resumed: bool = False,
+    ) -> None:
+        """Send a viewer the state of its room, the reply to its join, past events and volatile values."""
+        events = room.history.since(room.history.last - history)[1] if history else []
+        newcomer = _Newcomer(room, viewer.session, has_state, events, reply, resumed)
+        self._newcomers.append(newcomer)
+        size = 0 if has_state else self._store.size_of(room.object)
+        self._turn.postpone(self._send_all, size + sum(map(len, events)))
+
+    def _send(self) -> None:
+        changes, self._changes = self._changes, {}
+        newcomers, self._newcomers = self._newcomers, []
+        needs_state = {
+            (newcomer.room.oid, newcomer.session) for newcomer in newcomers if not newcomer.has_state
+        }
+        for oid, several in changes.items():
+            change = combined(several)
+            kind, room = self._dispatcher.plugins.kinds.of_image(change.image), self._rooms.of_object(oid)
+            if oid in self._outdated:
+                self._refresh(oid)
+            elif kind is not None and not issubclass(kind.cls, RoomObject):
+                self.user_states.publish(kind, change)
+            elif kind is not None and room is not None:
+                left_out = {session for number, session in needs_state if number == room.oid}
+                self._room_states.publish(room, kind, change, left_out)
+        full_states: FullStates = {}
+        for newcomer in newcomers:
+            key = newcomer.room.oid, newcomer.session
+            self._send_initial_state(newcomer, full_states, send_state=key in needs_state)
+            needs_state.discard(key)
+
+    def _send_initial_state(self, newcomer: _Newcomer, full_states: FullStates, *, send_state: bool) -> None:
+        room, viewer, before = newcomer.room, newcomer.room.viewers.get(newcomer.session), self._turn.size
+        if viewer is not None and room.kind and send_state:
+            self._room_states.send_full_state(room, viewer, full_states)
+        if newcomer.reply is not None:
+            (gateway, connection, sequence), body = newcomer.reply
+            self._turn.output(gateway, [connection], OutputKind.REPLY, body, sequence)
+        if viewer is None or viewer.binding == NOT_CONNECTED:
+            return
+        gateway, connection = viewer.binding
+        for event in newcomer.events:
+            self._turn.output(gateway, [connection], OutputKind.EVENT, event)
+        resumed = newcomer.resumed or bool(room.kind)
+        if room.volatile is not None or (resumed and room.loaded):
+            volatile = self._rooms.volatile(room)
+            for values in volatile.snapshot(viewer.session, self._turn.now, resumed=resumed):
+                self._turn.output(gateway, [connection], OutputKind.VOLATILE, values)
+        self.rates.add(viewer.user, self._turn.size - before)
+
+    # --- plugin changes ---
+
+    def plugins_changed(self, former: PluginTable) -> None:
+        """Resend the full state wherever the new plugins share different fields."""
+        changed = self._room_states.plugins_changed(former) + self.user_states.plugins_changed(former)
+        self._outdated.update(dict.fromkeys(changed))
+        self.refresh_some()
+
+    def inputs_enabled(self, plugins: PluginTable) -> None:
+        """Resend the full state after an upgrade, so that clients learn which methods accept inputs."""
+        kinds = {name for name, kind in plugins.rooms.items() if kind.inputs}
+        self._outdated.update(
+            {room.object: None for room in self._rooms.with_objects() if room.kind in kinds}
+        )
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether `refresh_some` has something to do."""
+        return bool(self._outdated)
+
+    def refresh_some(self) -> None:
+        """Send the full state for a batch of outdated objects."""
+        for oid in list(itertools.islice(self._outdated, REFRESHED_PER_TICK)):
+            self._refresh(oid)
+
+    def _refresh(self, oid: int) -> None:
+        """Send the full state to all clients that see an object."""
+        self._outdated.pop(oid, None)
+        room = self._rooms.of_object(oid)
+        if room is not None:
+            self._room_states.refresh(room)
+        else:
+            self.user_states.refresh(oid)

@@ -1,0 +1,33 @@
+"""Builds the objects that synchronize a group's state to its clients."""
+
+from __future__ import annotations
+
+from partition.features.core import Core
+from partition.features.sessions.initial_state_rates import InitialStateRates
+from partition.features.sessions.user_states import UserStates
+from partition.features.sync.following import FollowedFields
+from partition.features.sync.publishing import Publishing, TickUpdates
+from partition.features.sync.room_states import RoomStates
+from partition.features.sync.room_values import RoomValues
+from partition.features.sync.shared_state import SharedState
+from partition.features.sync.views import Views
+
+
+class StateSync:
+    """Tracks what clients have seen of rooms and users, and sends them initial states and updates."""
+
+    def __init__(self, core: Core) -> None:
+        rooms, outcomes, router, turn = core.rooms, core.outcomes, core.router, core.turn
+        self.room_values = RoomValues(rooms, outcomes, router, turn)
+        self.views = Views(core.sessions, rooms, outcomes, router)
+        self.followed_fields = FollowedFields(rooms, core.dispatcher, turn)
+        self.room_states = RoomStates(rooms, core.dispatcher, turn)
+        self.user_states = UserStates(core.sessions, core.dispatcher, turn)
+        self.initial_state_rates = InitialStateRates(router, turn)
+        self.shared = SharedState(
+            outcomes, self.room_states, self.user_states, self.initial_state_rates, turn
+        )
+        self.tick_updates = TickUpdates(self.room_states, turn)
+        self.publishing = Publishing(
+            self.room_values, self.room_states, self.tick_updates, self.shared, core.dispatcher, turn
+        )

@@ -1,0 +1,166 @@
+"""Decides which viewers see which parts of a room's shared fields.
+
+A delta is split into parts: the one that everyone sees, those that need a role, and those for a single
+member. Each message is then built and packed once for all viewers that see the same parts, and only viewers
+with special visibility are handled individually.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence, Set
+from typing import Any
+
+from connserver.plugin.rooms import Shared
+from connserver.protocol.model import Message
+from partition.features.rooms.room import Room, Viewer
+from partition.objects.kinds import Field
+
+Part = tuple[str, Hashable]
+"""(field, key). The key identifies the part's recipients; "" means everyone who may see the field."""
+
+Parts = dict[Part, Message]
+
+COMMON: Part = ("", "")
+"""The part with all fields that every viewer sees."""
+
+NO_PARTS: Mapping[int, Sequence[Part]] = {}
+
+Connections = Mapping[int, list[int]]
+"""Gateway → connections."""
+
+
+class Audience:
+    """The visibility rules of a set of fields."""
+
+    def __init__(self, fields: Iterable[Field], apart: Iterable[str] = ()) -> None:
+        """`apart` names the fields to keep out of the common part."""
+        self._limited: dict[str, Shared] = {
+            field.name: field.shared
+            for field in fields
+            if field.shared is not None and (field.shared.roles or field.shared.owner or field.name in apart)
+        }
+
+    @property
+    def is_open(self) -> bool:
+        """Whether all viewers see all fields."""
+        return not self._limited
+
+    def split(self, change: Message) -> Parts:
+        """Split a delta into parts."""
+        if not self._limited:
+            return {COMMON: change} if change else {}
+        parts: dict[Part, dict[str, Any]] = {}
+        delta: Any = change
+        for path in delta.get("gone", ()):
+            parts.setdefault(self._part_at(path), {}).setdefault("gone", []).append(path)
+        for name, value in delta.get("set", {}).items():
+            field = self._limited.get(name)
+            if field is None or not field.owner:
+                parts.setdefault(self._part_at([name]), {}).setdefault("set", {})[name] = value
+                continue
+            for key, entry in value.items():
+                parts.setdefault((name, key), {})["set"] = {name: {key: entry}}
+        for splice in delta.get("splice", ()):
+            parts.setdefault(self._part_at(splice[0]), {}).setdefault("splice", []).append(splice)
+        return parts
+
+    def _part_at(self, path: Sequence[str]) -> Part:
+        field = self._limited.get(path[0])
+        if field is None:
+            return COMMON
+        return path[0], path[1] if field.owner else ""
+
+    def deliveries(
+        self,
+        room: Room,
+        parts: Parts,
+        own: Mapping[int, Sequence[Part]] = NO_PARTS,
+        left_out: Set[int] = frozenset(),
+    ) -> Iterator[tuple[Connections, Message]]:
+        """Yield (connections, message), with one message for all viewers that see the same parts.
+
+        `own` holds the filtered parts of spatial fields, by session. Any other viewer gets the entire field
+        if it has no view, and nothing otherwise. The sessions in `left_out` get nothing.
+        """
+        if not (self._limited or left_out):
+            if parts:
+                yield room.connections(), parts[COMMON]
+            return
+        special: dict[int, list[Part]] = {session: [] for session in own}
+        usual, placed = [COMMON] if COMMON in parts else [], list[Part]()
+        for part in parts:
+            field = self._limited.get(part[0])
+            if field is None or type(part[1]) is not str:
+                continue
+            if field.at is not None and not field.roles:
+                placed.append(part)
+                continue
+            for viewer in self._viewers(room, field, part[1]):
+                if _may_see(field, viewer) and not (field.at is not None and viewer.session in own):
+                    special.setdefault(viewer.session, []).append(part)
+        served = {*special, *left_out}
+        if placed and room.unlimited:
+            unlimited = [session for session in room.unlimited if session not in served]
+            yield room.connections_of(unlimited), _joined([parts[part] for part in [*usual, *placed]])
+            served.update(unlimited)
+        if usual:
+            yield room.connections_except(served), parts[COMMON]
+        same: dict[tuple[Part, ...], list[int]] = {}
+        for session, seen in special.items():
+            if session in left_out:
+                continue
+            more = own.get(session, placed if session in room.unlimited else ())
+            same.setdefault((*usual, *seen, *more), []).append(session)
+        for together, sessions in same.items():
+            if len(together) == 1:
+                yield room.connections_of(sessions), parts[together[0]]
+            elif together:
+                yield room.connections_of(sessions), _joined([parts[part] for part in together])
+
+    @staticmethod
+    def _viewers(room: Room, field: Shared, key: str) -> Iterable[Viewer]:
+        """The viewers that may get this part of a field, if they have a role for it."""
+        if field.owner:
+            return room.viewers_of(key)
+        return room.viewers.values() if field.at is None else room.unlimited.values()
+
+    def may_see(self, field: str, viewer: Viewer) -> bool:
+        """Whether a viewer has a role for a field."""
+        return field not in self._limited or _may_see(self._limited[field], viewer)
+
+    def is_common(self, field: str) -> bool:
+        """Whether all viewers see all of a field."""
+        return field not in self._limited
+
+    def visible_state(self, state: Message, viewer: Viewer, key: str) -> Message:
+        """Filter a state for a viewer. `key` is the key of its user."""
+        if not self._limited:
+            return state
+        seen: Message = {}
+        for name, value in state.items():
+            field = self._limited.get(name)
+            if field is None:
+                seen[name] = value
+            elif _may_see(field, viewer):
+                if field.owner and isinstance(value, dict):
+                    value = {key: value[key]} if key in value else {}
+                seen[name] = value
+        return seen
+
+
+def _may_see(field: Shared, viewer: Viewer) -> bool:
+    return not field.roles or not field.roles.isdisjoint(viewer.roles)
+
+
+def _joined(changes: Sequence[Message]) -> Message:
+    """Merge deltas that concern different fields."""
+    if len(changes) == 1:
+        return changes[0]
+    joined: dict[str, Any] = {}
+    for change in changes:
+        for name, value in change.items():
+            if type(value) is dict:
+                joined[name] = {**joined.get(name, {}), **value}
+            elif type(value) is list:
+                joined[name] = [*joined.get(name, ()), *value]
+    return joined

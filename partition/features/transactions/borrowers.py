@@ -1,0 +1,372 @@
+"""Takes a transaction from object to object, and runs its handler when it has them all."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import nullcontext
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClientError, PluginLoadError, Refused
+from connserver.limits import BORROWED_BYTES, STALLED_LOAN_S, WAITING_TRANSACTIONS
+from connserver.plugin import Result
+from connserver.plugin.rooms import RoomObject
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.objects import Object
+from connserver.protocol.records import replace
+from connserver.world import Entity
+from connserver.world.stored_chunk import chunk_kind
+from partition.callbacks.arguments import NAME_ARGUMENT
+from partition.callbacks.borrowing import wanted_objects
+from partition.callbacks.effects import Call, Outcome
+from partition.callbacks.plugin_table import Method, is_client_call
+from partition.callbacks.tile_access import ChunksNeeded
+from partition.features.core import Core
+from partition.features.transactions.addresses import Addresses
+from partition.features.transactions.chunk_loans import ChunkLoans, with_chunks
+from partition.features.transactions.lending import Lending, owner_of
+from partition.features.transactions.recall import Recall
+from partition.features.worlds.terrain.replicas import Replicas
+from partition.messages.operations import (
+    Address,
+    Borrow,
+    CallObject,
+    ReleaseRoom,
+    Ticket,
+    TransactionEnded,
+    WriteBack,
+)
+from partition.messages.pending_requests import PendingRequest
+from partition.objects.copies import Copy
+from partition.objects.kinds import USER, Kind
+from partition.objects.stored_form import DamagedObject
+
+
+class _Unreadable(Exception):
+    """An object exists, but its plugin is detached or has another schema."""
+
+    def __init__(self, body: int) -> None:
+        self.body = body
+
+
+class Borrowers:
+    """Starts transactions, and advances those that arrive. `here` maps IDs to those of local bodies."""
+
+    def __init__(self, core: Core, recall: Recall, replicas: Replicas) -> None:
+        self._chunks = ChunkLoans(core, replicas)
+        self._recall = recall
+        self._addresses = Addresses(core)
+        self._lending = Lending(core, self._addresses, recall)
+        self._calls = core.calls
+        self._first_partition = core.first_partition
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._loans = core.loans
+        self._outbox = core.outbox
+        self._outcomes = core.outcomes
+        self._rooms = core.rooms
+        self._router = core.router
+        self._turn = core.turn
+        self._latest: tuple[Method, Ticket] | None = None
+        """The last transaction that began here. Within one group it runs next, with the same parameters."""
+        core.router.handle(Borrow, self._advance)
+        core.calls.begin_transaction = self._begin
+
+    def _begin(self, method: Method, call: CallObject, effect: Call, question: PendingRequest | None) -> None:
+        ticket = self._turn.now, self._dispatcher.random.getrandbits(62)
+        has_client = call.caller.session or call.caller.http or call.caller.is_operator
+        is_awaited = bool(has_client and effect.deferred and (call.continuation or question))
+        borrow = Borrow(ticket, call, Address(call.target), effect.origin, is_awaited, question=question)
+        if effect.rerun is not None:
+            borrow = replace(borrow, rerun=effect.rerun, is_awaited=effect.rerun.may_fail)
+        try:
+            if self._dispatcher.level < FeatureLevel.CLUSTER_TIME:
+                raise Refused("upgrading", "transactions are available once the server's upgrade is finished")
+            borrow = replace(borrow, wanted=self._wanted(method, borrow))
+        except ClientError as error:
+            self._end(borrow, Outcome(error=error))
+            return
+        self._latest = method, borrow.ticket
+        if question is not None or effect.rerun is not None:  # these start at `me`
+            self._router.send(effect.origin, replace(borrow, to=Address(call.target, effect.origin)))
+            return
+        if effect.origin == call.target and (room := self._rooms.of_object(call.target)):
+            room.transactions += 1
+            self._rooms.write(room)
+            borrow = replace(borrow, room=room.name)
+        # Unless all objects are here, it visits its target first, so that it cannot overtake earlier calls.
+        here = self._find(borrow)
+        first = next(iter(here), call.target) if here.keys() >= borrow.wanted.keys() else call.target
+        self._send(borrow, Address(first, here.get(first, 0)))
+
+    def _wanted(self, method: Method, borrow: Borrow) -> dict[int, tuple[str, ...]]:
+        wanted = wanted_objects(method, borrow.call.target, borrow.call.arguments, self._dispatcher.plugins)
+        wanted |= {oid: (chunk_kind(name.world),) for oid, name in borrow.chunks.items()}
+        # In a common order, transactions queue at their first object instead of restarting each other.
+        return dict(sorted(wanted.items()))
+
+    def _find(self, borrow: Borrow) -> dict[int, int]:
+        """Return the objects of a transaction that are in this group."""
+        me, here = borrow.call.target, dict[int, int]()
+        for oid in (me, *borrow.wanted):
+            near = borrow.seen.get(oid, 0), borrow.to.body, here.get(me, 0), borrow.origin
+            if body := self._addresses.find(oid, *near):
+                here[oid] = body
+        if NAME_ARGUMENT in borrow.call.arguments and self._router.is_local(me):
+            here[me] = me  # the handler creates it
+        return here
+
+    # --- one step ---
+
+    def _advance(self, borrow: Borrow) -> None:
+        if self._recall.covers(borrow.ticket):
+            self._send(replace(self._release(borrow), ticket=self._recall.renewed(borrow.ticket)), borrow.to)
+            return
+        self._chunks.create_missing(borrow)
+        here, me = self._find(borrow), borrow.call.target
+        if borrow.to.oid not in here:
+            self._pass_on(borrow, borrow.to)
+            return
+        held = {copy.oid for copy in borrow.copies}
+        needed = {oid: body for oid, body in here.items() if oid not in held}
+        try:
+            error = self._router.quarantined or self._refusal(borrow, needed)
+        except _Unreadable as unreadable:
+            reason = f"the running plugins cannot read object {format_oid(unreadable.body)}"
+            self._postpone(borrow, unreadable.body, reason)
+            return
+        if error is not None:
+            self._end(borrow, Outcome(error=error))
+            return
+        absent = [oid for oid in borrow.wanted if oid not in here and oid not in held]
+        if absent or me not in here:
+            self._travel(replace(borrow, seen=borrow.seen | here), needed, absent, returns=me in here)
+        elif lent := [oid for oid, body in needed.items() if body in self._store.lent]:
+            self._wait(self._keep_granted(borrow, needed), Address(lent[0], here[lent[0]]))
+        else:
+            self._run(borrow, here)
+
+    def _refusal(self, borrow: Borrow, needed: dict[int, int]) -> ClientError | None:
+        """Return why these objects cannot be borrowed, or raise _Unreadable."""
+        me = borrow.call.target
+        size = sum(copy.size for copy in borrow.copies)
+        for oid, body in needed.items():
+            live, kind = self._read(body) or (None, None)
+            # The ID of an entity's body is refused, because two IDs of one object would yield two copies.
+            if live is not None and live.oid != oid:
+                return _not_found(borrow, oid)
+            if oid == me:
+                continue
+            if live is None and (image := self._store.image(body)) and image.kind in borrow.wanted[oid]:
+                if self._store.is_damaged(body):
+                    return DamagedObject(image).refusal()
+                raise _Unreadable(body)
+            if kind is not None and not kind.plugin and USER not in borrow.wanted[oid]:
+                remedy = "annotate `me` with their class in a @plugin.method or @plugin.on_join"
+                return ClientError(
+                    "not_found", f"{format_oid(oid)} is a user, and users have no kind; {remedy}"
+                )
+            if (
+                live is None
+                or kind is None
+                or kind.name not in borrow.wanted[oid]
+                or oid in self._loans.withheld
+            ):
+                return _not_found(borrow, oid)
+            if isinstance(live, RoomObject) or not (
+                live.named or isinstance(live, Entity) or oid in borrow.chunks
+            ):
+                reason = "only users, named objects and entities can be borrowed; make it `me` instead"
+                return ClientError("not_found", f"{kind.name} {format_oid(oid)}: {reason}")
+            try:
+                size += self._lending.size_of(live, kind)
+            except ValueError as error:
+                return ClientError("too_large", str(error))
+        if size > BORROWED_BYTES:
+            reason = f"a transaction can borrow {BORROWED_BYTES} bytes; make the largest object `me`"
+            return ClientError("too_large", reason)
+        return None
+
+    def _read(self, body: int) -> tuple[Object, Kind] | None:
+        image = self._store.image(body)
+        kind = self._dispatcher.plugins.kinds.of_image(image) if image is not None else None
+        try:
+            live = self._store.live(body)
+        except PluginLoadError:
+            return None
+        return None if live is None or kind is None else (live, kind)
+
+    def _travel(self, borrow: Borrow, needed: dict[int, int], absent: list[int], *, returns: bool) -> None:
+        """Borrow the objects here, unless the transaction `returns` to this group, and go to the next one."""
+        me, group_of = borrow.call.target, self._router.groups.of
+        last = group_of(borrow.seen.get(me, me))
+        stops = [oid for oid in absent if returns or group_of(borrow.seen.get(oid, oid)) != last]
+        addresses = [Address(oid, borrow.seen.get(oid, 0)) for oid in (*stops, me)]
+        if stalled := next(filter(self._is_unreachable, addresses), None):
+            self._send(borrow, stalled)
+            return
+        for oid, body in needed.items():
+            # A player's own object that others compete for is reserved, or it would always be lent on return.
+            is_taken = body in self._loans.locks and body != self._loans.granted
+            if is_taken and (not returns or self._is_callers(borrow, body) or self._loans.is_stalled(body)):
+                self._wait(self._keep_granted(borrow, needed), Address(oid, body))
+                return
+        borrow = self._keep_granted(borrow, needed) if returns else self._borrow(borrow, needed.values())
+        self._send(borrow, addresses[0])
+
+    def _is_callers(self, borrow: Borrow, body: int) -> bool:
+        known = self._read(body)
+        return known is not None and owner_of(known[0]) == borrow.call.caller.user
+
+    def _keep_granted(self, borrow: Borrow, needed: dict[int, int]) -> Borrow:
+        """Borrow the object for which the transaction has waited, so that it does not lose its turn.
+
+        A shared `me`, such as a bank, is left free, or everyone would queue for a round trip each.
+        """
+        body = self._loans.granted
+        is_shared_me = needed.get(borrow.call.target) == body and not self._is_callers(borrow, body)
+        return self._borrow(borrow, [body]) if body in needed.values() and not is_shared_me else borrow
+
+    def _borrow(self, borrow: Borrow, bodies: Iterable[int]) -> Borrow:
+        copies = [self._lending.lend(*known, borrow) for known in map(self._read, bodies) if known]
+        seen = borrow.seen | {copy.oid: copy.image.oid for copy in copies}
+        return replace(borrow, copies=[*borrow.copies, *copies], seen=seen)
+
+    def _pass_on(self, borrow: Borrow, address: Address) -> None:
+        following = self._addresses.following(address)
+        if following is None:
+            self._end(borrow, Outcome(error=_not_found(borrow, address.oid)))
+        else:
+            self._send(borrow, following)
+
+    def _is_unreachable(self, address: Address) -> bool:
+        oid = address.stored_id
+        return not self._router.is_local(oid) and self._outbox.is_unreachable(self._router.groups.of(oid))
+
+    def _send(self, borrow: Borrow, address: Address) -> None:
+        """Send a transaction on. Towards a group that is down, it fails or goes without its loans."""
+        if self._is_unreachable(address):
+            if borrow.is_awaited:
+                reason = f"the server of object {format_oid(address.oid)} is not responding"
+                if self._outbox.is_stalled(self._router.groups.of(address.stored_id)):
+                    self._give_up(borrow, reason)
+                else:
+                    self._postpone(borrow, address.stored_id, reason)  # probably a failover
+                return
+            borrow = self._release(borrow)
+        self._router.send(address.stored_id, replace(borrow, to=address))
+
+    def _wait(self, borrow: Borrow, address: Address, body: int = 0) -> None:
+        """Wait at an address for the object there, or for another `body` in its partition."""
+        body = body or address.body
+        is_stalled = self._loans.is_stalled(body)
+        waiting = len(self._loans.locks[body].borrowers.get(borrow.call.caller.user, ()))
+        if borrow.is_awaited and (is_stalled or waiting >= WAITING_TRANSACTIONS):
+            self._give_up(borrow, f"object {format_oid(address.oid)} is in use by other transactions")
+            return
+        if is_stalled or borrow.ticket >= self._loans.ticket_of(body):
+            borrow = self._release(borrow)
+        self._loans.wait(body, replace(borrow, to=address))
+
+    # --- the end ---
+
+    def _run(self, borrow: Borrow, here: dict[int, int]) -> None:
+        call, plugins = borrow.call, self._dispatcher.plugins
+        at_me = Address(call.target, here.pop(call.target))
+        # An object that is here is used directly, even if it was lent to this transaction.
+        copies = {copy.oid: copy for copy in borrow.copies if copy.oid not in (call.target, *here)}
+        own = [here.get(copy.oid, at_me.body) for copy in borrow.copies if copy.oid not in copies]
+        method = plugins.called(call.method)
+        try:
+            is_known = self._latest == (method, borrow.ticket)
+            wanted = borrow.wanted if method is None or is_known else self._wanted(method, borrow)
+        except ClientError as error:
+            self._end(borrow, Outcome(error=error, failed=True))
+            return
+        if wanted.keys() != borrow.wanted.keys() or not all(self._is_usable(body, borrow) for body in own):
+            self._send(replace(self._release(borrow), wanted=wanted), at_me)  # start over after a reload
+            return
+        if method and (misfit := next((copy for copy in copies.values() if not self._fits(copy)), None)):
+            self._postpone(borrow, misfit.image.oid, f"a reload is changing the kind {misfit.image.kind}")
+            return
+        if method is not None and method.room:
+            self._turn.send_postponed()  # a newcomer must get the room's state from before this call
+        result = Result(**borrow.rerun.result) if borrow.rerun and borrow.rerun.result else None
+        with self._store.unlocked(own), self._chunks.attempt(borrow) if borrow.rerun else nullcontext():
+            outcome = self._dispatcher.internal(
+                call.method,
+                call.arguments,
+                me=at_me.body,
+                caller=call.caller,
+                now=self._turn.now,
+                result=result,
+                borrowed={**here, **copies},
+            )
+        if outcome.waits_for:
+            self._wait(borrow, at_me, outcome.waits_for)
+            return
+        if isinstance(outcome.error, ChunksNeeded) and outcome.error.chunks and method is not None:
+            borrow = with_chunks(self._release(borrow), outcome.error.chunks)
+            self._send(replace(borrow, wanted=self._wanted(method, borrow)), at_me)
+            return
+        if result is not None and outcome.failed and outcome.error is not None:
+            self._release(borrow)
+            self._calls.park_rerun(at_me.body, call, result, outcome.error)
+            return
+        self._chunks.show(borrow, outcome.edits or {})
+        for body in (at_me.body, *here.values()):
+            self._outcomes.save_transients(body)
+        self._end(borrow, outcome)
+
+    def _fits(self, copy: Copy) -> bool:
+        kind = self._dispatcher.plugins.kinds.by_name.get(copy.image.kind)
+        return kind is not None and copy.fits(kind)
+
+    def _is_usable(self, body: int, borrow: Borrow) -> bool:
+        """Whether no recovery has lost a transaction's loan, and no reload awaits its end."""
+        loan = self._loans.loan_of(body)
+        return loan is not None and loan.ticket == borrow.ticket and loan.unconverted is None
+
+    def _postpone(self, borrow: Borrow, obstacle: int, reason: str) -> None:
+        """Return all loans and try again soon. A client waits only as long as for a stalled loan."""
+        if borrow.is_awaited and abs(self._turn.now - borrow.ticket[0]) > STALLED_LOAN_S:
+            self._give_up(borrow, reason)
+            return
+        at = borrow.to.stored_id
+        partition = partition_of(at) if self._router.is_local(at) else self._first_partition
+        self._loans.postpone(self._release(borrow), obstacle, partition)
+
+    def _give_up(self, borrow: Borrow, reason: str) -> None:
+        # `overloaded` lets a client repeat its request, which is wrong once a calling handler has committed.
+        error = "overloaded" if is_client_call(borrow.call.method) else "conflict"
+        busy = ClientError(error, f"{reason}; try again later", code="busy", retry_after_ms=1000)
+        self._end(borrow, Outcome(error=busy))
+
+    def _end(self, borrow: Borrow, outcome: Outcome) -> None:
+        call = borrow.call
+        self._release(borrow, outcome)
+        if (session := call.caller.session) and borrow.question is not None:
+            self._router.send_volatile(session, TransactionEnded(session, borrow.question.key))
+        if borrow.rerun is not None and borrow.rerun.may_fail:
+            call = replace(call, is_quiet=True)  # a dropped input or message is no incident
+        self._calls.finish(call, outcome, borrow.question)
+        if borrow.room:
+            self._router.send(call.target, ReleaseRoom(borrow.room))
+
+    def _release(self, borrow: Borrow, outcome: Outcome | None = None) -> Borrow:
+        """Return all loans, with the edits of `outcome`."""
+        call = borrow.call
+        for copy in borrow.copies:
+            back = WriteBack(borrow.ticket, Address(copy.oid, copy.image.oid))
+            if outcome is not None and outcome.edits and copy.oid in outcome.edits:
+                # In the history, the edits belong to the handler itself, not to its effects.
+                caller = replace(outcome.caller or call.caller, depth=call.caller.depth)
+                back = replace(back, edits=outcome.edits[copy.oid], caller=caller, method=borrow.called)
+            self._router.send(copy.image.oid, back)
+        return replace(borrow, copies=[])
+
+
+def _not_found(borrow: Borrow, oid: int) -> ClientError:
+    kinds = borrow.wanted.get(oid, ())
+    return ClientError(
+        "not_found", f"there is no {kinds[0] if len(kinds) == 1 else 'object'} {format_oid(oid)}"
+    )

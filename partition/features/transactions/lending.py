@@ -1,0 +1,202 @@
+"""The lender's side of a loan: it makes the object's copy, and later applies the borrower's edits.
+
+Invariant: edits refer to the image that was lent, so a reload does not convert it. The values that would move
+into it are kept with the loan, and the conversion is completed after the edits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+from typing import Any, TypeAlias
+
+from connserver.cluster.messages import Image
+from connserver.errors import ClientError, PluginLoadError
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.objects import Object
+from connserver.protocol.packing import reusable_packer
+from connserver.protocol.records import replace
+from connserver.world import Avatar, Entity
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
+from partition.features.core import Core
+from partition.features.transactions.addresses import Addresses
+from partition.features.transactions.recall import Recall
+from partition.messages.operations import Borrow, Loan, Unconverted, WriteBack
+from partition.objects.conversion import Conversion, TransientValues, convert
+from partition.objects.copies import Copy, pack_transients
+from partition.objects.edits import Edit, edited_image, unpack
+from partition.objects.kinds import MISFIT_ERRORS, Kind
+from partition.objects.shared_change import SharedChange
+from partition.objects.stored_form import DamagedObject, is_whole
+from partition.objects.transaction import Transaction
+
+Edits: TypeAlias = Mapping[str, Edit] | None
+
+_pack = reusable_packer()
+
+
+class Lending:
+    """Lends the objects of a group."""
+
+    def __init__(self, core: Core, addresses: Addresses, recall: Recall) -> None:
+        self._recall = recall
+        self._addresses = addresses
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._loans = core.loans
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._transients = core.transients
+        core.transients.defer_image = self._defer_image
+        core.router.handle(WriteBack, self._on_write_back)
+
+    def size_of(self, live: Object, kind: Kind) -> int:
+        """Return the size of an object's copy. Raises ValueError if a migration has made it too large."""
+        image = self._store.image(live._oid)
+        assert image is not None and image.data is not None
+        data = image.data if (image.kind, image.schema) == (kind.name, kind.schema) else kind.pack(live)
+        return len(data) + len(pack_transients(kind, live))
+
+    def lend(self, live: Object, kind: Kind, borrow: Borrow) -> Copy:
+        """Store the loan of an object, and return its copy."""
+        body, call = live._oid, borrow.call
+        image = self._store.image(body)
+        assert image is not None and image.data is not None
+        is_outdated = (image.kind, image.schema) != (kind.name, kind.schema) or not is_whole(image.data)
+        if is_outdated and live.oid != call.target:
+            # Edits refer to the stored form, so that must be the one which the handler sees.
+            image = Image(body, kind.name, kind.schema, kind.pack(live))
+            self._store.update(image, live)
+            self._commit([image], SYSTEM_CALLER, "plugin reload")
+        loan = Loan(live.oid, owner_of(live), borrow.ticket, call.method, call.target, call.caller.user)
+        self._loans.begin(body, loan)
+        self._outcomes.save_transients(body)  # a failover must not roll back what the handler has read
+        if live.oid == call.target:  # only reserved: the handler will run on the object itself
+            return Copy(live.oid, replace(image, data=b""), b"", {}, False)
+        return Copy(
+            live.oid, image, pack_transients(kind, live), kind.declaration, _has_invisible_members(live)
+        )
+
+    def _on_write_back(self, back: WriteBack) -> None:
+        body = self._loans.bodies.get(back.to.oid)
+        if body is None:
+            if (address := self._addresses.following(back.to)) is not None:
+                self._recall.note_forwarded(back.ticket)
+                self._router.send(address.stored_id, replace(back, to=address))
+        elif (loan := self._loans.loan_of(body)) is not None and loan.ticket == back.ticket:
+            is_changed = back.edits != {} or loan.unconverted is not None
+            images = self._write(body, back.edits, loan.unconverted) if is_changed else []
+            self._loans.end(body)
+            if images:
+                self._commit(images, back.caller, back.method or "plugin reload")
+
+    def _write(self, body: int, edits: Edits, unconverted: Unconverted | None) -> list[Image]:
+        """Edit the live object, which keeps its baselines, or else the image."""
+        kinds, image = self._dispatcher.plugins.kinds, self._store.image(body)
+        if image is None:  # an operator can delete a damaged object
+            return []
+        kind, transaction = kinds.of_image(image), Transaction(self._store, kinds, partition_of(body))
+        try:
+            with self._store.unlocked([body]):
+                live = transaction.get(body)
+                if edits is None:
+                    transaction.delete(body)
+                    return transaction.finish()
+                is_current = kind is not None and kind.schema == image.schema and unconverted is None
+                if live and kind and is_current and not _has_invisible_members(live):
+                    _edit(live, kind, edits)
+                    if images := transaction.finish():  # which ignores a mere change from 1 to 1.0
+                        return images
+        except (*MISFIT_ERRORS, LookupError, ClientError, PluginLoadError):
+            if transaction.is_applied:
+                raise
+        transaction.roll_back()
+        return self._write_image(image, edits, unconverted)
+
+    def _write_image(self, former: Image, edits: Edits, unconverted: Unconverted | None) -> list[Image]:
+        """Store edits that this group's plugins cannot make, such as those of a field that they lack."""
+        body, kind = former.oid, self._dispatcher.plugins.kinds.of_image(former)
+        try:
+            image = edited_image(former, edits)
+        except (*MISFIT_ERRORS, LookupError, DamagedObject):
+            self._dispatcher.report(
+                f"{former.kind} {format_oid(body)} has lost its part of a transaction, because it was "
+                "damaged or recovered meanwhile; compare it with `cs-cluster object history`"
+            )
+            return []
+        if image == former and unconverted is None:
+            return []
+        values: dict[str, Any] = {}
+        converted = _convert_edited(kind, former, image, edits, unconverted)
+        if converted is not None:
+            image, values = converted
+        live = self._store.overwrite(image)
+        if values:
+            self._store.restore_transients(body, values)
+            self._store.transients_changed(body, dict.fromkeys(values))
+        if kind is not None and (fast := [field.name for field in kind.fast if field.name in values]):
+            self._store.fast_changed(body, dict.fromkeys(fast))
+        if converted is None and unconverted is not None and edits is not None:
+            # As its snapshot, the values wait for a version that can read the object.
+            self._transients.forget(body)
+            self._transients.adopt(body, _values_of(unconverted, edits))
+        if isinstance(live, Entity):
+            self._store.changed_entities[body] = live
+        if kind is not None and kind.shared:
+            self._store.shared_changes.append(SharedChange(image, former))
+        return [image]
+
+    def _defer_image(self, body: int, conversion: Conversion) -> bool:
+        loan, former = self._loans.loan_of(body), conversion.former
+        if loan is not None and loan.unconverted is None:
+            removed = sorted(former.values.keys() - conversion.values.keys())
+            unconverted = Unconverted(_pack(dict(former.values)), former.schema, removed)
+            self._loans.amend(body, replace(loan, unconverted=unconverted))
+        return loan is not None
+
+    def _commit(self, images: list[Image], caller: Caller, called: str) -> None:
+        self._outcomes.apply(self._dispatcher.record_cause(Outcome(images=images), caller, called), caller)
+
+
+def owner_of(live: Object) -> int:
+    """Return the user of an avatar, and otherwise the object's own ID."""
+    return live.user.oid if isinstance(live, Avatar) else live.oid
+
+
+def _has_invisible_members(live: Object) -> bool:
+    return live._invisible is not None and bool(live._invisible.parts)
+
+
+def _edit(live: Object, kind: Kind, edits: Mapping[str, Edit]) -> None:
+    for name, edit in edits.items():
+        if name not in kind.stored:
+            raise AttributeError(name)
+        value = kind.fields[name].type.from_stored(unpack(edit.value))
+        setattr(live, name, edit.apply(getattr(live, name), value))
+
+
+def _values_of(unconverted: Unconverted | None, edited: Container[str]) -> TransientValues:
+    if unconverted is None:
+        return TransientValues({})
+    values = {name: value for name, value in unpack(unconverted.values).items() if name not in edited}
+    return TransientValues(values, unconverted.schema)
+
+
+def _convert_edited(
+    kind: Kind | None, former: Image, image: Image, edits: Edits, unconverted: Unconverted | None
+) -> tuple[Image, dict[str, Any]] | None:
+    """Return the image to store and the transient fields to set, or None if the object cannot be read.
+
+    The other transient fields keep what has happened to them during the loan.
+    """
+    if kind is None or edits is None:
+        return None
+    transients, removed = _values_of(unconverted, edits), unconverted.removed if unconverted else ()
+    try:
+        before, after = convert(kind, former, transients), convert(kind, image, transients)
+    except (*MISFIT_ERRORS, PluginLoadError):
+        return None
+    return after.image or image, {
+        name: after.values.get(name, kind.fields[name].default)
+        for name in kind.transients
+        if name in removed or after.values.get(name) != before.values.get(name)
+    }

@@ -1,0 +1,92 @@
+"""Delivers calls to entities that are not at home, exactly once.
+
+A call goes home, which forwards it to the zone in the `Locator`. If the entity has left, the zone returns the
+call. The handover was sent first on the same ordered stream, so home then forwards it again, or knows that
+the entity is gone. No forwarding address has to expire.
+
+Invariant: a call runs once, or fails because the entity was removed. A continuation follows its entity.
+"""
+
+from __future__ import annotations
+
+from connserver.errors import ClientError
+from connserver.protocol.ids import format_oid
+from connserver.protocol.records import replace
+from partition.callbacks.effects import Outcome
+from partition.features.core import Core
+from partition.features.worlds.records import Locator, locator_id
+from partition.features.worlds.zones import ZoneRegistry
+from partition.messages.operations import CallObject, Return
+from partition.messages.world_operations import NOT_VISITED, CallEntity
+
+
+class EntityCalls:
+    """Routes calls, results and clients' requests to the body of an entity, and runs them there."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry) -> None:
+        self._zones = zones
+        self._calls = core.calls
+        self._dispatcher = core.dispatcher
+        self._objects = core.objects
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._store = core.dispatcher.store
+        core.router.handle(CallEntity, self._on_call)
+        core.calls.forward = self._forward
+
+    def _forward(self, call: CallObject) -> bool:
+        """Take a call whose target is not stored here, if that is an entity away from home."""
+        if locator_id(call.target) not in self._store:
+            return False
+        self._on_call(CallEntity(call))
+        return True
+
+    def _on_call(self, routed: CallEntity) -> None:
+        entity = routed.call.target
+        avatar = self._zones.read(routed.body or entity) if routed.world else None
+        if avatar is not None and (known := self._zones.own_entry(avatar.zone, avatar.entity_id)):
+            self._zones.cross_areas(*known, 0.0)
+        if (routed.body or entity) in self._store:
+            self._run(routed, routed.body or entity)
+        elif routed.body:
+            self._router.send(entity, replace(routed, body=0))
+        else:
+            locator = self._objects.get(locator_id(entity), Locator)
+            if locator is not None and locator.epoch != routed.epoch:
+                self._router.send(locator.body, replace(routed, body=locator.body, epoch=locator.epoch))
+                return
+            if locator is not None:
+                self._dispatcher.report(
+                    f"entity {format_oid(entity)} is missing from zone {locator.zone}, to which it was "
+                    "handed over; this happens when `cs-cluster recover` has rolled back only some groups"
+                )
+                self._objects.delete(locator_id(entity), Locator.KIND)
+            self._run(routed, entity)  # it fails with `not_found`, which reaches the caller
+
+    def _run(self, routed: CallEntity, body: int) -> None:
+        call = routed.call
+        if routed.result is not None:
+            self._calls.resume(body, call, routed.result, routed.question)
+        elif routed.world:
+            outcome = self._run_request(routed, body)
+            if outcome.waits_for and not self._outcomes.loans.is_stalled(outcome.waits_for):
+                self._outcomes.loans.wait(outcome.waits_for, routed)
+            else:
+                self._outcomes.apply(outcome, call.caller, routed.question)
+        elif routed.kind and ((image := self._store.image(body)) is None or image.kind != routed.kind):
+            self._router.send(call.continuation, Return(call.continuation, None, NOT_VISITED))
+        else:
+            self._calls.run(call, body)
+
+    def _run_request(self, routed: CallEntity, body: int) -> Outcome:
+        call, world = routed.call, self._dispatcher.plugins.worlds.get(routed.world)
+        method = world.methods.get(call.method) if world is not None else None
+        if self._router.quarantined is not None:
+            return Outcome(error=self._router.quarantined)
+        if method is None:
+            return Outcome(error=ClientError("unknown_method", f"{routed.world} has no method {call.method}"))
+        outcome = self._dispatcher.in_room(
+            method, body, None, call.arguments, caller=call.caller, now=self._outcomes.now
+        )
+        outcome.has_stored_cause = True  # the request is marked as running, so it will not be repeated
+        return outcome

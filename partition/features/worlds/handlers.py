@@ -1,0 +1,253 @@
+"""Runs the handlers that ticks call on entities, under the crash guard."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Final
+
+from connserver.plugin import Result
+from connserver.protocol.model import Message
+from connserver.world.intents import INTENT, WALK
+from connserver.world.places import Point
+from partition.callbacks.effects import SYSTEM_CALLER, Call, Caller, Outcome
+from partition.callbacks.plugin_table import Method
+from partition.features.core import Core
+from partition.features.worlds.entries import Entry
+from partition.features.worlds.homes import Homes
+from partition.features.worlds.messages import Messages
+from partition.features.worlds.zone import Zone
+from partition.features.worlds.zones import ZoneRegistry
+from partition.kernel.crash_guard import CrashGuard, NoCrashGuard
+from partition.kernel.suspects import key_of
+from partition.messages.world_operations import EntityMessage
+
+FAILED_THINK_S: Final = 5.0
+"""The pause after `think` has failed."""
+
+MAX_CROSSINGS: Final = 64
+"""Per entity and tick, in case its area handlers keep sending it back and forth."""
+
+
+class TickHandlers:
+    """AI updates, messages, area handlers, `on_arrive` and `on_leave`."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes, messages: Messages) -> None:
+        self.guard: CrashGuard = NoCrashGuard()
+        self._zones = zones
+        self._homes = homes
+        self._messages = messages
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._calls = core.calls
+        self._loans = core.loans
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._turn = core.turn
+        self._keys: dict[tuple[str, str], int] = {}
+        zones.cross_areas = partial(self.cross_areas, in_request=True)
+
+    def clear(self) -> None:
+        """Forget what is cached about plugins and zones."""
+        self._keys.clear()
+
+    def deliver(self, message: EntityMessage) -> None:
+        """Deliver a message between entities."""
+        self._messages.deliver(message, self._enter(message.method, message.zone))
+        self._router.deliver_local()
+        self.guard.enter(0)
+
+    def cross_areas(
+        self, zone: Zone, entry: Entry, at_least: float = 0.0, *, in_request: bool = False
+    ) -> None:
+        """Run the handlers of the areas and the goal that an entity has reached at its own time, or later."""
+        now = self._turn.world_time
+        is_due = entry.crossings and entry.crossings[0].begin <= now
+        if not is_due or (entity := self._zones.read(entry.body)) is None:
+            return
+        until = max(entity._own_time(now), min(at_least, now))
+        for _ in range(MAX_CROSSINGS):
+            if not entry.crossings or (crossing := entry.crossings[0]).begin > until:
+                return
+            self._zones.set_crossings(zone, entry, entry.crossings[1:])
+            if crossing.is_arrival:
+                self._arrive(zone, entry, in_request)
+                return
+            # If the entity has gone on since, the handler runs in the past, where it can still stop it.
+            time = until if until < crossing.end else crossing.time
+            run_hook = partial(self._run_route_hook, zone, entry, "areas", in_request, time)
+            self._cross(zone, entry, crossing.point, run_hook)
+
+    def _arrive(self, zone: Zone, entry: Entry, in_request: bool) -> None:
+        body, entity = entry.body, self._zones.read(entry.body)
+        if entity is None or entity.cs_intent != WALK:
+            return
+        self._store.set_transient(body, INTENT, "")  # first, so that it is saved with the handler's changes
+        outcome = self._run_route_hook(zone, entry, "arrival", in_request)
+        if outcome is not None and (outcome.waits_for or outcome.needs_chunks):
+            self._defer(outcome, body, entry.kind.hooks["arrival"], {}, self._caller_of(zone, entry))
+            self._outcomes.save_transients(body)  # or it would arrive again after a failover
+
+    def _cross(
+        self, zone: Zone, entry: Entry, point: Point, run_hook: Callable[[str], Outcome | None]
+    ) -> None:
+        """Leave and enter areas, each in its own transaction, so that a failing handler disables no other."""
+        entity = self._zones.read(entry.body)
+        assert entity is not None
+        tiles = zone.world.declared.maps[entity.map]
+        keys, route, body = tiles.area_keys, entry.planned, entry.body
+        before, after = keys.unpack(entity.area_ids, *point), tiles.objects_at(*point)
+        inside = before
+        self._store.set_transient(body, "area_ids", keys.pack(inside))  # the map may have been edited
+        for area in [area for area in (*before, *after) if (area in before) != (area in after)]:
+            outcome = run_hook(key := keys.pack([area]))
+            if outcome is not None and (outcome.waits_for or outcome.needs_chunks):
+                crossed: Message = {
+                    "map": entity.map,
+                    "key": key,
+                    "at": [*point],
+                    "has_entered": area in after,
+                }
+                self._defer(
+                    outcome, body, entry.kind.hooks["earlier areas"], crossed, self._caller_of(zone, entry)
+                )
+                inside = [*inside, area] if area in after else [each for each in inside if each is not area]
+                self._store.set_transient(body, "area_ids", keys.pack(inside))
+                self._outcomes.save_transients(body)  # or it would cross again after a failover
+                continue
+            if entry.planned is not route or (changed := self._zones.read(body)) is None:
+                return  # the handler has moved or removed it, and a new route has its own crossings
+            # An area counts as left even if its handler has failed.
+            entered = keys.unpack(changed.area_ids, *point)
+            inside = [each for each in entered if each is not area or area in after]
+            self._store.set_transient(body, "area_ids", keys.pack(inside))
+        self._store.set_transient(body, "area_ids", keys.pack(area for area in after if area in inside))
+
+    def _defer(self, outcome: Outcome, body: int, method: Method, arguments: Message, caller: Caller) -> None:
+        """Turn a handler into a call, because its entity is lent or it needs chunks."""
+        if outcome.waits_for:
+            self._loans.defer(body, method, arguments, caller)
+        else:
+            self._outcomes.apply(
+                self._dispatcher.rerun(outcome, method, body, arguments, may_fail=False), caller
+            )
+
+    def _run_route_hook(
+        self, zone: Zone, entry: Entry, hook: str, in_request: bool, *arguments: object
+    ) -> Outcome | None:
+        method, caller = entry.kind.hooks[hook], self._caller_of(zone, entry)
+        if not in_request:
+            return self._run_hook(zone, entry, method, caller, arguments)
+        if not self._allowed_key(method.name, zone.name):
+            return None
+        # The request keeps the blame for a crash.
+        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
+        self._outcomes.apply(outcome, caller)
+        return outcome
+
+    def think(self, zone: Zone, entry: Entry) -> None:
+        """Run an AI update that is due, and schedule the next."""
+        if zone.sleep_if_unseen(entry):
+            return
+        entry.think_at = inf
+        self._think_again(zone, entry, self._run_hook(zone, entry, entry.kind.hooks["think"], SYSTEM_CALLER))
+
+    def _think_again(self, zone: Zone, entry: Entry, outcome: Outcome | None) -> None:
+        if not entry.body or entry.think_at != inf:
+            return  # it has left, or has woken itself
+        if outcome is not None and outcome.error is None:
+            delay = outcome.result.get("result") if isinstance(outcome.result, dict) else None
+            if isinstance(delay, (int, float)):
+                # Half a tick early, so that a delay of n ticks does not take n + 1.
+                zone.schedule_think(entry, self._turn.world_time + delay - 0.5 / zone.world.declared.hz)
+            elif outcome.result is not None:
+                self._dispatcher.report(
+                    f"{entry.kind.hooks['think'].name} must return a number of seconds or None"
+                )
+        elif outcome is not None and outcome.waits_for:
+            zone.schedule_think(entry, self._turn.world_time)
+            self._retry(outcome.waits_for, "think", zone, entry, partial(self.think, zone, entry))
+        elif outcome is not None and outcome.needs_chunks:
+            self._think_with_chunks(zone, entry, outcome)
+        else:
+            zone.schedule_think(entry, self._turn.world_time + FAILED_THINK_S)
+
+    def _think_with_chunks(self, zone: Zone, entry: Entry, outcome: Outcome) -> None:
+        """Repeat an AI update as a transaction, or at the next tick if it only reads tiles."""
+
+        def on_result(result: Result, _: object) -> None:
+            self._think_again(zone, entry, Outcome(result=result.value, error=result.failure()))
+
+        match self._dispatcher.rerun(outcome, entry.kind.hooks["think"], entry.body, {}).effects:
+            case [Call() as call]:
+                self._calls.send_from_memory(call, SYSTEM_CALLER, on_result)
+                self._router.deliver_local()
+            case _:
+                zone.schedule_think(entry, self._turn.world_time)
+
+    def _retry(self, lent: int, name: str, zone: Zone, entry: Entry, work: Callable[[], None]) -> None:
+        """Repeat work on an entity as soon as a loan ends. By the next tick, another may have begun."""
+
+        def retry(guard: CrashGuard) -> None:
+            if entry.body and self._zones.loaded.get(zone.name) is zone:
+                work()
+
+        self._loans.retry(lent, (name, entry.id), retry)
+
+    def _run_hook(
+        self, zone: Zone, entry: Entry, method: Method, caller: Caller, arguments: tuple[object, ...] = ()
+    ) -> Outcome | None:
+        """Run a handler under the crash guard, or return None if it has crashed workers in this zone."""
+        if not self._enter(method.name, zone.name):
+            return None
+        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
+        if outcome.images or outcome.effects or self._store.changed_entities:  # most change nothing
+            self._outcomes.apply(outcome, caller)
+            self._router.deliver_local()  # while the crash guard still has its key
+        self.guard.enter(0)
+        return outcome
+
+    def _enter(self, name: str, zone: str) -> bool:
+        if key := self._allowed_key(name, zone):
+            self.guard.enter(key)
+        return bool(key)
+
+    def _allowed_key(self, name: str, zone: str) -> int:
+        """Return the crash guard's key for a handler in a zone, or 0 if it may not run there."""
+        method = self._dispatcher.plugins.internals.get(name)
+        if method is None:
+            return 0
+        key = self._keys.get((name, zone))
+        if key is None:
+            key = self._keys[name, zone] = key_of("entity", name, zone, method.plugin, method.version)
+        return key if self.guard.allows(key, name, method.plugin, method.version) else 0
+
+    def _caller_of(self, zone: Zone, entry: Entry) -> Caller:
+        player = zone.players.get(entry.id)
+        return player.caller if player is not None and player.caller is not None else SYSTEM_CALLER
+
+    def park_lingering(self, zone: Zone) -> None:
+        """Take the avatars out of the world whose players have been gone for `linger_s`."""
+        avatar = zone.world.avatar
+        until = self._turn.world_time - avatar.declared.linger_s
+        for player in [p for p in zone.players.values() if p.controller is None and p.alone_since <= until]:
+            self.cross_areas(zone, player.entry, inf)
+            body, on_leave = player.entry.body, avatar.hooks.get("on_leave")
+            if not body:
+                continue
+            caller, outcome = player.caller or SYSTEM_CALLER, Outcome()
+            if on_leave is not None and self._enter(on_leave.name, zone.name):
+                outcome = self._dispatcher.hook(on_leave, body, caller, self._turn.now)
+            if outcome.waits_for:
+                self._retry(outcome.waits_for, "park", zone, player.entry, partial(self.park_lingering, zone))
+                self.guard.enter(0)
+                continue
+            # It is parked wherever `on_leave` has teleported it, and must not be handed over first.
+            if body in self._store:
+                self._store.changed_entities.pop(body, None)
+            self._outcomes.apply(outcome, caller)
+            if (entity := self._zones.read(body)) is not None:
+                self._homes.park(entity)
+            self._router.deliver_local()
+            self.guard.enter(0)

@@ -1,0 +1,323 @@
+"""Connects sessions with their users' avatars.
+
+To a session, a world is a room: it joins, leaves, resumes and calls methods in the same way. Its membership
+is recorded only with the session, which is in the partition of the avatar's home. After every change, home
+applies one rule: *if a member session is connected, the avatar is in the world and that session controls it.*
+This settles every race between logins and border crossings.
+
+The newest join takes the avatar over, unless it is a *rejoin*, which a library sends by itself after its
+session has expired. A rejoin presents the number of its `Claim` as a fencing token.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClientError, Refused
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.model import Message
+from connserver.protocol.references import Ref
+from connserver.world.entity import create_entity
+from connserver.world.world import avatar_id
+from partition.callbacks.context import RunContext
+from partition.callbacks.effects import Caller, Track
+from partition.callbacks.plugin_table import Method
+from partition.callbacks.world_table import WorldKind
+from partition.features.core import Core
+from partition.features.rooms.members import REMOVED
+from partition.features.sessions.session import Session, caller_of_session
+from partition.features.worlds.homes import Homes
+from partition.features.worlds.layout import world_of
+from partition.features.worlds.records import (
+    Claim,
+    Locator,
+    StoredPlayer,
+    StoredTracking,
+    claim_id,
+    locator_id,
+    player_id,
+    tracking_id,
+)
+from partition.features.worlds.zones import ZoneRegistry
+from partition.messages.operations import CallObject
+from partition.messages.pending_requests import PendingRequest
+from partition.messages.world_operations import (
+    CallEntity,
+    Controller,
+    SetController,
+    SetTracked,
+    SyncAvatar,
+)
+from partition.objects.transaction import ObjectLent
+
+REPLACED = "replaced"
+"""The `reason` in `room.left` when another session of the user has joined the world."""
+
+OUTDATED = "outdated"
+"""The `reason` in `room.left`, and the code of a refusal, if the world needs a newer client library."""
+
+CONFIRMATIONS_PER_TICK = 16
+
+
+class Players:
+    """Both sides of the link between a session and an avatar: at home, and in the avatar's zone."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes) -> None:
+        self.gateways: set[int] = set()
+        """The gateways that have connected to this worker."""
+        self.unconfirmed: list[StoredPlayer] = []
+        """The loaded avatars that `confirm_controllers` has yet to reach."""
+        self._zones = zones
+        self._homes = homes
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._objects = core.objects
+        self._outcomes = core.outcomes
+        self._router = core.router
+        self._sessions = core.sessions
+        self._turn = core.turn
+        homes.controller_of, homes.on_avatar_home = self._controller_of, self._on_avatar_home
+        core.router.handle(SyncAvatar, self._on_sync)
+        core.outcomes.handle(Track, self._send_tracked_home)
+        core.router.handle(SetTracked, self._on_set_tracked)
+        core.router.handle(SetController, self._on_set_controller)
+
+    def load(self) -> None:
+        """Load the zones with avatars."""
+        stored, worlds = self._objects.all(StoredPlayer), self._dispatcher.plugins.worlds
+        self.unconfirmed = [player for _, player in stored if world_of(player.zone) in worlds]
+        for player in self.unconfirmed:
+            if self._zones.get(player.zone) is None and (avatar := self._zones.read(player.body)) is not None:
+                self._store.changed_entities[player.body] = avatar  # a reload has removed its zone
+        self._homes.settle()
+
+    def lacks_gateways(self) -> bool:
+        """Whether the gateway of a loaded avatar's player has yet to connect."""
+        controllers = (player.controller for player in self.unconfirmed)
+        return any(each.binding[0] not in self.gateways for each in controllers if each is not None)
+
+    def confirm_controllers(self) -> None:
+        """Ask the homes of some of the loaded avatars whether their sessions are still the same.
+
+        They nearly always are, so this is spread over the ticks instead of lengthening a failover.
+        """
+        for _ in range(min(len(self.unconfirmed), CONFIRMATIONS_PER_TICK)):
+            player = self.unconfirmed.pop()
+            self._router.send(player.user, SyncAvatar(player.user, world_of(player.zone)))
+        self._router.deliver_local()
+
+    # --- clients' requests ---
+
+    def join(
+        self,
+        session: Session,
+        world: WorldKind,
+        request: PendingRequest,
+        rejoin: int | None,
+        chunks: bool | None,
+    ) -> None:
+        """Give a session control of its user's avatar. Raises ClientError if the game refuses.
+
+        `rejoin`: for a rejoin, the number of the client's claim, or 0 if it has none. `chunks`: see `Claim`.
+        """
+        if self._dispatcher.level < FeatureLevel.INPUTS:
+            raise Refused("upgrading", "worlds are available once the server's upgrade is finished")
+        if chunks is None and world.client_features:
+            raise Refused(
+                OUTDATED,
+                f"world {world.name} uses {', '.join(world.client_features)}, which this client does not "
+                "support; update its ConnServer library, and join with its method for worlds",
+            )
+        avatar = avatar_id(world.name, session.user)
+        claim = self._objects.get(claim_id(avatar), Claim)
+        number = claim.number if claim is not None else 0
+        reply: Message = {"room": world.name, "seq": 0}
+        if rejoin is None:
+            number = max(number + 1, int(self._turn.now))  # also above the numbers that a restore has undone
+        elif (rejoin < number) if rejoin else self._is_played_elsewhere(session, world.name):
+            # Not an error, which libraries would report as `lost`. Without a `key`, they expect no state.
+            self._outcomes.replies.reply(request, reply, durable=True)
+            self._sessions.send(session, {"msg": "room.left", "room": world.name, "reason": REPLACED})
+            return
+        if (error := self._prepare(world, caller_of_session(session))) is not None:
+            raise error
+        for other in self._sessions.of_user(session.user):
+            if other is not session and world.name in other.rooms:
+                self._end_membership(other, world.name, REPLACED)
+        self._sessions.begin_join(session, world.name)
+        reply["key"] = format_oid(avatar)
+        if self._dispatcher.level >= FeatureLevel.CLUSTER_TIME:
+            self._objects.put(claim_id(avatar), Claim(session.oid, number, chunks))
+            reply["claim"] = number
+        self._outcomes.replies.reply(request, reply, durable=True)
+        self._connect(world, session.user)
+
+    def call(self, session: Session, method: Method, request: PendingRequest, message: Message) -> None:
+        """Run a method of a session's avatar, wherever it is. Raises ClientError if it is refused here."""
+        caller = caller_of_session(session)
+        if (refusal := self._dispatcher.refusal(method, caller, self._turn.now)) is not None:
+            raise refusal
+        arguments = {name: value for name, value in message.items() if name not in ("msg", "id", "room")}
+        method.signature.bind(arguments)
+        self._outcomes.replies.mark_pending(request)
+        call = CallObject(avatar_id(method.room, session.user), method.name, arguments, caller, 0)
+        self._router.send(call.target, CallEntity(call, world=method.room, question=request))
+
+    # --- at home ---
+
+    def left_reason(self, session: Session, room: str) -> str:
+        """Return why a session is not in a room or world, for a client that has missed its `room.left`."""
+        if room not in self._dispatcher.plugins.worlds:
+            return REMOVED
+        claim = self._objects.get(claim_id(avatar_id(room, session.user)), Claim)
+        is_replaced = self._has_other_member(session, room) if claim is None else claim.session != session.oid
+        return REPLACED if is_replaced else OUTDATED if self._is_outdated(session, room) else REMOVED
+
+    def remove_outdated(self, world: str) -> None:
+        """End the memberships of the clients that do not understand what a reload has added to a world."""
+        for session in self._sessions.all():
+            if world in session.rooms and self._is_outdated(session, world):
+                self._on_sync(SyncAvatar(session.user, world))
+
+    def _is_outdated(self, session: Session, world: str) -> bool:
+        features = self._dispatcher.plugins.worlds[world].client_features
+        return bool(features) and self._claimed_chunks(session, world) is None
+
+    def _claimed_chunks(self, session: Session, world: str) -> bool | None:
+        claim = self._objects.get(claim_id(avatar_id(world, session.user)), Claim)
+        return None if claim is None else claim.chunks
+
+    def _is_played_elsewhere(self, session: Session, world: str) -> bool:
+        """Whether another client is connected. A restore brings back sessions whose gateways are gone."""
+        other = self._controller_of(world, session.user)
+        gateways = {*self.gateways, *(session.binding or ())[:1]}
+        return other is not None and other.session != session.oid and other.binding[0] in gateways
+
+    def _has_other_member(self, session: Session, world: str) -> bool:
+        member = self._member(world, session.user)
+        return member is not None and member is not session
+
+    def _member(self, world: str, user: int) -> Session | None:
+        return next((session for session in self._sessions.of_user(user) if world in session.rooms), None)
+
+    def _controller_of(self, world: str, user: int) -> Controller | None:
+        session = self._member(world, user)
+        if session is None or session.binding is None:
+            return None
+        roles, wants_tiles = caller_of_session(session).roles, bool(self._claimed_chunks(session, world))
+        tracked = self._tracked(world, user)
+        return Controller(
+            session.oid, session.rooms[world], session.binding, session.name, roles, wants_tiles, tracked
+        )
+
+    def _tracked(self, world: str, user: int) -> tuple[int, ...]:
+        stored = self._objects.get(tracking_id(world, user), StoredTracking)
+        return stored.entities if stored is not None else ()
+
+    def _on_set_tracked(self, change: SetTracked) -> None:
+        world, user = change.world, change.user
+        if self._zones.avatar_of(world, user) and change.entities != self._tracked(world, user):
+            self._store_tracked(world, user, change.entities)
+            self._router.send(user, SyncAvatar(user, world))
+
+    def _store_tracked(self, world: str, user: int, entities: tuple[int, ...]) -> None:
+        oid = tracking_id(world, user)
+        if entities:
+            self._objects.put(oid, StoredTracking(entities))
+        elif oid in self._store:
+            self._objects.delete(oid, StoredTracking.KIND)
+
+    def _on_avatar_home(self, world: str, user: int, is_removed: bool) -> None:
+        if not is_removed:
+            self._router.send(user, SyncAvatar(user, world))  # its player may have returned meanwhile
+            return
+        self._store_tracked(world, user, ())
+        if (claim := claim_id(avatar_id(world, user))) in self._store:
+            self._objects.delete(claim, Claim.KIND)
+        if (session := self._member(world, user)) is not None:
+            self._end_membership(session, world, REMOVED)
+
+    def _on_sync(self, sync: SyncAvatar) -> None:
+        world, session = self._dispatcher.plugins.worlds.get(sync.world), self._member(sync.world, sync.user)
+        if world is None:
+            return
+        if session is not None and self._is_outdated(session, sync.world):
+            self._end_membership(session, sync.world, OUTDATED)
+        elif session is not None and session.binding is not None:
+            error = self._router.quarantined or self._prepare(world, caller_of_session(session))
+            if isinstance(error, ObjectLent):
+                self._outcomes.loans.wait(error.oid, sync)
+                return
+            if error is not None and sync.world in session.rooms:
+                self._end_membership(session, sync.world, REMOVED)
+        self._connect(world, sync.user)
+
+    def _end_membership(self, session: Session, world: str, reason: str) -> None:
+        self._sessions.leave_room(session, world)
+        self._sessions.send(session, {"msg": "room.left", "room": world, "reason": reason})
+
+    def _prepare(self, world: WorldKind, caller: Caller) -> ClientError | None:
+        """Create the avatar if there is none, and run `on_join` if it is parked. Returns any refusal."""
+        oid, hooks = avatar_id(world.name, caller.user), world.avatar.hooks
+        now = self._turn.now
+        if not self._zones.avatar_of(world.name, caller.user):
+            create = partial(_create_avatar, world, oid, caller.user)
+            outcome = self._dispatcher.run_for_world(world, "join", create, partition_of(oid), caller, now)
+            self._outcomes.apply(outcome, caller)
+            if outcome.error is not None:
+                return outcome.error
+        avatar = self._zones.read(oid)
+        if avatar is None or avatar.zone or "on_join" not in hooks:
+            return None
+        outcome = self._dispatcher.hook(hooks["on_join"], oid, caller, now)
+        self._outcomes.apply(outcome, caller)
+        return outcome.error
+
+    def _connect(self, world: WorldKind, user: int) -> None:
+        """Tell the avatar's zone who controls it, or send a parked avatar into the world."""
+        oid, controller = avatar_id(world.name, user), self._controller_of(world.name, user)
+        locator, avatar = self._objects.get(locator_id(oid), Locator), self._zones.read(oid)
+        if locator is not None:
+            # If the avatar has left that zone, this is dropped, and home adds the controller to its handover.
+            self._router.send(locator.body, SetController(locator.body, controller))
+        elif avatar is not None and avatar.zone:
+            self._on_set_controller(SetController(oid, controller))
+        elif avatar is not None and controller is not None:
+            self._homes.send_to_position(avatar)
+
+    # --- in the zone ---
+
+    def _send_tracked_home(self, track: Track, caller: Caller, request: PendingRequest | None) -> None:
+        self._router.send(track.user, SetTracked(track.user, track.world, track.entities))
+
+    def _on_set_controller(self, change: SetController) -> None:
+        stored = self._objects.get(player_id(change.body), StoredPlayer)
+        if stored is None or stored.controller == change.controller:
+            return
+        changed = replace(stored, controller=change.controller, alone_since=self._turn.world_time)
+        self._objects.put(player_id(change.body), changed)
+        avatar = self._zones.read(change.body)
+        known = self._zones.own_entry(stored.zone, avatar.entity_id) if avatar is not None else None
+        if known is None:
+            return
+        player, controller = known[0].players[known[1].id], change.controller
+        if (
+            controller
+            and player.controller
+            and replace(player.controller, tracked=controller.tracked) == controller
+        ):
+            player.controller = controller  # the same client, which needs no snapshot
+            self._zones.on_tracker(known[0], player)
+        else:
+            self._zones.attach(known[0], player)
+
+
+def _create_avatar(world: WorldKind, oid: int, user: int, ctx: RunContext) -> None:
+    """Create an avatar. Its `on_spawn` shares the transaction, so a failure leaves no half-made character."""
+    place = next(iter(world.declared.maps))
+    avatar = create_entity(world.avatar.cls, place, None, {}, entity_id=Ref(oid), user=Ref(user))
+    ctx.me = oid
+    avatar.on_spawn(ctx)

@@ -1,0 +1,111 @@
+"""The system objects of worlds, and their IDs, which are derived so that no index of them is needed."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from connserver.protocol.ids import local_of, named_id, object_id, partition_of
+from partition.kernel.system_objects import StoredRecord
+from partition.messages.world_operations import Controller
+
+HANDOVER = "world.handover"
+"""The cause of a handover's changes in the history."""
+
+
+class Locator(StoredRecord):
+    """At the home of an entity that is elsewhere: where it was last sent. `epoch` counts its handovers."""
+
+    KIND: ClassVar[str] = "cs.entity.locator"
+
+    entity: int
+    zone: str
+    body: int
+    epoch: int
+    spawn_point: str = ""
+
+
+class StoredPlayer(StoredRecord):
+    """Beside each avatar in a zone: the session that controls it, or else since when it has had none."""
+
+    KIND: ClassVar[str] = "cs.entity.player"
+
+    body: int
+    user: int
+    zone: str
+    controller: Controller | None = None
+    alone_since: float = 0.0
+
+
+class Claim(StoredRecord):
+    """At the home of an avatar: the session that joined last. `number` rises with each join but a rejoin."""
+
+    KIND: ClassVar[str] = "cs.entity.claim"
+
+    session: int
+    number: int
+    chunks: bool | None = None
+    """That argument of the join. Libraries that omit it do not understand a world's `client_features`."""
+
+
+class StoredTracking(StoredRecord):
+    """At the home of an avatar that tracks any entities: their IDs."""
+
+    KIND: ClassVar[str] = "cs.entity.tracking"
+
+    entities: tuple[int, ...]
+
+
+class Vacancy(StoredRecord):
+    """A spawn point whose entity was removed at the time `since`."""
+
+    KIND: ClassVar[str] = "cs.entity.vacancy"
+
+    spawn_point: str
+    since: float
+
+
+class StoredInstance(StoredRecord):
+    """An instance that may have entities, and must be cleaned up."""
+
+    KIND: ClassVar[str] = "cs.entity.instance"
+
+    zone: str
+    created_at: float
+
+
+class PendingArrivals(StoredRecord):
+    """A zone in which an entity with `on_arrive` may be walking."""
+
+    KIND: ClassVar[str] = "cs.entity.arrivals"
+
+    zone: str
+
+
+def body_id(entity: int, near: int) -> int:
+    """Return the ID of an entity's body in the partition of `near`."""
+    return entity if partition_of(entity) == partition_of(near) else record_id("cs.entity", entity, near)
+
+
+def locator_id(entity: int) -> int:
+    """Return the ID of an entity's `Locator`."""
+    return record_id(Locator.KIND, entity, entity)
+
+
+def claim_id(avatar: int) -> int:
+    """Return the ID of an avatar's `Claim`."""
+    return record_id(Claim.KIND, avatar, avatar)
+
+
+def tracking_id(world: str, user: int) -> int:
+    """Return the ID of the `StoredTracking` of a user's avatar."""
+    return record_id(StoredTracking.KIND, f"{world}:{user}", user)
+
+
+def player_id(body: int) -> int:
+    """Return the ID of an avatar's `StoredPlayer`."""
+    return record_id(StoredPlayer.KIND, body, body)
+
+
+def record_id(kind: str, key: int | str, near: int) -> int:
+    """Return the ID of the record with this key in the partition of `near`."""
+    return object_id(partition_of(near), local_of(named_id(kind, str(key))))

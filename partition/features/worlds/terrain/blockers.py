@@ -1,0 +1,132 @@
+"""Lists blocking entities in the stored chunks of their tiles, where every group and every path finds them.
+
+A handler's `spawn` and `remove` change that list in its own transaction. Every other change, such as a door's
+field or an operator's command, is reported by the entity's zone in an exactly-once message. A blocker never
+moves, so its messages come from one partition and stay in order. A new primary repeats them as it loads
+zones, and so does a reload, which may have changed what blocks.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import asdict, replace
+
+from connserver.cluster.messages import Image
+from connserver.protocol.model import pack
+from connserver.protocol.routes import read_route
+from connserver.world import Entity
+from connserver.world.maps.chunks import CHUNK_TILES, Blocker, ChunkKey, pack_blockers, read_blockers
+from connserver.world.places import split_place
+from connserver.world.stored_chunk import chunk_kind
+from partition.callbacks.effects import SYSTEM_CALLER, Outcome
+from partition.callbacks.tile_access import ChunkName
+from partition.callbacks.world_table import WorldKind
+from partition.features.core import Core
+from partition.features.worlds.terrain.terrain import locate
+from partition.kernel.system_objects import StoredRecord
+from partition.messages.world_operations import SetBlockers
+
+if TYPE_CHECKING:
+    from partition.features.worlds.terrain.terrains import Terrains
+
+
+def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
+    """Return the tiles that an entity covers, by chunk: those of its unit square."""
+    (x, y), n = read_route(entity.route).destination, entity.DECLARATION.world.maps[entity.map].resolution
+    key, first = locate(int(x) * n, int(y) * n)
+    indexes = [first + row * CHUNK_TILES + column for row in range(n) for column in range(n)]
+    return {key: (entity.DECLARATION.name, indexes)}
+
+
+class _Listing(StoredRecord):
+    """Reads a `StoredChunk`, whose kind is not declared while its world is not editable."""
+
+    place: str = ""
+    x: int = 0
+    y: int = 0
+    blockers: bytes = b""
+
+
+class BlockerReports:
+    """Both sides of the messages: that of the entities, and that of the chunks."""
+
+    def __init__(self, core: Core, terrains: Terrains) -> None:
+        self.unsent: dict[int, SetBlockers] = {}
+        self._reported: dict[int, dict[int, Blocker | None]] = {}
+        """By chunk and entity, what this group has last reported."""
+        self._terrains = terrains
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._objects = core.objects
+        self._outcomes = core.outcomes
+        self._router = core.router
+        core.router.handle(SetBlockers, self._store_blockers)
+
+    def clear(self) -> None:
+        """Forget the reports, so that all are repeated."""
+        self._reported.clear()
+
+    def report(self, entity: Entity, *, is_removed: bool = False) -> None:
+        """Queue a message if an entity of a kind with `blocks` has begun or ceased to block."""
+        world = self._dispatcher.plugins.worlds[entity.DECLARATION.world.name]
+        if entity.map not in world.declared.maps:
+            return
+        terrain = self._terrains.get(world, entity.place)
+        for key, tiles in footprint(entity).items():
+            chunk = self._terrains.id_of(terrain, key)
+            reported = self._reported.setdefault(chunk, {})
+            blocker = tiles if entity._cs_is_blocking() and not is_removed else None
+            if entity.oid not in reported or reported[entity.oid] != blocker:
+                reported[entity.oid] = blocker
+                self._queue(chunk, ChunkName(world.name, entity.place, *key), {entity.oid: blocker})
+            if is_removed:
+                del reported[entity.oid]
+                if not reported:
+                    del self._reported[chunk]
+
+    def restore(self, chunk: int, name: ChunkName) -> None:
+        """Repeat the reports to a chunk that lists no blockers, in case an operator has deleted it."""
+        if any(self._reported.get(chunk, {}).values()):
+            self._queue(chunk, name, self._reported[chunk])
+
+    def drop_unreported(self, former: WorldKind) -> None:
+        """Unlist the entities whose removal is no longer reported after a reload, by their kind or map."""
+        world = self._dispatcher.plugins.worlds.get(former.name)
+        kinds, maps = (set(world.blocking_flags), set(world.declared.maps)) if world else (set(), set())
+        if kinds.issuperset(former.blocking_flags) and maps.issuperset(former.declared.maps):
+            return
+        for image in self._store.images(chunk_kind(former.name)):
+            if chunk := self._objects.get(image.oid, _Listing, image.kind):
+                kept = kinds if split_place(chunk.place)[0] in maps else ()
+                dropped = [
+                    oid for oid, (kind, _) in read_blockers(chunk.blockers).items() if kind not in kept
+                ]
+                name = ChunkName(former.name, chunk.place, chunk.x, chunk.y)
+                self._queue(image.oid, name, dict.fromkeys(dropped))
+        self.send()
+
+    def _queue(self, chunk: int, name: ChunkName, blockers: dict[int, Blocker | None]) -> None:
+        if blockers:
+            self.unsent.setdefault(chunk, SetBlockers(chunk, name, [])).blockers.extend(blockers.items())
+
+    def send(self) -> None:
+        """Send one message to each chunk with news."""
+        while self.unsent:
+            self._router.send(*self.unsent.popitem())
+
+    def _store_blockers(self, message: SetBlockers) -> None:
+        """Write the image directly, because neither a memory limit nor a reload may refuse the change."""
+        if message.chunk in self._store.lent:
+            self._outcomes.loans.wait(message.chunk, message)
+            return
+        data = self._terrains.replicas.read(message.chunk)
+        if data is None or self._store.is_damaged(message.chunk):
+            return
+        before = read_blockers(data.blockers)
+        after = {oid: blocker for oid, blocker in (before | dict(message.blockers)).items() if blocker}
+        if after != before:
+            fields = message.name.fields | asdict(replace(data, blockers=pack_blockers(after)))
+            self._store.put(image := Image(message.chunk, chunk_kind(message.name.world), 1, pack(fields)))
+            outcome = self._dispatcher.record_cause(Outcome(images=[image]), SYSTEM_CALLER, "world.blockers")
+            self._outcomes.apply(outcome, SYSTEM_CALLER)

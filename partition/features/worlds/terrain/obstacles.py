@@ -1,0 +1,233 @@
+"""Keeps the routes in editable worlds clear of walls.
+
+Routes are indexed by chunk. Those near a changed tile are cut at once, which is cheap, and ticks find their
+detours. Only transient fields change and no handler runs, so this also works on lent entities.
+
+Invariant: a watched route touches no wall, not even on the part that has been walked. A backdated key
+therefore never starts in a wall. And if a zone takes over a route that does touch one, the wall was built
+during the handover or failover, and the entity is put back before it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Iterator
+from math import ceil, inf
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+
+from connserver.protocol.routes import Route
+from connserver.world import Entity
+from connserver.world.intents import DETOUR, INTENT, LAND
+from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, SOLID, ChunkKey
+from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Tile
+from connserver.world.places import split_place
+from partition.features.core import Core
+from partition.features.worlds.entries import Entry
+from partition.features.worlds.terrain.repairs import Repair, is_scenery
+from partition.features.worlds.terrain.routes import standing_at, tile_at
+from partition.features.worlds.terrain.terrain import Terrain, tile_of
+from partition.features.worlds.zone import Zone
+
+if TYPE_CHECKING:
+    from partition.features.worlds.zones import ZoneRegistry
+
+SEARCHED_CHUNKS_PER_S: Final = 50
+"""A chunk takes milliseconds to load, but a search must end before unused chunks are unloaded again."""
+
+_SOLID_BITS: Final = int.from_bytes(bytes([SOLID]) * CHUNK_AREA)
+
+
+class Watch(Struct, eq=False):
+    """An entity's place in the index. `bounds` has the tiles of its `route`, and those next to them."""
+
+    zone: Zone
+    entry: Entry
+    terrain: Terrain
+    route: Route | None = None
+    bounds: tuple[int, int, int, int] = (0, 0, 0, 0)
+    span: tuple[int, ...] = ()
+    """The same rectangle in chunks, which are the `keys`."""
+    keys: tuple[ChunkKey, ...] = ()
+    is_verified: bool = True
+    """False until a route that this zone has taken over has been compared with all its chunks."""
+    version: int = 0
+    """That of the terrain at the last comparison."""
+    searched_tiles: int = 0
+    """How far around the solid start at which an avatar waits there is no open ground."""
+
+
+class Obstacles:
+    """The routes of a group's entities, except those of scenery."""
+
+    def __init__(self, core: Core, zones: ZoneRegistry) -> None:
+        self.by_chunk: dict[tuple[Terrain, ChunkKey], dict[Watch, None]] = {}
+        self.waiting: dict[Watch, None] = {}
+        """The entities that wait for a detour, a landing or chunks."""
+        self._watches: dict[Entry, Watch] = {}
+        self._zones = zones
+        self._store = core.dispatcher.store
+        self._outcomes = core.outcomes
+        self._turn = core.turn
+        self._dispatcher = core.dispatcher
+        self._reported_maps: set[tuple[str, str]] = set()
+
+    def clear(self) -> None:
+        """Forget the zones and maps of former plugins."""
+        self.by_chunk.clear()
+        self.waiting.clear()
+        self._watches.clear()
+        self._reported_maps.clear()
+
+    def is_verified(self, entry: Entry) -> bool:
+        """Whether an entity's route is known to be clear."""
+        return entry not in self._watches or self._watches[entry].is_verified
+
+    # --- the index ---
+
+    def watch(self, entity: Entity, zone: Zone, entry: Entry, is_new: bool) -> None:
+        """Note the route of an entity that has changed, or that `is_new` in its zone."""
+        if (watch := self._watches.get(entry)) is None:
+            if not (entity.cs_intent or entry.route.speed) and is_scenery(entry.kind):
+                return
+            terrain = self._zones.terrains.get(zone.world, zone.region.place)
+            watch = self._watches[entry] = Watch(zone, entry, terrain)
+        if is_new or watch.route is not entry.route:
+            watch.is_verified = not is_new
+            self._index(watch)
+            if is_new or entity.cs_intent == LAND:
+                self._repair(watch, self._turn.world_time)
+
+    def _index(self, watch: Watch) -> None:
+        route = watch.route = watch.entry.route
+        bounds = route.bounds()
+        (left, top), (right, bottom) = tile_at(watch.terrain, bounds[:2]), tile_at(watch.terrain, bounds[2:])
+        left, top, right, bottom = watch.bounds = left - 1, top - 1, right + 1, bottom + 1
+        span = left // CHUNK_TILES, top // CHUNK_TILES, right // CHUNK_TILES, bottom // CHUNK_TILES
+        if span != watch.span:
+            self._unindex(watch)
+            watch.span, watch.keys = span, tuple(watch.terrain.keys_within(*watch.bounds))
+            for key in watch.keys:
+                self.by_chunk.setdefault((watch.terrain, key), {})[watch] = None
+
+    def _unindex(self, watch: Watch) -> None:
+        for key in watch.keys:
+            watches = self.by_chunk[watch.terrain, key]
+            del watches[watch]
+            if not watches:
+                del self.by_chunk[watch.terrain, key]
+
+    def sweep(self) -> None:
+        """Forget the entities that have left their zones, and those of zones that were just unloaded."""
+        for watch in [watch for watch in self._watches.values() if not self._is_current(watch)]:
+            self._unindex(self._watches.pop(entry := watch.entry))
+            self.waiting.pop(watch, None)
+            if entry.body and entry.route.speed and entry.route.end <= self._turn.world_time:
+                # Otherwise a later wall on its old path would put it back when the zone is loaded again.
+                arrived = standing_at(entry.route.destination, entry.route.end, 0)
+                self._store.set_transient(entry.body, "route", arrived.data)
+
+    def _is_current(self, watch: Watch) -> bool:
+        return bool(watch.entry.body) and self._zones.loaded.get(watch.zone.name) is watch.zone
+
+    # --- repairs ---
+
+    def apply_changes(self) -> None:
+        """Repair the routes near the tiles that have changed, and in the chunks that have become known."""
+        terrains = self._zones.terrains
+        changes, terrains.changes = terrains.changes, {}
+        affected: dict[Watch, float] = {}
+        closed: dict[Terrain, set[Tile]] = {terrain: set() for terrain, _ in changes}
+        for (terrain, key), (time, before, after, version) in changes.items():
+            left, top, right, bottom = -inf, -inf, inf, inf
+            if before is not None:
+                if not (tiles := _changed_tiles(key, before, after)):
+                    continue
+                closed[terrain].update(tile for tile, is_solid in tiles.items() if is_solid)
+                (left, right), (top, bottom) = ((min(axis), max(axis)) for axis in zip(*tiles, strict=True))
+            for watch in self.by_chunk.get((terrain, key), ()):
+                if before is None and watch.version >= version:
+                    continue  # its comparison has already seen this chunk
+                bounds = watch.bounds
+                if bounds[0] <= right and bounds[1] <= bottom and left <= bounds[2] and top <= bounds[3]:
+                    affected.setdefault(watch, time)
+        for watch, time in affected.items():
+            self._repair(watch, time, closed[watch.terrain])
+
+    def run_waiting(self, until: float) -> Iterator[Zone]:
+        """Give each waiting entity a turn until a Unix time, and yield its zone."""
+        for watch in list(self.waiting):
+            self.apply_changes()
+            del self.waiting[watch]
+            self._repair(watch, self._turn.world_time, may_search=True)
+            yield watch.zone
+            if self._turn.now >= until:
+                return
+
+    def _repair(
+        self, watch: Watch, changed_at: float, closed: Container[Tile] = (), *, may_search: bool = False
+    ) -> None:
+        zone, entry, terrain, now = watch.zone, watch.entry, watch.terrain, self._turn.world_time
+        if not self._is_current(watch) or (entity := self._zones.read(entry.body)) is None:
+            return
+        if entity.route != entry.route.data:
+            return  # `on_leave` has moved it, and it is being parked
+        route, intent, own_time = entry.route, entity.cs_intent, entity._own_time(changed_at)
+        repair = Repair(terrain.in_units, entry.kind, route, intent, entity.speed, now)
+        if repair.keep_if_clear():
+            watch.is_verified = True
+        else:
+            since = max(own_time, route.start) if watch.is_verified or not intent else route.start
+            watch.is_verified |= None not in [terrain.chunk_at(key) for key in watch.keys]
+            repair.avoid_walls(since, closed)
+        if repair.is_at_solid_start and (may_search or not watch.searched_tiles):
+            self._widen_search(watch, repair)
+        if repair.intent != LAND:
+            watch.searched_tiles = 0
+        watch.version = terrain.version
+        if may_search and repair.intent.startswith(DETOUR):
+            repair.find_detour()
+            if not repair.intent and "think" in entry.kind.hooks and entry.think_at > now:
+                zone.schedule_think(entry, now)
+        if repair.needs_chunks or repair.intent.startswith((DETOUR, LAND)) or not watch.is_verified:
+            self.waiting[watch] = None
+            self._zones.wake(zone)
+        self._store.set_transient(entry.body, INTENT, repair.intent)
+        self._zones.reroute(entity, zone, entry, repair.route, own_time)
+        if entry.route is not route:
+            self._index(watch)
+            if closed:  # with the wall, so that the invariant also holds after a failover
+                self._outcomes.save_transients(entry.body)
+
+    def _widen_search(self, watch: Watch, repair: Repair) -> None:
+        """Look for ground around a solid start, in one more ring of chunks, which can take several ticks."""
+        terrain, reach = watch.terrain, watch.searched_tiles + CHUNK_TILES
+        if reach >= max(terrain.width, terrain.height):
+            reach = MAX_SEARCH_TILES
+        keys = terrain.keys_near(*repair.route.origin, (reach + 2 * POCKET_TILES) / terrain.resolution)
+        if watch.searched_tiles and (missing := [key for key in keys if key not in terrain.loaded]):
+            for key in missing[: ceil(SEARCHED_CHUNKS_PER_S / terrain.world.declared.hz)]:
+                terrain.chunk_at(key)
+            return
+        repair.leave_start(terrain, reach)
+        if repair.is_at_solid_start and not repair.needs_chunks:
+            watch.searched_tiles = reach
+        if watch.searched_tiles < MAX_SEARCH_TILES:
+            return
+        repair.intent = ""
+        world, place, (x, y) = watch.zone.world.name, terrain.place, repair.route.origin
+        if (names := (world, split_place(place)[0])) not in self._reported_maps:
+            self._reported_maps.add(names)
+            self._dispatcher.report(
+                f"world {world}: {place!r} has no free tile within {MAX_SEARCH_TILES} tiles of its start at "
+                f"({x:g}, {y:g}), so avatars there cannot move; move the start, give the map ground near it, "
+                "or remove what players have built with `cs-cluster undo`"
+            )
+
+
+def _changed_tiles(key: ChunkKey, before: bytes, after: bytes) -> dict[Tile, bool]:
+    """Compare the flags of a chunk, and return the tiles that have become solid (True) or free."""
+    differences = ((int.from_bytes(before) ^ int.from_bytes(after)) & _SOLID_BITS).to_bytes(CHUNK_AREA)
+    indexes = [match.start() for match in re.finditer(bytes([SOLID]), differences)]
+    return {tile_of(key, index): bool(after[index] & SOLID) for index in indexes}

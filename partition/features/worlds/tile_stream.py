@@ -1,0 +1,183 @@
+"""Chooses the tiles for the frames of an editable world; `connserver.protocol.world_tiles` has their form.
+
+A client gets each chunk of its window whole, and all changes in the window as they happen. The changes depend
+only on the window, so players share them, and they never wait for whole chunks. A zone does not know what a
+client has from before its last full snapshot, so it sends those chunks again while the client shows the old.
+
+Invariant: each chunk in a player's window is `missing`, or the client has it as of the zone's last tick.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from math import dist, inf
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from msgspec import Struct
+
+from connserver.protocol.packing import array_header, reusable_packer
+from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, SOLID, ChunkKey, ChunkTiles
+
+if TYPE_CHECKING:
+    from partition.features.worlds.entries import Player
+    from partition.features.worlds.terrain.terrain import Terrain
+
+REACH_SIGHTS: Final = 1.5
+REACH_TILES: Final = 8
+"""A window reaches this multiple of `sight` and these tiles further, which covers all entities in view."""
+
+HYSTERESIS_TILES: Final = 4
+"""How far an avatar moves before its window follows, so that pacing does not resend chunks."""
+
+CHUNKS_PART: Final = 0.2
+"""The part of the byte budget that whole chunks get even in a crowd. They also get what is unused."""
+
+CHANGES_PART: Final = 0.5
+"""The part for changes. Beyond it, changed chunks take turns to be sent whole."""
+
+BURST_S: Final = 4.0
+"""For how long these two parts accumulate."""
+
+MAX_SINGLE_TILES: Final = 128
+"""A chunk with more changes in one tick is sent whole, which is smaller."""
+
+Window: TypeAlias = tuple[int, int, int, int]
+
+_SOLID_DIGITS: Final = bytes(ord("1" if flags & SOLID else "0") for flags in range(256))
+
+_pack = reusable_packer()
+
+
+class ClientTiles(Struct):
+    """What a zone has sent to one client since its last full snapshot."""
+
+    x: float = inf
+    y: float = inf
+    """The center of the window."""
+    window: Window = (0, 0, -1, -1)
+    keys: list[ChunkKey] = []
+    missing: list[ChunkKey] = []
+    """The chunks to be sent whole, in this order."""
+    chunks_paid_at: float = -inf
+    changes_paid_at: float = -inf
+    """When their parts of the budget will have covered what was sent."""
+
+
+class _Snapshot:
+    """Packs the patches of one version of a chunk."""
+
+    def __init__(self, key: ChunkKey, tiles: ChunkTiles) -> None:
+        self.tiles = tiles
+        self._left, self._top = key[0] * CHUNK_TILES, key[1] * CHUNK_TILES
+
+    @cached_property
+    def whole(self) -> bytes:
+        from connserver.world.maps.layers import run_lengths  # which needs the `world` extra
+
+        digits = self.tiles.flags.translate(_SOLID_DIGITS)
+        solid = [int(digits[at : at + CHUNK_TILES][::-1], 2) for at in range(0, CHUNK_AREA, CHUNK_TILES)]
+        return _pack([self._left, self._top, CHUNK_TILES, solid, list(map(run_lengths, self.tiles.layers))])
+
+    def patches_since(self, former: ChunkTiles) -> list[bytes]:
+        indexes = self.tiles.differences(former)
+        return [self.whole] if len(indexes) > MAX_SINGLE_TILES else list(map(self._single, indexes))
+
+    def _single(self, index: int) -> bytes:
+        row, column = divmod(index, CHUNK_TILES)
+        layers = [[ids[index], 1] for ids in self.tiles.layers]
+        return _pack([self._left + column, self._top + row, 1, [self.tiles.flags[index] & SOLID], layers])
+
+
+class TileStream:
+    """The tiles of one tick of one zone. `former` is the stream of its previous tick."""
+
+    def __init__(self, terrain: Terrain, now: float, former: TileStream | None) -> None:
+        self._terrain = terrain
+        self._now = now
+        self._budget = terrain.world.declared.bytes_per_s
+        self._snapshots: dict[ChunkKey, _Snapshot | None] = {}
+        """The chunks in the players' windows. None is one that has yet to be generated or fetched."""
+        self._former: dict[ChunkKey, _Snapshot | None] = former._snapshots if former else {}
+        self._patches: dict[ChunkKey, list[bytes]] = {}
+        self._changes: dict[Window, tuple[int, bytes]] = {}
+        """The number of patches, and their concatenation."""
+
+    def fields(self, player: Player) -> tuple[bytes, ...]:
+        """Return the packed `window` and `tiles` of a player's frame. Call it at every tick."""
+        client, now = player.tiles, self._now
+        if client is None or player.needs_snapshot:
+            if player.controller is None or not player.controller.wants_tiles:
+                player.tiles = None
+                return ()
+            client = player.tiles = ClientTiles()
+        fields: tuple[bytes, ...] = ()
+        x, y = player.entry.route.position(now)
+        if abs(x - client.x) > HYSTERESIS_TILES or abs(y - client.y) > HYSTERESIS_TILES:
+            fields = self._move_window(client, x, y)
+
+        number, patches = self._changes.get(client.window) or self._find_changes(client)
+        if number and client.changes_paid_at > now:
+            client.missing += [
+                key for key in client.keys if self._patches.get(key) and key not in client.missing
+            ]
+            number, patches = 0, b""
+        elif number:
+            client.changes_paid_at = self._charge(client.changes_paid_at, patches, CHANGES_PART)
+        if client.missing:
+            chunks = self._take_missing(client, player.credit - player.debt - len(patches))
+            number, patches = number + len(chunks), patches + b"".join(chunks)
+        if not number:
+            return fields
+        if player.debt:  # tiles can add to it faster than frames repay it, so they displace some rows
+            repaid = min(player.debt, len(patches), max(player.credit, 0) * 2 // 3)
+            player.credit, player.debt = player.credit - repaid, player.debt - repaid
+        return *fields, b"\xa5tiles" + array_header(number) + patches
+
+    def _move_window(self, client: ClientTiles, x: float, y: float) -> tuple[bytes, ...]:
+        reach = REACH_SIGHTS * self._terrain.world.declared.sight + REACH_TILES
+        keys = list(self._terrain.keys_near(x, y, reach))
+        client.x, client.y = x, y
+        if keys == client.keys:
+            return ()
+        side = CHUNK_TILES / self._terrain.resolution
+        center = x / side - 0.5, y / side - 0.5
+        sent = set(client.keys).difference(client.missing)
+        client.missing = sorted((key for key in keys if key not in sent), key=lambda key: dist(key, center))
+        client.keys, client.window = keys, (*keys[0], *keys[-1]) if keys else ClientTiles().window
+        return (b"\xa6window" + _pack(client.window),)
+
+    def _find_changes(self, client: ClientTiles) -> tuple[int, bytes]:
+        patches: list[bytes] = []
+        for key in (*client.missing, *client.keys):  # so that the nearest are generated first
+            if key not in self._snapshots:
+                self._compare(key)
+        if self._patches:
+            patches = [patch for key in client.keys for patch in self._patches.get(key, ())]
+        changes = self._changes[client.window] = len(patches), b"".join(patches)
+        return changes
+
+    def _compare(self, key: ChunkKey) -> None:
+        former = self._snapshots[key] = self._former.get(key)
+        tiles = self._terrain.chunk_at(key)
+        if tiles is not None and (former is None or tiles is not former.tiles):
+            snapshot = self._snapshots[key] = _Snapshot(key, tiles)
+            if former is not None:
+                self._patches[key] = snapshot.patches_since(former.tiles)
+
+    def _take_missing(self, client: ClientTiles, unused: int) -> list[bytes]:
+        """Return the whole chunks that the budget allows. The last may exceed it, or none might ever fit."""
+        chunks = []
+        for key in list(client.missing):
+            if unused <= 0 and client.chunks_paid_at > self._now:
+                break
+            if (snapshot := self._snapshots[key]) is not None:
+                client.missing.remove(key)
+                client.chunks_paid_at = self._charge(client.chunks_paid_at, snapshot.whole, CHUNKS_PART)
+                unused -= len(snapshot.whole)
+                chunks.append(snapshot.whole)
+        return chunks
+
+    def _charge(self, paid_at: float, data: bytes, part: float) -> float:
+        now = self._now  # `min` and `max` are several times slower
+        since = now if paid_at > now else paid_at if paid_at > now - BURST_S else now - BURST_S
+        return since + len(data) / (part * self._budget)

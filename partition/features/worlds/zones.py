@@ -1,0 +1,303 @@
+"""The zones of a group that are in memory. A zone is loaded from its entities' bodies when it is first
+needed.
+
+A new primary therefore loads only the zones with players, however large the world is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from math import dist, inf
+from typing import Final
+
+from connserver.cluster.messages.clocks import STEP_S
+from connserver.errors import PluginLoadError
+from connserver.protocol.ids import partition_of
+from connserver.protocol.routes import Route, read_route
+from connserver.world import Entity, WorldState
+from connserver.world.intents import WALK
+from connserver.world.world import avatar_id
+from partition.callbacks.effects import Caller
+from partition.callbacks.world_table import Classes, EntityKind, WorldKind
+from partition.features.core import Core
+from partition.features.worlds.arrivals import ZonesWithArrivals
+from partition.features.worlds.crossings import Crossing, find_crossings
+from partition.features.worlds.entries import NOWHERE, Entry, Player
+from partition.features.worlds.layout import region_named, world_of, zone_address
+from partition.features.worlds.records import StoredPlayer, locator_id, player_id
+from partition.features.worlds.states import WorldStates
+from partition.features.worlds.terrain.obstacles import Obstacles
+from partition.features.worlds.terrain.terrains import Terrains
+from partition.features.worlds.zone import ROUNDING_TILES, Zone
+from partition.objects.stored_form import DamagedObject
+
+FIRST_THINK_S: Final = 1.0
+"""The AI updates of a zone that is loaded are spread over this time."""
+
+AWAKE_S: Final = 3.0
+"""How long a zone keeps ticking after the last avatar has gone."""
+
+
+class ZoneRegistry:
+    """Loads zones, and keeps their indexes in step with the entities. Implements `Zones` for callbacks."""
+
+    def __init__(self, core: Core) -> None:
+        self.loaded: dict[str, Zone] = {}
+        self.awake: dict[str, Zone] = {}
+        self.with_arrivals = ZonesWithArrivals(core.objects)
+        self.cross_areas: Callable[[Zone, Entry, float], None] = lambda zone, entry, at_least: None
+        """Runs an entity's due area handlers before a request, which could otherwise act behind a guard."""
+        self.terrains = Terrains(core)
+        self.on_tracker: Callable[[Zone, Player], None] = lambda zone, player: None
+        """Called when a player who tracks entities arrives or connects, and when the set changes."""
+        self.states = WorldStates(core, self.loaded)
+        self.obstacles = Obstacles(core, self)
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._objects = core.objects
+        self._router = core.router
+        self._turn = core.turn
+        self._entity_kinds: set[str] = set()
+
+    def clear(self) -> None:
+        """Forget all zones, because their entries belong to other plugins."""
+        self.loaded.clear()
+        self.awake.clear()
+        self.terrains.clear()
+        self.obstacles.clear()
+        self._entity_kinds = {kind.kind.name for kind in self._dispatcher.plugins.entities.values()}
+
+    def get(self, name: str) -> Zone | None:
+        """Return a zone of this group, loading it if needed. None if no attached world has such a zone."""
+        zone = self.loaded.get(name)
+        if zone is None:
+            world = self._dispatcher.plugins.worlds.get(world_of(name))
+            region = region_named(world.declared, name) if world is not None else None
+            if world is None or region is None:
+                return None
+            zone = self.loaded[name] = Zone(world, region, self._turn.world_time)
+            zone.state = self.states.packed.get(world.name, b"")
+            self._load(zone)
+        zone.used_at = self._turn.world_time
+        return zone
+
+    def get_if_local(self, name: str) -> Zone | None:
+        """Like `get`, for a volatile message, which is not rerouted if a split has moved its zone away."""
+        return self.get(name) if name in self.loaded or self._router.is_local(zone_address(name)) else None
+
+    def _load(self, zone: Zone) -> None:
+        random = self._dispatcher.random
+        for entity in self.bodies(zone.world, partition_of(zone.region.address)):
+            if entity.zone != zone.name:
+                continue
+            if self.belongs(entity, zone):
+                self.index(entity, zone, FIRST_THINK_S * random.random())
+            else:
+                self._store.changed_entities[entity._oid] = entity
+
+    def bodies(self, world: WorldKind, partition: int) -> Iterator[Entity]:
+        """Yield the readable entities of a world that are stored in a partition."""
+        for kind in world.kinds:
+            for body in sorted(self._store.of_kind(kind.kind, partition)):
+                if (entity := self.read(body)) is not None:
+                    yield entity
+
+    def read(self, body: int) -> Entity | None:
+        """Return an entity, or None if there is none that the attached plugins can read.
+
+        During a reload, one can arrive from a group that already has a newer schema. It is indexed when this
+        group switches plugins too.
+        """
+        try:
+            entity = self._store.live(body)
+        except (PluginLoadError, DamagedObject):
+            return None
+        return entity if isinstance(entity, Entity) and entity.route else None
+
+    def belongs(self, entity: Entity, zone: Zone) -> bool:
+        """Whether an entity's position is still in this zone."""
+        x, y = read_route(entity.route).position(self._turn.world_time)
+        return entity.place == zone.region.place and zone.region.holds(x, y)
+
+    def index(self, entity: Entity, zone: Zone, think_in_s: float = 0.0) -> None:
+        """Add an entity to its zone's index, or note its changes."""
+        known = zone.entries.get(entity.entity_id)
+        is_new = known is None or not known.body
+        kind: EntityKind = self._dispatcher.plugins.entities[type(entity)]
+        if is_new:
+            self._forget_future(entity)
+        entry = zone.update(entity, kind, self._turn.world_time)
+        if is_new and "think" in kind.hooks:
+            zone.schedule_think(entry, self._turn.world_time + think_in_s)
+        if entity._has_intent:
+            self._watch_tiles(entity, zone, entry, is_new)
+        if "areas" in kind.hooks or entity._has_on_arrive:
+            self._watch_areas(entity, zone, entry)
+        if is_new and kind.is_avatar:
+            self.attach(zone, zone.players[entry.id])
+
+    def index_within_cell(self, body: int, entity: Entity) -> bool:
+        """Note the changes of an entity that has stayed in its cell, as most do, or else return False."""
+        zone, store = self.loaded.get(entity.zone), self._store
+        if zone is None or not store.is_live(body, entity):
+            return False
+        now = zone.used_at = self._turn.world_time
+        entry = zone.update_within_cell(entity, store.changed_visible.get(body), now)
+        if entry is None:
+            return False
+        if entity._has_intent:
+            self._watch_tiles(entity, zone, entry, False)
+        if entry.planned is not None:
+            self._watch_areas(entity, zone, entry)
+        return True
+
+    def _watch_tiles(self, entity: Entity, zone: Zone, entry: Entry, is_new: bool) -> None:
+        if entry.kind.declared.blocks:
+            self.terrains.blockers.report(entity)
+        elif zone.world.declared.editable:
+            self.obstacles.watch(entity, zone, entry, is_new)
+
+    def reroute(self, entity: Entity, zone: Zone, entry: Entry, route: Route, since: float) -> None:
+        """Give an entity a route that differs from its current one only after a time, if at all."""
+        if route.data != entry.route.data:
+            self._store.set_transient(entry.body, "route", route.data)
+            zone.update(entity, entry.kind, self._turn.world_time)
+            if entry.id in zone.leaving:
+                self.wake(zone)
+        if entry.planned is not None:
+            self.plan_crossings(entity, zone, entry, since)
+            self._watch_areas(entity, zone, entry)
+
+    def _watch_areas(self, entity: Entity, zone: Zone, entry: Entry) -> None:
+        self.plan_crossings(entity, zone, entry)
+        if entity._has_on_arrive and entity.cs_intent == WALK:
+            self._plan_arrival(zone, entry)
+        if self._turn.world_time < entry.route.end:
+            self.wake(zone, entry.route.end)
+
+    def _plan_arrival(self, zone: Zone, entry: Entry) -> None:
+        self.with_arrivals.add(zone.name)
+        if not (entry.crossings and entry.crossings[-1].is_arrival) and self.obstacles.is_verified(entry):
+            route = entry.route
+            arrival = Crossing(route.end, route.end, route.destination, "", is_arrival=True)
+            self.set_crossings(zone, entry, (*entry.crossings, arrival))
+
+    def _forget_future(self, entity: Entity) -> None:
+        """Restart a route that an earlier release has stored while the system clock was ahead."""
+        now, route = self._turn.world_time, read_route(entity.route)
+        if route.start > now + STEP_S:
+            self._store.set_transient(entity._oid, "route", route.restarted(now))
+        if entity.__dict__.get("cs_route_final_at", 0.0) > now:
+            self._store.set_transient(entity._oid, "cs_route_final_at", now)
+
+    def plan_crossings(self, entity: Entity, zone: Zone, entry: Entry, since: float = 0.0) -> None:
+        """Update an entity's crossings if it has a new route, from its start or a later time."""
+        now, route, former = self._turn.world_time, read_route(entity.route), entry.planned
+        if former is not None and former.data == route.data:
+            return
+        entry.planned = route
+        if "areas" not in entry.kind.hooks:
+            self.set_crossings(zone, entry, ())
+            return
+        since, passed = max(since, route.start), []
+        if former is None:  # it has walked on during a handover or a failover
+            since = max(since, min(entity.cs_areas_due_at or now, now))
+        elif dist(former.position(since), route.position(since)) <= ROUNDING_TILES:
+            passed = [each for each in entry.crossings if each.begin < since and not each.is_arrival]
+        current = passed[-1].area_ids if passed else entity.area_ids
+        ahead = find_crossings(zone.world.declared.maps[entity.map], route, since, current)
+        if passed:
+            passed[-1].end = ahead[0].begin if ahead else inf
+            passed[-1].time = min(passed[-1].time, since)
+        self.set_crossings(zone, entry, (*passed, *ahead))
+
+    def set_crossings(self, zone: Zone, entry: Entry, crossings: tuple[Crossing, ...]) -> None:
+        """Set the crossings that have not been handled. The time of the first is stored with the entity."""
+        entry.crossings = crossings
+        self._store.set_transient(entry.body, "cs_areas_due_at", crossings[0].begin if crossings else 0.0)
+        if crossings:
+            zone.crossing[entry.id] = entry
+            self.wake(zone)
+        else:
+            zone.crossing.pop(entry.id, None)
+
+    def attach(self, zone: Zone, player: Player) -> None:
+        """Apply an avatar's `StoredPlayer`."""
+        body = player.entry.body
+        stored = self._objects.get(player_id(body), StoredPlayer)
+        zone.unbind(player)
+        self.wake(zone)
+        if stored is None:
+            return
+        controller = player.controller = stored.controller
+        player.alone_since, player.needs_snapshot = min(stored.alone_since, self._turn.world_time), True
+        if controller is not None:
+            zone.by_binding[controller.binding] = player
+            if controller.tracked or player.tracked:
+                self.on_tracker(zone, player)
+            player.caller = Caller(
+                user=stored.user, session=controller.session, name=controller.name, roles=controller.roles
+            )
+            source = f"{controller.session:x}.{controller.join}"
+            entity = self._store.live(body)
+            if entity is not None and entity.__dict__["input_source"] != source:
+                self._store.set_transient(body, "input_source", source)
+                self.acknowledge(player, 0)  # a new join numbers its inputs from 1 again
+                player.waiting_move = player.lost = None
+
+    def acknowledge(self, player: Player, number: int) -> None:
+        """Record the number of a player's last input. It is saved and handed over with the input's
+        effects.
+        """
+        player.ack = number
+        self._store.set_transient(player.entry.body, "input_ack", number)
+
+    def wake(self, zone: Zone, until: float = 0.0) -> None:
+        """Keep a zone ticking until AWAKE_S from now, or after `until`."""
+        zone.awake_until = max(zone.awake_until, max(self._turn.world_time, until) + AWAKE_S)
+        self.awake[zone.name] = zone
+
+    def own_entry(self, zone_name: str, key: str) -> tuple[Zone, Entry] | None:
+        """Return a loaded zone with its entry for an entity that it owns."""
+        zone = self.loaded.get(zone_name)
+        entry = zone.entries.get(key) if zone is not None else None
+        return (zone, entry) if zone is not None and entry is not None and entry.body else None
+
+    # --- for callbacks ---
+
+    def prepare(self, body: int) -> None:
+        """Bring the zone of a callback's target up to date. Queries, which can be interrupted, do not."""
+        image = self._store.image(body)
+        is_entity = image is not None and image.kind in self._entity_kinds
+        entity = self.read(body) if is_entity else None
+        if entity is not None and entity.zone and entity.zone not in self.awake:
+            zone = self.get(entity.zone)
+            if zone is not None:
+                zone.advance(self._turn.world_time)
+
+    def neighbors(
+        self, entity: Entity, cls: Classes, radius: float, limit: int | None, now: float
+    ) -> list[Entity]:
+        """See `Entity.neighbors`. A parked entity, or one that has just left its map, has none."""
+        zone = self.loaded.get(entity.zone)
+        if zone is None or entity.place != zone.region.place:
+            return []
+        point = read_route(entity.route).position(now)
+        return zone.neighbors(entity.entity_id, point, cls, radius, limit, now, self._turn.world_time)
+
+    def find(self, entity: Entity, key: str, now: float) -> Entity | None:
+        """Return a read-only copy of an entity that this one's zone knows."""
+        zone = self.loaded.get(entity.zone)
+        entry = zone.entries.get(key) if zone is not None and entity.place == zone.region.place else None
+        if entry is None or entry.cell == NOWHERE or key == entity.entity_id or entry.kind.flight:
+            return None
+        return entry.read_only_copy(entity.place, now)
+
+    def world_state(self, world: str) -> WorldState:
+        """See `World.state`."""
+        return self.states.read(world)
+
+    def avatar_of(self, world: str, user: int) -> int:
+        """Return the ID of the avatar of a user of this group, or 0 if it has none."""
+        avatar = avatar_id(world, user)
+        return avatar if avatar in self._store or locator_id(avatar) in self._store else 0

@@ -1,0 +1,454 @@
+"""One partition group as a state machine: requests, outbox messages and ticks go in; turns come out.
+
+`Group` builds the subsystems and routes each event to the one that handles it. It has no sockets, files or
+clocks; times are passed in as Unix seconds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from math import inf
+from random import Random
+
+from connserver.cluster.admin_api.objects import BeginUndo
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import Image, OutputKind, RequestKind
+from connserver.cluster.messages.streams import read_login
+from connserver.errors import ClientError
+from connserver.limits import Limits
+from connserver.plugin.results import Result
+from connserver.protocol.ids import Groups, named_id, object_id
+from connserver.protocol.model import Value, unpack
+from connserver.runtime.clock import ClusterClock
+from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outcome
+from partition.callbacks.plugin_table import PluginTable
+from partition.features.administration.plugin_secrets import PluginSecrets
+from partition.features.administration.split import Splitter
+from partition.features.administration.undos import Undos
+from partition.features.background.background_work import BackgroundWork
+from partition.features.background.jobs import Jobs
+from partition.features.core import Core
+from partition.features.http.answers import HttpAnswers
+from partition.features.http.requests import HttpRequests
+from partition.features.inputs.requests import InputRequests
+from partition.features.inputs.runs import InputRuns
+from partition.features.rooms.services import RoomServices
+from partition.features.scheduling.scheduler import Scheduler
+from partition.features.sessions.builtins import describe_builtins
+from partition.features.sessions.client_calls import ClientCalls
+from partition.features.sessions.held_calls import HeldCalls
+from partition.features.sessions.logins import LoginMustWait
+from partition.features.sessions.missed_outputs import ALL_OUTPUTS
+from partition.features.sessions.people import People
+from partition.features.sessions.services import SessionServices
+from partition.features.sessions.waiting_logins import WaitingLogins
+from partition.features.sync.state_sync import StateSync
+from partition.features.transactions.borrowers import Borrowers
+from partition.features.transactions.recall import Recall
+from partition.features.worlds.services import WorldServices
+from partition.kernel.loans import RequestMustWait
+from partition.kernel.turn import TURN_BYTES, Turn
+from partition.messages.operations import Wake
+from partition.objects.store import Store
+
+# Cached for the hot path, because Enum members are slow to look up in Python 3.11.
+_CALL, _REPLY = int(RequestKind.CALL), OutputKind.REPLY
+
+DEFAULT_LIMITS = Limits()
+
+IDLE_ROOM_S = 600.0
+"""Default time after which a plain room without members and its history are deleted."""
+
+
+class Group:
+    """Everything that a primary worker executes. Each subsystem is an attribute, documented in its own
+    module.
+
+    `history` generates the ids of actions. If it is None, the causes of changes are not recorded.
+    `clock` is the source of the times that events are given. Without it, world time equals Unix time.
+    """
+
+    def __init__(
+        self,
+        *,
+        group: int,
+        groups: Groups,
+        store: Store,
+        dispatcher: Dispatcher,
+        secret: Callable[[], str],
+        resume_window_s: float,
+        session_max_age_s: float = inf,
+        background: Callable[[Background, Caller], None],
+        limits: Limits = DEFAULT_LIMITS,
+        keepalive_ms: int = 30_000,
+        room_idle_s: float = IDLE_ROOM_S,
+        open_rooms: bool = True,
+        login_by_plugin: bool = False,
+        history: Random | None = None,
+        clock: ClusterClock | None = None,
+    ) -> None:
+        self.clock = clock
+        self.group = group
+        self.limits = limits
+        self.keepalive_ms = keepalive_ms
+        self.open_rooms = open_rooms
+        self.store = store
+        self.dispatcher = dispatcher
+        self.send_interval_s = 1 / dispatcher.plugins.max_send_hz
+        """The shortest time between two updates of a room."""
+
+        core = Core(
+            group,
+            groups,
+            store,
+            dispatcher,
+            resume_window_s=resume_window_s,
+            session_max_age_s=session_max_age_s,
+            history=history,
+        )
+        self.first_partition, self.turn, self.system_objects = core.first_partition, core.turn, core.objects
+        self.sessions, self.rooms, self.timers = core.sessions, core.rooms, core.timers
+        self.transients, self.rounds, self.outbox = core.transients, core.rounds, core.outbox
+        self.router, self.outcomes, self.calls = core.router, core.outcomes, core.calls
+        self.reply_sender, self.loans = core.reply_sender, core.loans
+        self.recall = Recall(core)
+
+        self._http_answers = HttpAnswers(core.objects, store, core.turn)
+        self.jobs = Jobs(core, background)
+        self.held = HeldCalls(core.turn, self.request)
+        self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
+        self.worlds = WorldServices(core, self.input_runs, limits)
+        self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas)
+        self.inputs = InputRequests(
+            core.rooms, self.input_runs, self.held, dispatcher, core.turn, limits, self.worlds.inputs.run
+        )
+        self.worlds.inputs.reject = self.inputs.reject
+        self._logins = WaitingLogins(self, background)
+        self.sync = StateSync(core)
+        self.room_services = RoomServices(core, self.input_runs, self.sync.shared, room_idle_s, secret)
+        self.session_services = SessionServices(
+            core, self.sync, self._http_answers, limits, login_by_plugin=login_by_plugin
+        )
+        self.session_services.memberships.left_reason = self.worlds.players.left_reason
+        self.session_services.erasures.cancel_jobs = self.jobs.erase
+        self.scheduler = Scheduler(
+            core,
+            sync=self.sync,
+            rooms=self.room_services,
+            sessions=self.session_services,
+            worlds=self.worlds,
+            waiting_logins=self._logins,
+            inputs=self.input_runs,
+            held_calls=self.held,
+            http_answers=self._http_answers,
+            jobs=self.jobs,
+        )
+        self.secrets = PluginSecrets(core.objects, core.first_partition)
+        self.splitter = Splitter(core, self.scheduler.sweeps, self.room_services.downtime)
+        self.undos = Undos(core, self.worlds.zones)
+        self.client_calls = ClientCalls(self)
+        self.http = HttpRequests(self, self._http_answers)
+        self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
+        self._background = BackgroundWork(core, self.people, background)
+        dispatcher.serve(self.people, self.worlds.zones)
+        core.router.handle(Wake, lambda operation: None)
+
+        self._registries = (
+            self.session_services.missed_outputs, core.sessions, self.session_services.roles, core.rooms,
+            self.room_services.search, core.rounds, core.outbox, core.loans, core.transients, self.splitter,
+            self.sync.followed_fields,
+        )  # fmt: skip
+        """The objects that index stored state. They load first, because the other objects consult them."""
+
+    def load(
+        self, on_progress: Callable[[], None] = lambda: None, on_turn: Callable[[Turn], None] | None = None
+    ) -> None:
+        """Load sessions, rooms, outbox messages and timers from the store.
+
+        `on_progress` is called periodically, so that a worker loading a large group is not mistaken for hung.
+        Loading finishes an interrupted reload, which can write more than fits one log entry. `on_turn` then
+        receives the turns that are full, and must commit them before any later turn.
+        """
+        self.system_objects.on_progress = on_progress
+        rooms, sessions = self.room_services, self.session_services
+        dependents = (
+            self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
+            rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
+            self.secrets, self.worlds, self.jobs,
+        )  # fmt: skip
+        self._start_world_time()
+        self._load_registries(on_turn)
+        for part in dependents:
+            part.load()
+        self.inputs.refresh()
+        self._end_orphans()
+
+    def _load_registries(self, on_turn: Callable[[Turn], None] | None) -> None:
+        def end_if_large() -> None:
+            if on_turn is not None and self.turn_size > TURN_BYTES:
+                # Not `end_turn`, which would overwrite the stored time before `downtime` has read it.
+                on_turn(self.turn.finish())
+
+        previous, self.turn.end_if_large = self.turn.end_if_large, end_if_large
+        for registry in self._registries:
+            registry.load()
+        self.turn.end_if_large = previous
+
+    # --- time and turns ---
+
+    @property
+    def now(self) -> float:
+        """The current time of the group, in Unix seconds."""
+        return self.turn.now
+
+    @property
+    def plugins(self) -> PluginTable:
+        """The plugins that the next call will use."""
+        return self.dispatcher.plugins
+
+    def set_time(self, now: float) -> None:
+        """Set the time for all following events."""
+        offset = self.dispatcher.world_offset = self.clock.world_offset if self.clock is not None else 0.0
+        self.turn.now, self.turn.world_time = now, now + offset
+
+    @contextmanager
+    def event(self, now: float | None = None) -> Iterator[None]:
+        """Set the time, if given, and afterwards deliver what the block has sent to this group.
+
+        `request` and `tick` do the same inline, because they are hot paths.
+        """
+        if now is not None:
+            self.set_time(now)
+        yield
+        self.router.deliver_local()
+
+    def _start_world_time(self) -> None:
+        if self.clock is not None and self.plugins.worlds:
+            self.clock.advance_world(self.worlds.time_floor.earliest())
+            self.set_time(self.clock())
+
+    def skip_pause(self, since: float, now: float) -> None:
+        """Exclude a stop in a debugger from the rooms' deadlines, the resume windows and `ctx.dt`."""
+        self.set_time(now)
+        self.room_services.downtime.skip_pause(since)
+        self.sessions.skip_pause(now - since)
+        self.scheduler.periodic_tasks.skip_pause(now - since)
+
+    def is_turn_awaited(self) -> bool:
+        """Whether anything waits for this turn to commit."""
+        self._release_outputs()
+        return self.turn.is_awaited
+
+    def _release_outputs(self) -> None:
+        self.inputs.send_receipts()
+        self.sync.tick_updates.release()
+
+    def end_turn(self) -> Turn:
+        """End the turn, and return what must be committed and sent."""
+        self._release_outputs()
+        if self.turn.has_changes:
+            self.room_services.downtime.record_time()
+        self.router.new_turn()
+        return self.turn.finish()
+
+    @property
+    def turn_size(self) -> int:
+        """Approximate size in bytes of this turn's entry."""
+        return self.turn.size + (self.turn.causes.size if self.turn.causes is not None else 0)
+
+    def tick(self, now: float) -> None:
+        """Do the timed work that is due."""
+        self.set_time(now)
+        self.scheduler.ticks.run()
+        self.router.deliver_local()
+
+    def resume_waiters(self) -> None:
+        """Continue the work that has waited for lent objects, ahead of the next tick."""
+        if self.loans.next_due() <= self.turn.now:
+            self.scheduler.ticks.run_one(self.loans)
+
+    def use(self, plugins: PluginTable) -> None:
+        """Switch to these plugins from the next call on. Raises PluginLoadError if they are unusable."""
+        former = self.dispatcher.plugins
+        self.run_inputs()  # their arguments were bound to the old code
+        self.dispatcher.use(plugins)
+        self.transients.convert()
+        self.jobs.load()
+        self.sync.followed_fields.load()
+        self.send_interval_s = 1 / plugins.max_send_hz
+        self.inputs.refresh()
+        self.sync.shared.plugins_changed(former)
+        self.timers.release()
+        self.scheduler.periodic_tasks.plugins_changed()
+        self.room_services.members.load()
+        self._start_world_time()
+        self.worlds.plugins_changed(former)
+        self._end_orphans()
+
+    def set_level(self, level: int) -> None:
+        """Adopt the cluster's feature level."""
+        if self.dispatcher.level < FeatureLevel.INPUTS <= level:
+            self.sync.shared.inputs_enabled(self.plugins)
+        self.dispatcher.level = level
+        self.inputs.refresh()
+
+    def run_inputs(self) -> None:
+        """Run all queued inputs now, without waiting for their ticks."""
+        self.input_runs.run_all()
+
+    def _end_orphans(self) -> None:
+        with self.event():
+            self.session_services.bots.end_orphans()
+
+    # --- from gateways ---
+
+    def request(
+        self, gateway: int, connection: int, kind: int, sequence: int, body: bytes, now: float
+    ) -> None:
+        """Execute one item of a gateway's stream. `kind` is a RequestKind."""
+        if now != self.turn.now:
+            self.set_time(now)
+        if self._logins.waits and self._logins.holds((gateway, connection), kind, sequence, body):
+            return
+        try:
+            if kind == _CALL:
+                self.client_calls.receive(gateway, connection, sequence, body)
+            elif kind == RequestKind.INPUT:
+                self.inputs.receive(gateway, connection, body)
+            elif kind == RequestKind.PLAIN_UPDATES:
+                self.sync.room_states.use_plain_updates(str(unpack(body)["room"]), (gateway, connection))
+            elif kind == RequestKind.LOGIN:
+                login = read_login(body)
+                with self.people.request_from(login.address):
+                    self.session_services.logins.login(gateway, connection, sequence, login)
+            elif kind == RequestKind.RESUME:
+                self.session_services.connections.resume(gateway, connection, sequence, unpack(body))
+            elif kind == RequestKind.HTTP:
+                self.http.request((gateway, connection, sequence), body)
+            elif kind == RequestKind.REJECTED:
+                self.turn.output(gateway, [connection], _REPLY, body, sequence)
+            elif kind == RequestKind.GONE:
+                self.held.drop((gateway, connection))
+                self.session_services.connections.on_closed(gateway, connection)
+        except LoginMustWait as must_wait:
+            self._logins.begin((gateway, connection), kind, sequence, body, must_wait)
+        except RequestMustWait as lent:
+            self._logins.await_loan((gateway, connection), kind, sequence, body, lent.body)
+        self.router.deliver_local()
+
+    def outbox_message(
+        self, source: int, number: int, body: bytes, now: float, quarantined: ClientError | None = None
+    ) -> None:
+        """Execute a message from another group. If `quarantined` is set, fail with that error instead."""
+        self.set_time(now)
+        self.router.receive(source, number, body, quarantined)
+
+    def gateway_connected(self, gateway: int) -> None:
+        """Handle a gateway's new connection to this worker."""
+        self.sync.room_states.gateway_connected(gateway)
+        self.room_services.downtime.gateway_connected(gateway)
+        self._logins.drop_gateway(gateway)
+        self.inputs.gateway_connected(gateway)
+        self.worlds.gateway_connected(gateway)
+
+    def gateway_lost(self, gateway: int, now: float) -> None:
+        """Handle a gateway that is presumed dead: disconnect its sessions and drop its outputs."""
+        self.set_time(now)
+        self.session_services.missed_outputs.dropped(gateway, ALL_OUTPUTS)
+        self._logins.drop_gateway(gateway)
+        self.inputs.gateway_lost(gateway)
+        self.session_services.connections.gateway_lost(gateway)
+
+    def gateway_missed_outputs(self, gateway: int, now: float) -> None:
+        """Handle the return of a gateway whose outputs were dropped: make its clients resume."""
+        with self.event(now):
+            self.session_services.missed_outputs.mark_present(gateway)
+            self.session_services.connections.gateway_missed_outputs(gateway)
+            self.room_services.resumes.gateway_missed_outputs(gateway)
+        self.session_services.missed_outputs.clear_missed(gateway)
+
+    def change_roles(self, name: str, add: Iterable[str], remove: Iterable[str]) -> None:
+        """Change the roles that operators have granted to a user. Raises ValueError if the change is
+        invalid.
+        """
+        with self.event():
+            self.session_services.roles.change(name, add, remove)
+            for session in self.sessions.of_user(named_id("user", name)):
+                if session.binding is not None:
+                    # Rooms send each member the fields that its new roles may see.
+                    self.session_services.memberships.resume(session, None)
+
+    def kick(self, user: int) -> int:
+        """End all sessions of a user; returns how many there were."""
+        with self.event():
+            return self.session_services.terminator.kick(user)
+
+    def close_room(self, name: str, now: float) -> None:
+        """Remove all members from a room of this group, and delete it."""
+        with self.event(now):
+            self.room_services.members.close(name)
+
+    def outbox_acked(self, target: int, upto: int, round_: int = 0) -> None:
+        """Record that `target`, which is in round `round_`, has committed our messages through `upto`."""
+        self.rounds.enter(round_)
+        self.outbox.confirmed(target, upto)
+
+    def wake_archivers(self) -> None:
+        """Make the other groups' archivers connect. Group 0's archiver connects first and wakes the rest."""
+        firsts = self.router.groups.firsts
+        for first in firsts[1:] if self.group == 0 else firsts[:1]:
+            self.router.send(object_id(first, 0), Wake())
+
+    def describe(self, roles: frozenset[str], *, logged_in: bool = True) -> list[Value]:
+        """The methods that a session with these roles may call: built-in ones, then those of plugins."""
+        return [*describe_builtins(logged_in=logged_in), *self.plugins.describe(roles)]
+
+    def retry_call(self, oid: int) -> None:
+        """Run a parked continuation or job again."""
+        with self.event():
+            (self.jobs if oid in self.jobs.parked else self.calls).retry(oid)
+
+    def abandon_job(self, oid: int, now: float) -> None:
+        """Give up a parked job."""
+        with self.event(now):
+            self.jobs.abandon(oid)
+
+    def background_done(self, work: Background, caller: Caller, result: Result, now: float) -> None:
+        """Pass the result of background work to its `then` callback, or to the waiting client."""
+        with self.event(now):
+            if work.job:
+                self.jobs.finish(work.job, result)
+            elif work.is_login:
+                self._logins.finish(work, result)
+            else:
+                self._background.finish(work, caller, result)
+
+    def undo(self, request: BeginUndo) -> None:
+        """Start an operator's undo."""
+        with self.event():
+            self.undos.begin(request)
+
+    def output(self, gateway: int, connection: int, kind: OutputKind, body: bytes, answer: int) -> None:
+        """Send a reply that was produced outside the group, in order with the group's own outputs."""
+        self.turn.output(gateway, [connection], kind, body, answer)
+
+    def apply(self, outcome: Outcome, now: float, caller: Caller = SYSTEM_CALLER) -> None:
+        """Apply an outcome that no request has caused, such as an operator's write."""
+        with self.event(now):
+            self.outcomes.apply(outcome, caller)
+
+    def check_invariants(self) -> None:
+        """Assert that all subsystems are consistent. Used by tests."""
+        for part in (self.store, self.worlds, *self._registries):
+            part.check_invariants()
+
+    def check_objects(self, former: Mapping[int, Image | None]) -> None:
+        """Like `check_invariants`, but skip all other objects. For `former`, see `Store.check_objects`."""
+        self.store.check_objects(former)
+        self.worlds.check_objects(former)
+        self.transients.check_objects(former)
+        for part in self._registries:
+            if part is not self.transients:
+                part.check_invariants()

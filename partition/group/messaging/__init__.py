@@ -1,1 +1,0 @@
-"""Messages between partition groups: operations, their routing, the outbox and `ctx.call`."""

@@ -1,0 +1,1 @@
+"""The kernel of a partition group: it runs handlers and commits their outcomes."""

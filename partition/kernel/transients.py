@@ -1,0 +1,306 @@
+"""Snapshots of objects' transient and fast fields, which a new primary restores.
+
+A change of such a field needs no log entry of its own: it is saved with the next durable change in its
+partition, or by `DelayedWrites` within half a second.
+
+Invariant: all unsaved objects of a partition are saved together, between two handlers and in one log entry. A
+handler uses only one partition, so after a crash each partition is in a state that existed between two
+transactions. The only exception is an object that exceeds a size limit, which is reported as an incident.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from itertools import groupby
+from typing import Any, ClassVar, Final
+
+from msgspec import Raw
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.cluster.messages import Image
+from connserver.limits import SNAPSHOT_BYTES, SNAPSHOT_ENTRY_BYTES
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.objects import Object
+from connserver.protocol.records import pack_into
+from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.effects import SYSTEM_CALLER
+from partition.kernel.system_objects import StoredRecord, SystemObjects
+from partition.kernel.transient_pages import PagedSnapshot, PartKey, StoredPart, join_parts
+from partition.kernel.turn import IMAGE_BYTES
+from partition.objects.conversion import Conversion, TransientValues
+from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
+from partition.objects.store import describe_reset
+
+MAX_UNPAGED_BYTES: Final = 4_096
+"""A larger snapshot is split into parts. It becomes one object again at half of this size."""
+
+
+class StoredSnapshot(StoredRecord, gc=False):
+    """The transient fields of the object `of`; absent ones have their defaults. See `TransientValues`."""
+
+    KIND: ClassVar[str] = TRANSIENT
+
+    of: int
+    fields: dict[str, Any]
+    schema: int = 0
+
+
+class _PackedSnapshot(StoredRecord, gc=False):
+    """A `StoredSnapshot` whose fields are not decoded."""
+
+    KIND: ClassVar[str] = TRANSIENT
+
+    of: int
+    fields: Raw
+    schema: int = 0
+
+
+class Transients:
+    """Stores snapshots as system objects, in the same partition as the object that they belong to.
+
+    `unsaved`: the objects that have unsaved changes, by partition.
+    """
+
+    def __init__(self, objects: SystemObjects, dispatcher: Dispatcher) -> None:
+        self._objects = objects
+        self._dispatcher = dispatcher
+        self._store = dispatcher.store
+        self.unsaved = self._store.unsaved_transients
+        self.defer_image: Callable[[int, Conversion], bool] = lambda oid, conversion: False
+        """Returns whether an object's image must stay unconverted for now, because the object is lent."""
+        self._unpaged: dict[int, int] = {}
+        """Object id → id of its snapshot, if that is one object."""
+        self._paged: dict[int, PagedSnapshot] = {}
+        self._too_large: set[int] = set()
+        """Objects that have no snapshot because of a size limit, and have been reported."""
+
+    def load(self) -> None:
+        """Load the snapshots; an object gets its transient fields when it is next read."""
+        records = {}
+        for snapshot, record in self._objects.scan(_PackedSnapshot):
+            self._unpaged[record.of] = snapshot
+            records[record.of] = record
+        # A worker that was primary before still has its unsaved values, which must not mix with saved ones.
+        self._store.reset_transients(records)
+        parts: defaultdict[int, dict[PartKey, Any]] = defaultdict(dict)
+        schemas: dict[int, int] = {}
+        for part, stored in self._objects.all(StoredPart):
+            oid, key = stored.of, (stored.field, stored.page)
+            paged = self._paged.get(oid) or self._start_paging(oid)
+            paged.ids[key] = part
+            paged.size += self._store.size_of(part)
+            parts[oid][key] = stored.value
+            schemas[oid] = stored.schema
+        for oid, values in parts.items():
+            self._store.restore_later(oid, TransientValues(join_parts(values), schemas[oid]))
+        self.convert()
+
+    def convert(self) -> None:
+        """Migrate the values that another version of a plugin has left, and move them to their new fields.
+
+        Snapshots record their schema, so after a crash the next primary converts those that were not saved.
+        """
+        turn = self._objects.turn
+        problems: dict[tuple[str, str], str] = {}
+        for partition, oids in groupby(self._store.outdated_transients(), partition_of):
+            turn.end_if_large()
+            writes = turn.writes
+            for oid in oids:
+                self._objects.on_progress()
+                problems.update(self._convert_object(oid))
+            if turn.writes == writes:
+                continue  # only snapshots are affected, and `DelayedWrites` spreads them over log entries
+            # A value that has moved between an image and a snapshot must not be lost between two log entries.
+            self.save(partition, retry=True)
+            if self._store.previous_images and self._dispatcher.causes is not None:
+                # Otherwise the history would attribute the new images to the next player who calls a method.
+                self._dispatcher.causes.add(SYSTEM_CALLER, "plugin reload")
+        for problem in problems.values():
+            self._dispatcher.report(problem)
+
+    def _convert_object(self, oid: int) -> dict[tuple[str, str], str]:
+        """Convert one object. Return a message for each (kind, field) that is reset or fails to migrate."""
+        store = self._store
+        conversion, image = store.take_converted(oid), store.image(oid)
+        if conversion is None or image is None:
+            return {}
+        if conversion.image is not None and not self.defer_image(oid, conversion):
+            self._objects.place(conversion.image)
+        store.restore_transients(oid, conversion.values)
+        if store.transients_of(oid) is None:
+            self.forget(oid)
+        else:
+            store.transients_changed(oid, {})
+        problems = {(image.kind, ""): conversion.failure} if conversion.failure else {}
+        for name, reason in conversion.misfits.items():
+            problems[image.kind, name] = describe_reset(image.kind, name, reason)
+        return problems
+
+    def adopt(self, oid: int, values: TransientValues) -> None:
+        """Store the transient fields of an entity that has arrived, even if no attached plugin can read
+        them.
+        """
+        snapshot = self._unpaged[oid] = self._objects.allocate(partition_of(oid))
+        self._objects.put(snapshot, StoredSnapshot(oid, dict(values.values), values.schema))
+        self._store.restore_later(oid, values)
+        image = self._store.image(oid)
+        kind = self._dispatcher.plugins.kinds.of_image(image) if image is not None else None
+        if kind is not None and values.schema <= kind.schema and values.need_conversion(kind):
+            for problem in self._convert_object(oid).values():
+                self._dispatcher.report(problem)
+            self.save(partition_of(oid))
+
+    def forget(self, oid: int) -> None:
+        """Delete the snapshot of a deleted object: a later object with the same name must not get it."""
+        self._too_large.discard(oid)
+        self._delete_unpaged(oid)
+        self._delete_parts(oid)
+
+    def save(self, partition: int, *, retry: bool = False) -> int:
+        """Add the unsaved changes of a partition to the turn; returns the number of objects.
+
+        `retry`: also measure the objects that were too large, which takes too long to do after every handler.
+        """
+        oids = self.unsaved.pop(partition, None)
+        if oids is None:
+            return 0
+        if self._too_large and not retry and (postponed := oids & self._too_large):
+            self.unsaved[partition] = postponed
+            oids -= postponed
+        pending = self._save_paged(oids) if self._paged else oids
+        for oid, data in self._save_small(partition, pending):
+            self._save_large(oid, data)
+        return len(oids)
+
+    def _save_paged(self, oids: set[int]) -> set[int]:
+        """Save the objects whose snapshots stay split into parts, and return the others."""
+        saved = set()
+        for oid in self._paged.keys() & oids:
+            paged = self._paged[oid]
+            if (state := self._store.transients_of(oid)) is None:
+                continue
+            self._save_parts(oid, paged, *state)
+            # Only half the limit, so that a snapshot near it does not change its form at every save.
+            if paged.size >= MAX_UNPAGED_BYTES // 2 or oid in self._too_large:
+                saved.add(oid)
+            else:
+                self._delete_parts(oid)
+        return oids - saved
+
+    def _save_small(self, partition: int, oids: set[int]) -> list[tuple[int, bytes]]:
+        """Save the snapshots that are within all limits as one batch, and return the others, packed.
+
+        Nearly every move in a busy world passes through this loop.
+        """
+        store, turn, ids = self._store, self._objects.turn, self._unpaged
+        stored, room = (
+            store.snapshots_in(partition),
+            SNAPSHOT_ENTRY_BYTES - turn.size - IMAGE_BYTES * len(oids),
+        )
+        images, size, large, buffer = {}, 0, [], bytearray()
+        for oid, values, schema in store.values_to_save(oids):
+            snapshot = ids.get(oid)
+            if snapshot is None and store.has_default_transients(oid):
+                self._too_large.discard(oid)
+                continue
+            pack_into(StoredSnapshot(oid, values, schema), buffer)
+            data = bytes(buffer)
+            if len(data) > MAX_UNPAGED_BYTES or size + len(data) > room:
+                large.append((oid, data))
+                continue
+            if snapshot is None:
+                snapshot = ids[oid] = self._objects.allocate(partition)
+                self._too_large.discard(oid)
+            elif data == stored.get(snapshot):
+                continue
+            images[snapshot] = Image(snapshot, TRANSIENT, 1, data)
+            size += len(data)
+        store.put_snapshots(images.values())
+        turn.images(images, size)
+        return large
+
+    def _save_large(self, oid: int, data: bytes) -> None:
+        snapshot, state = self._unpaged.get(oid), self._store.transients_of(oid)
+        assert state is not None
+        if MAX_UNPAGED_BYTES < len(data) <= SNAPSHOT_BYTES and self._dispatcher.level >= FeatureLevel.INPUTS:
+            self._delete_unpaged(oid)
+            self._save_parts(oid, self._start_paging(oid), *state)
+        elif data != self._stored_data(snapshot) and self._check_size(oid, len(data), len(data)):
+            if snapshot is None:
+                snapshot = self._unpaged[oid] = self._objects.allocate(partition_of(oid))
+            self._objects.place(Image(snapshot, TRANSIENT, 1, data))
+
+    def _start_paging(self, oid: int) -> PagedSnapshot:
+        self._store.unsaved_entries[oid] = {}
+        paged = self._paged[oid] = PagedSnapshot(oid)
+        return paged
+
+    def _save_parts(self, oid: int, paged: PagedSnapshot, live: Object, values: dict[str, Any]) -> None:
+        entries, self._store.unsaved_entries[oid] = self._store.unsaved_entries[oid], {}
+        changed, written, replaced = {}, 0, 0
+        for key, data in paged.changes(live, values, entries, self._store.schema_of(live)).items():
+            stored = self._stored_data(paged.ids.get(key))
+            if data != stored:
+                changed[key] = data
+                written += len(data or b"")
+                replaced += len(stored or b"")
+        paged.size += written - replaced
+        if not self._check_size(oid, paged.size, written):
+            return
+        for key, data in changed.items():
+            part = paged.ids.pop(key, None) or self._objects.allocate(partition_of(oid))
+            if data is not None:
+                paged.ids[key] = part
+            self._objects.place(Image(part, TRANSIENT_PART, 1, data))
+
+    def _stored_data(self, snapshot: int | None) -> bytes | None:
+        image = None if snapshot is None else self._store.image(snapshot)
+        return None if image is None else image.data
+
+    def _check_size(self, oid: int, size: int, written: int) -> bool:
+        """Whether a snapshot of `size` bytes, of which `written` have changed, is within the limits.
+
+        If not, the old snapshot is deleted, because it would become arbitrarily old, and that is reported.
+        """
+        if size > SNAPSHOT_BYTES:
+            problem = f"have {size} bytes, more than {SNAPSHOT_BYTES}"
+        elif self._objects.turn.size + written > SNAPSHOT_ENTRY_BYTES:
+            problem = f"do not fit the {SNAPSHOT_ENTRY_BYTES} bytes that a partition can save at once"
+        else:
+            self._too_large.discard(oid)
+            return True
+        image = self._store.image(oid)
+        if oid not in self._too_large and image is not None:
+            self._dispatcher.report(
+                f"{image.kind} {format_oid(oid)}: its transient and fast fields {problem}, so a failover "
+                "would reset them to their defaults: remove entries that are not needed, or spread them over "
+                "several rooms or partitions"
+            )
+        self.forget(oid)
+        self._too_large.add(oid)
+        return False
+
+    def _delete_unpaged(self, oid: int) -> None:
+        if oid in self._unpaged:
+            self._objects.delete(self._unpaged.pop(oid), TRANSIENT)
+
+    def _delete_parts(self, oid: int) -> None:
+        if oid in self._paged:
+            del self._store.unsaved_entries[oid]
+            for part in self._paged.pop(oid).ids.values():
+                self._objects.delete(part, TRANSIENT_PART)
+
+    def check_invariants(self) -> None:
+        """Every listed snapshot is stored, in exactly one form."""
+        self.check_objects([*self._unpaged, *self._paged])
+
+    def check_objects(self, oids: Iterable[int]) -> None:
+        """Like `check_invariants`, for the snapshots of some objects."""
+        for oid in oids:
+            if oid in self._unpaged:
+                stored = self._objects.read(self._unpaged[oid], TRANSIENT)
+                assert stored is not None and stored["of"] == oid and oid not in self._paged
+            elif (paged := self._paged.get(oid)) is not None:
+                sizes = [self._store.size_of(part) for part in paged.ids.values()]
+                assert all(sizes) and sum(sizes) == paged.size

@@ -1,0 +1,126 @@
+"""Decodes the operations in outbox messages, including those of earlier releases."""
+
+from __future__ import annotations
+
+from typing import Any, TypeAlias
+
+import msgspec
+
+from connserver.errors import WireError
+from connserver.protocol.records import record_reader
+from partition.messages.operations import (
+    ActAsBot,
+    Answered,
+    Borrow,
+    CallObject,
+    CallRoom,
+    Close,
+    DeleteGuest,
+    EraseEvents,
+    EraseUser,
+    EventsDropped,
+    EventsErased,
+    Find,
+    Hear,
+    InitialStateSent,
+    Join,
+    Joined,
+    KickUser,
+    Leave,
+    Lose,
+    Move,
+    Operation,
+    ProfileChanged,
+    Refusal,
+    ReleaseRoom,
+    Removed,
+    Report,
+    Resume,
+    Return,
+    Send,
+    SetRoomView,
+    SetUserView,
+    ShowProfile,
+    Sweep,
+    TellUser,
+    TransactionEnded,
+    Undo,
+    Undone,
+    Update,
+    UpdateAsBot,
+    UserDeleted,
+    Wake,
+    Who,
+    WriteBack,
+)
+from partition.messages.pending_requests import PendingRequest
+from partition.messages.world_operations import (
+    CallEntity,
+    ChunkReplicas,
+    ChunksWanted,
+    ClearZone,
+    EntityMessage,
+    Ghosts,
+    GhostsWanted,
+    Handover,
+    LocateEntities,
+    ReplicateState,
+    SetBlockers,
+    SetController,
+    SetTracked,
+    Sightings,
+    StartFlight,
+    StateWanted,
+    SyncAvatar,
+)
+
+Known: TypeAlias = (
+    Join | Joined | Leave | Removed | Resume | Lose | Close | Move | Find | Report
+    | Send | Who | CallRoom | Update | SetRoomView | SetUserView | EventsDropped
+    | InitialStateSent | Answered | TellUser
+    | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
+    | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
+    | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
+    | StartFlight
+    | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
+    | ChunksWanted | ChunkReplicas | SetBlockers
+    | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
+)  # fmt: skip
+
+
+_read = record_reader(Known)
+
+
+def read_operation(body: bytes) -> Operation:
+    """Decode the operation in an outbox message. Raises WireError if it is invalid."""
+    try:
+        operation: Operation = _read(body)
+        return operation
+    except WireError:
+        legacy = _legacy(body)
+        if legacy is None:
+            raise
+        return legacy
+
+
+# --- messages stored by earlier releases ---------------------------------------------------------------
+
+
+def _legacy(body: bytes) -> Operation | None:
+    """Decode an operation from 2b6767f or earlier whose format has since changed."""
+    stored: Any = msgspec.msgpack.decode(body)
+    op = stored.get("op") if isinstance(stored, dict) else None
+    try:
+        if op == "room.end":
+            return Leave(stored["room"], stored["session"])
+        if op in ("room.enter", "room.find"):
+            fields = {**stored["sessions"][0], **stored, "op": "room.join", "number": 0}
+            return msgspec.convert({**fields, "present": stored.get("present") or []}, Join)
+        if op == "room.entered":
+            (session, place, _), refused = stored["sessions"][0], stored["error"] is not None
+            question = msgspec.convert(stored["question"], PendingRequest | None)
+            error = msgspec.convert(stored["error"], Refusal | None)
+            return Joined(session, 0, stored["room"], not refused, tuple(place), False, question, b"", error)
+    except (KeyError, IndexError, TypeError, ValueError, msgspec.ValidationError):
+        pass
+    return None

@@ -1,0 +1,93 @@
+"""Finds the object that an operation is addressed to, so that it can be rerouted after a split."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from connserver.protocol.ids import Groups, named_id, object_id
+from connserver.protocol.records import pack_record, replace
+from partition.messages import operations as op
+from partition.messages import world_operations as world
+from partition.messages.decoding import read_operation
+
+
+def receiver_of(operation: op.Operation) -> int | None:
+    """Return the object whose group gets an operation, or None if it is not addressed to an object."""
+    match operation:
+        case (
+            op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close() | op.ReleaseRoom()
+            | op.ShowProfile() | op.Send() | op.Who() | op.CallRoom() | op.Update() | op.SetRoomView()
+        ):  # fmt: skip
+            return named_id("room", operation.room)
+        case op.Joined() | op.Removed() | op.SetUserView() | op.Hear() | op.TransactionEnded():
+            return operation.session
+        case op.Find() | op.Report():
+            return operation.search
+        case op.Move() | op.TellUser() | op.InitialStateSent() | op.KickUser() | op.ProfileChanged():
+            return operation.user
+        case op.Answered():
+            return operation.question.session
+        case op.ActAsBot() | op.UpdateAsBot() | op.EraseUser() | op.UserDeleted():
+            return named_id("user", operation.name)
+        case op.CallObject():
+            return operation.target
+        case op.Borrow() | op.WriteBack():
+            return operation.to.stored_id
+        case op.Return():
+            return operation.continuation
+        case world.Handover():
+            return operation.body or operation.entity
+        case world.CallEntity():
+            return operation.body or operation.call.target
+        case world.SyncAvatar() | world.SetTracked() | op.DeleteGuest():
+            return operation.user
+        case world.SetController():
+            return operation.body
+        case (
+            world.ClearZone()
+            | world.Ghosts()
+            | world.GhostsWanted()
+            | world.EntityMessage()
+            | world.StartFlight()
+        ):
+            return named_id("room", operation.zone)
+        case world.ChunksWanted():
+            return operation.checksums[0][0]
+        case world.LocateEntities():
+            return operation.entities[0][1]
+        case world.ChunkReplicas() | world.Sightings():
+            return operation.to
+        case world.StateWanted():
+            return operation.oid
+        case world.ReplicateState():
+            return object_id(operation.first, 0)
+        case world.SetBlockers():
+            return operation.chunk
+        case op.Sweep():
+            return object_id(operation.partition, 0)
+        case op.Undo():
+            return operation.reversals[operation.at].oid
+        case op.EraseEvents():
+            return operation.first
+        case op.Undone() | op.EventsErased():
+            return operation.record
+        case _:
+            assert isinstance(operation, op.EventsDropped | op.Wake), operation
+            return None
+
+
+def reroute(body: bytes, groups: Groups, former: int) -> Iterator[tuple[int, bytes]]:
+    """Yield (group, body) for each new recipient of a message to a group that has split.
+
+    A message that is not addressed to an object stays with the `former` group.
+    """
+    operation = read_operation(body)
+    if isinstance(operation, op.EventsDropped):
+        by_group: dict[int, list[int]] = {}
+        for session in operation.sessions:
+            by_group.setdefault(groups.of(session), []).append(session)
+        for group, sessions in by_group.items():
+            yield group, pack_record(replace(operation, sessions=sessions))
+        return
+    receiver = receiver_of(operation)
+    yield (former if receiver is None else groups.of(receiver)), body

@@ -1,0 +1,99 @@
+"""`on_arrive` runs once for each walk that reaches its goal."""
+
+import pytest
+
+from connserver import Refused
+from tests.unit.partition.features.worlds.yard import Yard
+
+START, NEAR, ACROSS = (28.5, 5.5), (24.5, 5.5), (40.5, 5.5)
+
+
+@pytest.mark.parametrize("goal", [START, NEAR, (36.01, 5.5), ACROSS])
+@pytest.mark.parametrize("outage_s", [None, 0, 30])
+@pytest.mark.parametrize("editable", [False, True])
+@pytest.mark.slow(after=1)
+def test_an_entity_arrives_once_without_a_player(goal, outage_s, editable):
+    yard = Yard(editable=editable)
+    wolf = yard.walker(START, goal)
+    for _ in range(2):
+        if outage_s is not None:
+            yard.world.restart(outage_s)
+        yard.advance(3.2)
+        assert yard.arrivals(wolf) == [goal]
+    yard.advance(6)
+    assert not any(list(group.store.images("cs.entity.arrivals")) for group in yard.world._cluster.groups)
+
+
+@pytest.mark.slow
+def test_a_patrol_continues_after_a_crash_at_any_commit():
+    yard = Yard()
+    yard.on_arrive = lambda me: len(me.arrivals) == 1 and me.walk_to(*START, speed=20)
+    wolf = yard.walker(START, ACROSS, speed=20)
+    for _ in yard.world.steps_of(lambda: yard.advance(2)):
+        yard.advance(1)
+        assert yard.arrivals(wolf) == [ACROSS, START]
+
+
+@pytest.mark.parametrize(
+    "interrupt",
+    [
+        lambda yard, hero: yard.run(hero, lambda me: me.stop()),
+        lambda yard, hero: yard.run(hero, lambda me: me.teleport(NEAR)),
+        lambda yard, hero: yard.run(hero, lambda me: setattr(me, "speed", 0.0)),
+        lambda yard, hero: yard.run(hero, lambda me: me.walk_to(*NEAR, speed=0)),
+        lambda yard, hero: hero.steer(-1, 0),
+        lambda yard, hero: (hero.leave(), yard.advance(1.1), yard.world.login("bob").world("land")),
+    ],
+)
+@pytest.mark.slow(after=1)
+def test_a_click_arrives_unless_it_is_interrupted(interrupt):
+    yard = Yard()
+    hero = yard.join(START)
+    avatar = hero.me["id"]
+    hero.walk_to(*NEAR)
+    yard.advance(1.2)
+    hero.walk_to(16.5, 5.5)
+    interrupt(yard, hero)
+    yard.advance(2.5)
+    assert yard.arrivals(avatar) == [NEAR]
+
+
+def test_a_follower_arrives_once_within_its_distance():
+    yard = Yard()
+    yard.join(NEAR)
+    yard.think = lambda me: me.follow(NEAR, distance=2) and 0.1
+    wolf = yard.spawn("wolf", at=START)
+    yard.advance(2)
+    assert yard.arrivals(wolf) == [(pytest.approx(26.3, abs=0.21), 5.5)]
+
+
+def test_a_new_walk_just_after_the_arrival_does_not_hide_it():
+    yard = Yard()
+    wolf = yard.walker(START, (30.6, 5.5))
+    yard.advance(0.55)
+    assert not yard.arrivals(wolf)
+    yard.run(wolf, lambda me: me.walk_to(*NEAR))
+    yard.advance(2)
+    assert yard.arrivals(wolf) == [(30.6, 5.5), NEAR]
+
+
+def test_a_lent_entity_arrives_after_the_loan():
+    yard = Yard()
+    wolf = yard.walker(START, NEAR)
+    with yard.lent(wolf):
+        yard.advance(1.5)
+    yard.advance(1)
+    assert yard.arrivals(wolf) == [NEAR]
+
+
+def test_a_failed_handler_is_not_repeated():
+    yard, runs = Yard(), []
+
+    def refuse(me):
+        runs.append(me.position)
+        raise Refused("no")
+
+    yard.on_arrive = refuse
+    yard.walker(START, NEAR)
+    yard.advance(2)
+    assert runs == [NEAR]
