@@ -49,6 +49,8 @@ class FeatureLevel(IntEnum):
     on avatars, world-wide state, tracking, changed tiles, projectiles, the undo of entities, the preloading
     of plugin versions, plugins above 32 MiB, paced, partial heartbeats, providers, and ranked matches. The
     cluster's clock came with this level, but its readings are sent at any level."""
+    RETRIES = 8
+    """Repeating and borrowing timers, and room hooks that are stored until they can run."""
 
 
 KNOWN: Final = max(FeatureLevel)
