@@ -26,9 +26,9 @@ from partition.objects.store import Store
 from partition.objects.stored_form import DamagedObject, read_fields
 from partition.objects.text_search import TextSearch
 from partition.objects.transaction import Transaction
-from partition.objects.undo_links import Conflict
-from partition.objects.undo_steps import Step, without_zone
-from partition.objects.undo_tiles import reversed_tiles
+from partition.undo.links import Conflict
+from partition.undo.steps import Step, without_zone
+from partition.undo.tiles import reversed_tiles
 
 SEARCH_COST: Final = 10_000
 """The work that one page of a search may take (see `TextSearch`): a few milliseconds."""
@@ -166,7 +166,7 @@ def reverse(
     name: str,
     step: Step,
 ) -> Outcome:
-    """Execute one step of an undo; see `partition.objects.undo_steps`."""
+    """Execute one step of an undo; see `partition.undo.steps`."""
     kind, image = plugins.kinds.by_name.get(kind_name), store.image(oid)
     if kind is None or kind.schema != schema or (image is not None and image.schema != schema):
         return Outcome(error=ClientError("refused", "is stored by another version of its plugin now"))

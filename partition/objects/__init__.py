@@ -7,5 +7,4 @@
 * `transaction` changes objects for one callback. `drafts` detects what has changed by comparing lists and
   maps with their `baselines` (`small_values`, `large_maps`, `large_lists`), and `storing` builds the image.
 * `shared_change` describes a change for clients, and `patches` for the log.
-* `undoing`, `undo_steps` and `undo_links` reverse a past change for `cs-cluster undo`.
 """

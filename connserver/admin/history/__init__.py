@@ -3,7 +3,7 @@
 * `reading` finds changes and earlier states, and `entities` follows them across handovers. `records`,
   `tiles` and `differences` describe them for operators.
 * `selection` chooses the actions to undo, and `plan` decides which of them can be reversed, by the rule in
-  `partition.objects.undoing`. `execution` sends the plan to the workers.
+  `partition.undo.reversal`. `execution` sends the plan to the workers.
 
 These modules import psycopg and much of `partition`, so they are imported only when they are needed.
 """

@@ -14,7 +14,7 @@ from partition.archive.former_states import is_erased
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking
 from partition.objects.stored_form import DamagedObject, read_fields
-from partition.objects.undo_tiles import is_chunk
+from partition.undo.tiles import is_chunk
 
 
 @dataclass(frozen=True, slots=True)

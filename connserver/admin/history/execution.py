@@ -27,9 +27,9 @@ from connserver.protocol.records import asdict, convert, replace
 from partition.callbacks.causes import new_action
 from partition.messages.operations import Reversal
 from partition.objects.kinds import NAME, TIMER
-from partition.objects.undo_steps import ZONE_FIELDS, context_of, intermediate_state
-from partition.objects.undo_tiles import is_chunk
-from partition.objects.undoing import Fields, other_differences
+from partition.undo.reversal import Fields, other_differences
+from partition.undo.steps import ZONE_FIELDS, context_of, intermediate_state
+from partition.undo.tiles import is_chunk
 
 DAY_S: Final = 86_400
 RESULT_TIMEOUT_S: Final = 60.0

@@ -28,10 +28,10 @@ from connserver.protocol.records import replace as replace_image
 from partition.archive.redaction import MARK, REDACTED
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking
-from partition.objects.undo_links import Conflict
-from partition.objects.undo_steps import without_zone
-from partition.objects.undo_tiles import is_chunk, reversed_tiles
-from partition.objects.undoing import Fields, MergeRules, other_differences, reversed_in, with_timers
+from partition.undo.links import Conflict
+from partition.undo.reversal import Fields, MergeRules, other_differences, reversed_in, with_timers
+from partition.undo.steps import without_zone
+from partition.undo.tiles import is_chunk, reversed_tiles
 
 CLEANUP_HANDLERS = ("logout", "room.close")
 """The server deletes the objects of guests and rooms in these handlers. That is never undone."""

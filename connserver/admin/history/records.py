@@ -19,8 +19,8 @@ from connserver.protocol.ids import format_oid
 from partition.archive.former_states import is_erased
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking
-from partition.objects.undo_tiles import is_chunk
-from partition.objects.undoing import Fields
+from partition.undo.reversal import Fields
+from partition.undo.tiles import is_chunk
 
 
 class ChangeRow(AdminRecord):

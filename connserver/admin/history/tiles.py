@@ -15,9 +15,9 @@ from connserver.admin.history.change import Change, fields_of
 from connserver.cluster.admin_api.base import GameFields
 from connserver.util.quantities import counted
 from connserver.world.maps.chunks import read_blockers, read_ground
-from partition.objects.undo_links import Conflict
-from partition.objects.undo_tiles import Tile, changed_tiles, describe_tile, is_chunk
-from partition.objects.undoing import Fields
+from partition.undo.links import Conflict
+from partition.undo.reversal import Fields
+from partition.undo.tiles import Tile, changed_tiles, describe_tile, is_chunk
 
 MAX_DESCRIBED_TILES: Final = 3
 ORIGINAL: Final = "original"

@@ -33,7 +33,7 @@ from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.operations import Address, Reversal, Undo, Undone
 from partition.objects.kinds import TIMER
-from partition.objects.undo_steps import Expectation, Step
+from partition.undo.steps import Expectation, Step
 
 TAKE, GIVE, RETURN = range(3)
 """The phases of an `Undo`."""

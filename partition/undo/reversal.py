@@ -7,7 +7,7 @@ rule is therefore conservative:
    a maximum or an id by its values, so it is recognized by its name.
 2. The other fields are restored if none of them has changed since. The game itself produced that state.
 3. Otherwise the change must only have added and removed items of *inventories*: entries of maps, and strings
-   or records in lists that grow at the end. These items are taken back or returned, unless `undo_links` finds
+   or records in lists that grow at the end. These items are taken back or returned, unless `links` finds
    that something else in the object depends on them.
 
 Anything else is a `Conflict`. The planner and the workers apply the same rule.
@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from partition.objects.undo_links import Conflict, Path, States, check_links, describe_path
+from partition.undo.links import Conflict, Path, States, check_links, describe_path
 
 Fields = Mapping[str, Any]
 

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from partition.objects.undo_links import Conflict
-from partition.objects.undo_steps import Expectation, Step, context_of, intermediate_state
-from partition.objects.undoing import MergeRules, reversed_in
+from partition.undo.links import Conflict
+from partition.undo.reversal import MergeRules, reversed_in
+from partition.undo.steps import Expectation, Step, context_of, intermediate_state
 
 RULES = MergeRules()
 MAPS = st.fixed_dictionaries(

@@ -14,8 +14,8 @@ from msgspec import DecodeError
 
 from connserver.world.maps.chunks import CHUNK_AREA, CHUNK_TILES, Changes, pack_changes, read_changes
 from connserver.world.stored_chunk import chunk_kind
-from partition.objects.undo_links import Conflict
-from partition.objects.undoing import Fields
+from partition.undo.links import Conflict
+from partition.undo.reversal import Fields
 
 Tile: TypeAlias = tuple[str, int]
 """The name of a layer, and an index in the chunk."""

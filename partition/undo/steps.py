@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from partition.objects.undo_links import Path
-from partition.objects.undoing import (
+from partition.undo.links import Path
+from partition.undo.reversal import (
     ABSENT,
     Difference,
     Fields,
