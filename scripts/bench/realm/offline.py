@@ -30,14 +30,21 @@ from partition.callbacks.deadline import Deadline
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.plugin_table import PluginTable
-from partition.features.faults.quarantine import Quarantine
-from partition.group import Group
-from partition.kernel.suspects import Suspects
-from partition.kernel.turn import Turn
 from partition.objects.store import Store
 from partition.serving.backup import Backup
 from partition.serving.entry_encoding import EntryEncoder
 from partition.serving.intake import Intake
+
+try:
+    from partition.features.faults.quarantine import Quarantine
+    from partition.group import Group
+    from partition.kernel.suspects import Suspects
+    from partition.kernel.turn import Turn
+except ModuleNotFoundError:  # the layout up to d01fa02a
+    from partition.group.faults.quarantine import Quarantine
+    from partition.group.faults.suspects import Suspects
+    from partition.group.group import Group
+    from partition.group.turn import Turn
 
 T = TypeVar("T")
 
