@@ -9,6 +9,8 @@ import sys
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 
+from radon.visitors import ComplexityVisitor
+
 from connserver.console.operations import OPERATIONS
 from scripts.reference_tables import generated_pages
 from tests.compatibility.external_names import COLLECTORS, missing, recorded
@@ -52,6 +54,10 @@ CHOWNING_MODULES = {
     "connserver.admin.host.service",  # hands existing files to the service's account
     "connserver.storage.embedded",  # in root's own state directory
 }
+KERNEL_MODULES = ("partition.objects",)
+"""The packages and modules through which every handler runs."""
+MAX_COMPLEXITY = 20
+MAX_PARAMETERS = 8
 
 
 def runtime_imports(node: ast.AST) -> Iterator[ast.Import | ast.ImportFrom]:
@@ -116,6 +122,21 @@ def own_file_handling() -> Iterator[str]:
                 yield f"{module}:{call.lineno}: use connserver.util.files instead of `{name}`"
 
 
+def complex_functions() -> Iterator[str]:
+    """Limit the kernel's functions. Unlike ruff, radon also counts `and`, `or` and conditional values."""
+    for module, path in source_files().items():
+        for node in ast.walk(syntax_tree(path)) if module.startswith(KERNEL_MODULES) else ():
+            if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                continue
+            where = f"{module}:{node.lineno}: {node.name}"
+            (function,) = ComplexityVisitor.from_ast(node).functions
+            if function.complexity > MAX_COMPLEXITY:
+                yield f"{where} has a complexity of {function.complexity}; the limit is {MAX_COMPLEXITY}"
+            names = {each.arg for each in ast.iter_child_nodes(node.args) if isinstance(each, ast.arg)}
+            if (count := len(names - {"self", "cls"})) > MAX_PARAMETERS:
+                yield f"{where} has {count} parameters; the limit is {MAX_PARAMETERS}"
+
+
 def unchecked_states() -> Iterator[str]:
     """Find states that are looked up among plain strings, where mypy would not notice a misspelling."""
     for module, path in source_files().items():
@@ -171,6 +192,7 @@ if __name__ == "__main__":
         imported_tests,
         unportable_code,
         own_file_handling,
+        complex_functions,
         unchecked_states,
         removed_names,
         unknown_operations,

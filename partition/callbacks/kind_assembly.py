@@ -21,6 +21,7 @@ from connserver.protocol.objects import Object, Sensitive, Transient
 from connserver.world import Entity
 from connserver.world.intents import INTENT
 from partition.callbacks.arguments import type_hints
+from partition.callbacks.world_kinds import with_world_options
 from partition.objects.drafts import ContainerField
 from partition.objects.fields import field_type
 from partition.objects.kinds import REQUIRED, Field, Kind, Migration
@@ -80,7 +81,7 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
         if field.type.container:
             default = _default(cls, field.name)
             setattr(cls, field.name, ContainerField(field, default))
-    kinds[declared.name] = kind, declared.source
+    kinds[declared.name] = with_world_options(kind), declared.source
 
 
 def add_migrations_down(newer: Plugin, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:

@@ -407,14 +407,7 @@ def _record(record: Record) -> FieldType:
             reading.keep(visible, {name: element for name, element in value.items() if name not in members})
         return visible
 
-    for name in members:
-        if not is_name(name):
-            raise TypeError(f"{name!r} in {record.name} is not a valid field name")
-    for name, default in defaults.items():
-        try:
-            members[name].check(default)
-        except ValueError as error:
-            raise TypeError(f"the default of {name!r} in {record.name} {error}") from None
+    _check_members(record.name, members, defaults)
     nested = any(member.container for member in members.values())
     schema = _record_schema(record.name, members, required | defaults.keys())
     levels = 1 + max((member.levels for member in members.values()), default=0)
@@ -434,6 +427,17 @@ def _record(record: Record) -> FieldType:
         adapt=adapt,
         has_defaults=bool(defaults) or any(member.has_defaults for member in members.values()),
     )
+
+
+def _check_members(record: str, members: dict[str, FieldType], defaults: dict[str, Any]) -> None:
+    for name in members:
+        if not is_name(name):
+            raise TypeError(f"{name!r} in {record} is not a valid field name")
+    for name, default in defaults.items():
+        try:
+            members[name].check(default)
+        except ValueError as error:
+            raise TypeError(f"the default of {name!r} in {record} {error}") from None
 
 
 def _record_schema(name: str, members: dict[str, FieldType], required: set[str]) -> Any:

@@ -18,15 +18,12 @@ from msgspec import Struct
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.limits import NEARBY_BYTES, OBJECT_BYTES, WORLD_STATE_BYTES
+from connserver.limits import OBJECT_BYTES
 from connserver.plugin.declarations import UndoPolicy
 from connserver.plugin.rooms import Shared
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import IMMUTABLE_TYPES, NO_DEFAULT, Object, copied
 from connserver.protocol.packing import reusable_packer
-from connserver.world import Entity, WorldState
-from connserver.world.entity import SERVER_FIELDS
-from connserver.world.fields import visible_fields
 from partition.objects.fields import Check, FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
 from partition.objects.migration_fields import MigrationFields
@@ -105,6 +102,13 @@ class Field(Struct, frozen=True):
         return msgpack.unpackb(_pack(self.type.adapt(value, Reading()))) if self.type.adapt else value
 
 
+class SizeLimit(Struct, frozen=True):
+    """A limit on the packed size of some fields. `message` is formatted with `kind`, `size` and `limit`."""
+
+    max_bytes: int
+    message: str
+
+
 class Kind(Struct, eq=False):
     """A validated kind. `fields` are in class order; `up` and `down` hold migrations by target schema."""
 
@@ -120,16 +124,27 @@ class Kind(Struct, eq=False):
     undo: UndoPolicy = "reverse"
     fixed: Mapping[str, Any] = msgspec.field(default_factory=dict)
     """Options on which the stored objects depend; see `Plugin.kind`."""
+    is_tracked: bool = False
+    """Whether its objects stay live, and their changes are reported in `Store.changed_entities`."""
+    visible: frozenset[str] = frozenset()
+    """The fields whose changes are reported in `Store.changed_visible`."""
+    public: tuple[str, ...] = ()
+    """The fields that are broadcast whenever one of them changes, and so must fit `public_limit` together."""
+    public_limit: SizeLimit = SizeLimit(OBJECT_BYTES, "kind {kind}: {size} bytes exceed the limit of {limit}")
+    saved_if_set: tuple[str, ...] = ()
+    """Transient fields that a snapshot omits while they are zero or empty. Only the server's own fields
+    qualify, because a reload can change the default of any other.
+    """
+    after_restore: Callable[[Object], None] | None = None
+    """Adjusts an object whose transient fields have been restored from a snapshot or from former plugins."""
+
+    # The remaining attributes are derived from those above.
     stored: tuple[str, ...] = ()
     """Names of the fields that are not transient."""
     transients: tuple[str, ...] = ()
     transient_scalars: Mapping[str, Check] = msgspec.field(default_factory=dict)
     """The type checks of the transient fields that cannot hold lists or maps."""
     always_saved: tuple[str, ...] = ()
-    saved_if_set: tuple[str, ...] = ()
-    """Transient fields that a snapshot omits while they are zero or empty. Only the server's own fields
-    qualify, because a reload can change the default of any other.
-    """
     containers: tuple[str, ...] = ()
     """Stored fields that may hold lists or maps."""
     shared: tuple[Field, ...] = ()
@@ -140,10 +155,6 @@ class Kind(Struct, eq=False):
     """Names of the fields that hold deadlines, which are postponed by the group's downtime."""
     rewinds: Mapping[str, float] = msgspec.field(default_factory=dict)
     """The `rewind_s` of the fast fields that have one."""
-    public: tuple[str, ...] = ()
-    """The fields of an entity that everyone nearby sees, or all those of a world's state."""
-    visible: frozenset[str] = frozenset()
-    """The `public` fields, and those that only an avatar's player sees."""
     declaration: dict[int, int] = msgspec.field(default_factory=dict)
     """A checksum of each field's declaration, by that of its name, with which groups compare versions."""
     scalar_checks: dict[str, Check] = msgspec.field(default_factory=dict)
@@ -160,28 +171,23 @@ class Kind(Struct, eq=False):
         self.transient_scalars = {
             field.name: field.type.check for field in fields if field.transient and not field.type.container
         }
-        own = SERVER_FIELDS if issubclass(self.cls, Entity) else ()
-        self.saved_if_set = tuple(
-            name for name in self.transients if name in own and self.fields[name].default in (0, "")
-        )
         self.always_saved = tuple(name for name in self.transients if name not in self.saved_if_set)
         self.containers = tuple(
             field.name for field in fields if field.type.container and not field.transient
         )
-        self.shared = tuple(field for field in fields if field.shared and not field.transient)
-        self.fast = tuple(field for field in fields if field.shared and field.transient)
-        self.deadlines = tuple(field.name for field in self.shared if field.shared and field.shared.deadline)
-        if issubclass(self.cls, Entity):
-            self.public = visible_fields(self.cls, public=True)
-            self.visible = frozenset(self.public + visible_fields(self.cls, public=False))
-        elif issubclass(self.cls, WorldState):
-            self.public = self.stored
         self.declaration = {crc32(field.name.encode()): self._checksum(field) for field in fields}
         self.scalar_checks = {
             field.name: field.type.check
             for field in fields
             if not (field.type.container or field.type.convert)
         }
+        self._classify_shared()
+
+    def _classify_shared(self) -> None:
+        fields = self.fields.values()
+        self.shared = tuple(field for field in fields if field.shared and not field.transient)
+        self.fast = tuple(field for field in fields if field.shared and field.transient)
+        self.deadlines = tuple(field.name for field in self.shared if field.shared and field.shared.deadline)
         self.rewinds = {
             fast.name: fast.shared.rewind_s for fast in self.fast if fast.shared and fast.shared.rewind_s
         }
@@ -245,23 +251,11 @@ class Kind(Struct, eq=False):
             raise self.too_large(data)
         return data
 
-    def check_public_size(self, entity: Object) -> None:
+    def check_public_size(self, instance: Object) -> None:
         """Raise ValueError if the `public` fields would take too much of their viewers' byte budget."""
-        size = len(_pack([entity.__dict__[name] for name in self.public]))
-        if size <= NEARBY_BYTES:
-            return
-        if not isinstance(entity, WorldState):
-            raise ValueError(
-                f"entity {self.name}: its `nearby` fields have {size} bytes, and at most {NEARBY_BYTES} are "
-                "allowed, because every change sends them to all players nearby; keep large data in a field "
-                "without `nearby`, and return it from a method"
-            )
-        if size > WORLD_STATE_BYTES:
-            raise ValueError(
-                f"kind {self.name}: its fields have {size} bytes, and at most {WORLD_STATE_BYTES} are "
-                "allowed, because every change sends a WorldState to all groups; keep large data in another "
-                "object"
-            )
+        size = len(_pack([*map(instance.__dict__.__getitem__, self.public)]))
+        if size > (limit := self.public_limit).max_bytes:
+            raise ValueError(limit.message.format(kind=self.name, size=size, limit=limit.max_bytes))
 
     def too_large(self, data: bytes) -> ValueError:
         """The error for an object whose stored form, `data`, exceeds the size limit."""
@@ -442,11 +436,14 @@ class Kinds(Struct, eq=False):
     user: str = USER
     once_sensitive: frozenset[tuple[str, str]] = frozenset()
     """The kinds and names of fields that earlier plugins of the group declared sensitive."""
-    has_entities: bool = False
+    tracked: frozenset[type[Object]] = frozenset()
+    """The classes of the kinds with `is_tracked`."""
+    has_public: bool = False
     _names: dict[type[Object], tuple[str, ...]] = msgspec.field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.has_entities = any(issubclass(cls, Entity) for cls in self.by_class)
+        self.tracked = frozenset(cls for cls, kind in self.by_class.items() if kind.is_tracked)
+        self.has_public = any(kind.public for kind in self.by_class.values())
         plain = Kind(name=USER, cls=Object, schema=1, plugin="", fields={})
         self.by_name.setdefault(USER, plain)
 

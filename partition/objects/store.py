@@ -26,8 +26,6 @@ from connserver.errors import PluginLoadError
 from connserver.limits import ID_RANGE
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, LOCALS, local_of, object_id, partition_of
 from connserver.protocol.objects import Object, copied
-from connserver.world import Entity
-from connserver.world.speed import refresh_speed
 from partition.objects.conversion import (
     Conversion,
     PackedValues,
@@ -90,10 +88,10 @@ class Store:
         """The unsaved entries of each object whose snapshot is split into parts."""
         self.changed_fast: dict[int, Entries] = {}
         """Objects whose fast fields may have changed since they were last sent, with the affected entries."""
-        self.changed_entities: dict[int, Entity] = {}
-        """The entities that transactions have changed, created or deleted since their zones were updated."""
+        self.changed_entities: dict[int, Object] = {}
+        """The objects of tracked kinds that were changed, created or deleted. The reader removes them."""
         self.changed_visible: defaultdict[int, set[str]] = defaultdict(set)
-        """For `changed_entities`, at least the `Kind.visible` fields that differ. Zones pack no others."""
+        """For `changed_entities`, at least the `Kind.visible` fields that differ."""
         self.lent: dict[int, bool] = {}
         """The objects that are lent to transactions → whether handlers of that entity have been deferred."""
         self.deleted_users: list[str] = []
@@ -432,7 +430,7 @@ class Store:
         if kind is None or not kind.transients:
             return True
         is_unsaved = oid in self.unsaved_transients.get(oid >> 48, ()) or oid in self.unsaved_entries
-        return not (is_unsaved or kind.fast or isinstance(live, Entity)) and self.has_default_transients(oid)
+        return not (is_unsaved or kind.fast or kind.is_tracked) and self.has_default_transients(oid)
 
     def _has_transients(self, live: Object) -> bool:
         kind = self._kinds.by_class.get(type(live))
@@ -471,12 +469,12 @@ class Store:
     def has_default_transients(self, oid: int) -> bool:
         """Whether all transient fields of a live object have their defaults, so that it needs no snapshot."""
         live = self._live[oid]
-        if isinstance(live, Entity) and live.route:
-            return False
         kind = self._kinds.by_class[type(live)]
-        if live._invisible is not None and not live._invisible.fields.keys().isdisjoint(kind.transients):
-            return False  # without a snapshot, the value from when the field was stored would return
-        return all(live.__dict__[name] == kind.fields[name].default for name in kind.transients)
+        for name in kind.transients:
+            if live.__dict__[name] != kind.fields[name].default:
+                return False
+        # Without a snapshot, the value from when a field was stored would return.
+        return live._invisible is None or live._invisible.fields.keys().isdisjoint(kind.transients)
 
     def schema_of(self, live: Object) -> int:
         """The schema of a live object, which may be newer than that of its image."""
@@ -534,8 +532,8 @@ class Store:
                     misfits[name] = str(error)
                 # Otherwise the snapshot would bring the lost values back after a rollback and a crash.
                 self.transients_changed(live._oid, {name: None})
-        if isinstance(live, Entity):
-            refresh_speed(live)
+        if kind.after_restore is not None:
+            kind.after_restore(live)
         return misfits
 
     def live(self, oid: int) -> Object | None:

@@ -20,7 +20,6 @@ from connserver.errors import ClientError, WrongPartition
 from connserver.limits import CALLBACK_BYTES, OBJECT_BYTES
 from connserver.protocol.ids import format_oid, named_id, object_id
 from connserver.protocol.objects import Object
-from connserver.world import Entity
 from partition.objects import storing
 from partition.objects.copies import Copy, CopyDraft, check_writable
 from partition.objects.drafts import Draft
@@ -31,6 +30,9 @@ from partition.objects.memory import MemoryLimit
 from partition.objects.shared_change import SharedChange
 from partition.objects.store import Entries, IdRange, Store
 from partition.objects.storing import Change
+
+ALWAYS_FITTING_OBJECTS = CALLBACK_BYTES // OBJECT_BYTES
+"""This many objects fit into one log entry, however large they are."""
 
 
 class ObjectLent(ClientError):
@@ -216,48 +218,69 @@ class Transaction(Struct, eq=False):
             if not draft.used and self._finish_in_memory(draft):
                 return []
         changes: list[Change] = []
-        changed = bool(self._created or self._deleted)
-        known: Parts | None = self._invisible_parts() if self._deleted or self.borrowed else None
-        for draft in touched.values():
-            if draft.live._invisible is not None:
-                known = self._invisible_parts()
-                break
+        if self._collect_changes(changes):
+            self._check(changes, memory, begun)
+            self.is_applied = True
+            if self._kinds.tracked:
+                self._report_tracked()
+        for image in self._id_images:
+            self.is_applied = True
+            self._store.update(image)
         for oid, draft in touched.items():
+            draft.commit()
+            if draft.transients:
+                self._report_transients(self._kinds.by_class[type(draft.live)], oid, draft.transients)
+        return self._apply(changes) if changes or self._deleted else self._id_images
+
+    def _collect_changes(self, changes: list[Change]) -> bool:
+        """Check each object by itself, and add its new image to `changes`.
+
+        Returns whether anything has changed, which includes transient fields, deletions and copies.
+        """
+        changed = False
+        known: Parts | None = None
+        if self._deleted or self.borrowed:
+            changed, known = bool(self._deleted), self._invisible_parts()
+        else:
+            for draft in self._touched.values():
+                if draft.live._invisible is not None:
+                    known = self._invisible_parts()
+                    break
+        for oid, draft in self._touched.items():
             live = draft.live
             if not draft.used and live.__dict__ == draft.before:
                 live.__dict__ = draft.before  # 5.0 equals 5, but is not an integer
                 continue
-            kind = self._kind_of(live)
+            kind = self._kinds.by_class.get(type(live)) or self._kind_of(live)  # saves a call
             if draft.check(kind, known) and (change := draft.store(kind, self._image(oid), known)):
                 changes.append(change)
                 changed = True
             elif draft.transients:
                 changed = True
-        for kind, live in self._created.values():
-            changes.append(storing.store_new(kind, live, known))
+        if self._created:
+            changed = True
+            for kind, live in self._created.values():
+                changes.append(storing.store_new(kind, live, known))
         if self.borrowed:
             changed |= self._check_borrowed(known)
+        return changed
+
+    def _check(self, changes: list[Change], memory: MemoryLimit | None, begun: bool) -> None:
+        """Check a transaction that has changed something against the loans, limits and unique indexes."""
         if self._store.lent and (changes or self._deleted) and (conflict := self.conflict()):
             raise conflict
-        if changed and self._read_only_reason:
+        if self._read_only_reason:
             raise ValueError(self._read_only_reason)
-        if changed and self._kinds.has_entities:
+        if self._kinds.has_public:
             self._check_public_sizes()
-        if changes:
+        if len(changes) > ALWAYS_FITTING_OBJECTS:
             _check_size(changes)
-            self._check_unique(changes)
+        for change in changes:
+            if change.kind.unique:
+                self._check_unique(changes)
+                break
         if memory is not None and (changes or self._deleted):
             self._check_memory(changes, memory, begun)
-        self.is_applied = changed or bool(self._id_images)
-        for image in self._id_images:
-            self._store.update(image)
-        for oid, draft in touched.items():
-            draft.commit()
-            if draft.transients:
-                self._report_transients(self._kind_of(draft.live), oid, draft.transients)
-        if changed and self._kinds.has_entities:
-            self._report_entities()
-        return self._apply(changes) if changes or self._deleted else self._id_images
 
     def _finish_in_memory(self, draft: Draft) -> bool:
         """Commit the only object of most inputs and AI updates, which assign at most transient scalars.
@@ -287,7 +310,7 @@ class Transaction(Struct, eq=False):
             kind.check_public_size(live)
         self.is_applied, live._draft = True, None
         self._report_transients(kind, live._oid, assigned)
-        if isinstance(live, Entity):
+        if kind.is_tracked:
             self._store.changed_entities[live._oid] = live
         return True
 
@@ -316,8 +339,8 @@ class Transaction(Struct, eq=False):
                 self._store.fast_changed(oid, {field.name: entries[field.name]})
 
     def _check_public_sizes(self) -> None:
-        """Check the entities whose public fields have changed. One that a reload made too large can still
-        move.
+        """Check the objects whose public fields have changed. One that a reload made too large can still
+        change its other fields.
         """
         for draft in self._touched.values():
             kind, attributes = self._kinds.by_class.get(type(draft.live)), draft.live.__dict__
@@ -331,14 +354,14 @@ class Transaction(Struct, eq=False):
             if kind.public:
                 kind.check_public_size(live)
 
-    def _report_entities(self) -> None:
-        used = [draft.live for draft in self._touched.values()]
-        if self._created or self._deleted:
-            used += [draft.live for draft in self._deleted.values()]
-            used += [live for _, live in self._created.values()]
-        for live in used:
-            if isinstance(live, Entity):
-                self._store.changed_entities[live._oid] = live
+    def _report_tracked(self) -> None:
+        tracked, reported = self._kinds.tracked, self._store.changed_entities
+        for oid, draft in (self._touched | self._deleted if self._deleted else self._touched).items():
+            if type(draft.live) in tracked:
+                reported[oid] = draft.live
+        for oid, (kind, live) in self._created.items():
+            if kind.is_tracked:
+                reported[oid] = live
 
     def _image(self, oid: int) -> Image:
         image = self._store.image(oid)
@@ -426,8 +449,6 @@ class Transaction(Struct, eq=False):
 
 def _check_size(changes: list[Change]) -> None:
     """Raise ValueError if a callback changes more than one log entry may hold."""
-    if len(changes) * OBJECT_BYTES <= CALLBACK_BYTES:
-        return
     size = sum(len(change.image.data or b"") for change in changes)
     if size > CALLBACK_BYTES:
         raise ValueError(

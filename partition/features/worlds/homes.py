@@ -66,7 +66,7 @@ class Homes:
 
     def settle(self) -> None:
         """Index the entities that have changed, hand over those that have left, and repair routes."""
-        changed = self._store.changed_entities
+        changed: dict[int, Entity] = self._store.changed_entities  # type: ignore[assignment]
         while changed:
             body = next(iter(changed))
             entity = changed.pop(body)

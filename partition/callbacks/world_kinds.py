@@ -1,0 +1,46 @@
+"""Tells the object store what is special about the kinds of a world: its entities and its state."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from connserver.limits import NEARBY_BYTES, WORLD_STATE_BYTES
+from connserver.world import Entity, WorldState
+from connserver.world.entity import SERVER_FIELDS
+from connserver.world.fields import visible_fields
+from connserver.world.speed import refresh_speed
+from partition.objects.kinds import Kind, SizeLimit
+
+NEARBY_LIMIT: Final = SizeLimit(
+    NEARBY_BYTES,
+    "entity {kind}: its `nearby` fields have {size} bytes, and at most {limit} are allowed, because every "
+    "change sends them to all players nearby; keep large data in a field without `nearby`, and return it "
+    "from a method",
+)
+STATE_LIMIT: Final = SizeLimit(
+    WORLD_STATE_BYTES,
+    "kind {kind}: its fields have {size} bytes, and at most {limit} are allowed, because every change sends "
+    "a WorldState to all groups; keep large data in another object",
+)
+
+
+def with_world_options(kind: Kind) -> Kind:
+    """Return the kind with the options of an entity or of a world's state, if it is one."""
+    if issubclass(kind.cls, WorldState):
+        return replace(kind, public=kind.stored, public_limit=STATE_LIMIT)
+    if not issubclass(kind.cls, Entity):
+        return kind
+    public = visible_fields(kind.cls, public=True)
+    return replace(
+        kind,
+        is_tracked=True,
+        public=public,
+        public_limit=NEARBY_LIMIT,
+        visible=frozenset(public + visible_fields(kind.cls, public=False)),
+        saved_if_set=tuple(
+            name for name in kind.transients if name in SERVER_FIELDS and kind.fields[name].default in (0, "")
+        ),
+        after_restore=refresh_speed,
+    )
