@@ -1,16 +1,21 @@
 """Measures the worker's own code per request, without sockets, disks and other processes.
 
-    python scripts/bench/worker_path.py [--repeat 500]
+    .venv/bin/python scripts/bench/worker_path.py [--repeat 500] [TREE...]
 
 Prints the µs for each request, from the message of a gateway to the one with the replies. `alone` and `in a
 batch` of 50 are the least of many repetitions. `cold` is the median after other memory was read, so that the
 processor's caches are as a worker finds them when it wakes up.
+
+Several source trees take turns, each in a process of its own, and are compared with the first one.
 """
 
 from __future__ import annotations
 
 import argparse
 import gc
+import json
+import os
+import subprocess
 import sys
 import tempfile
 import time
@@ -19,26 +24,41 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
-
+from connserver import Context, Object, Plugin
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import OpenStream, RequestKind, Requests
 from connserver.protocol.model import pack
 from tests.support.primary import GRANT, PrimaryHarness
 
 CLIENTS = 50
+TURN_REPEATS = 10
 CACHE = bytearray(24 << 20)
 CALLS = {
     "ping": {"msg": "ping", "text": "x" * 60},
     "room.send to 50 members": {"msg": "room.send", "room": "lobby", "text": "x" * 60},
+    "a method that reads": {"msg": "bench.add", "gold": 0},
+    "a method that stores": {"msg": "bench.add", "gold": 1},
 }
+
+plugin = Plugin("bench", version="1")
+
+
+@plugin.kind("player")
+class Player(Object):
+    gold: int = 0
+
+
+@plugin.method("bench.add")
+def add(ctx: Context, me: Player, gold: int) -> dict[str, int]:
+    me.gold += gold
+    return {"gold": me.gold}
 
 
 class Bench:
     """A primary with CLIENTS sessions in one room."""
 
     def __init__(self, folder: Path) -> None:
-        self._harness = PrimaryHarness(folder)
+        self._harness = PrimaryHarness(folder, plugin=plugin)
         self._numbers, self._sequences = count(1), count(1)
         self._sent: list[bytes] = []
         self._harness.worker._streams._send = lambda identity, data: self._sent.append(data)
@@ -81,17 +101,61 @@ class Bench:
         return alone, batch, median(cold)
 
 
-def main() -> None:
-    """Print a line for each call."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--repeat", type=int, default=500)
-    options = parser.parse_args()
+def serve() -> None:
+    """Measure one turn of the call that each line of input names."""
     with tempfile.TemporaryDirectory() as name:
         bench = Bench(Path(name))
         gc.freeze()
-        for title, call in CALLS.items():
-            alone, batch, cold = bench.measure(call, options.repeat)
-            print(f"{title:24} alone {alone:4.0f} µs, in a batch {batch:3.0f} µs, cold {cold:4.0f} µs")
+        for title in sys.stdin:
+            print(json.dumps(bench.measure(CALLS[title.strip()], TURN_REPEATS)), flush=True)
+
+
+def take_turn(worker: subprocess.Popen[bytes], title: str) -> list[float]:
+    """Let the process of a tree measure a call."""
+    assert worker.stdin is not None and worker.stdout is not None
+    worker.stdin.write(f"{title}\n".encode())
+    return json.loads(worker.stdout.readline() or sys.exit("a worker has failed"))
+
+
+def compare(trees: list[Path], repeat: int) -> None:
+    """Print a line for each call and tree."""
+    workers = [
+        subprocess.Popen(
+            [sys.executable, __file__, "--serve"],
+            env={**os.environ, "PYTHONHASHSEED": "0", "PYTHONPATH": str(tree.resolve())},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            bufsize=0,
+        )
+        for tree in trees
+    ]
+    for title in CALLS:
+        turns = [[take_turn(each, title) for each in workers] for _ in range(max(1, repeat // TURN_REPEATS))]
+        for at, tree in enumerate(trees):
+            alone, batch, cold = zip(*(turn[at] for turn in turns), strict=True)
+            times = (
+                f"alone {min(alone):4.0f} µs, in a batch {min(batch):3.0f} µs, cold {median(cold):4.0f} µs"
+            )
+            ratios = (f"{median(turn[at][n] / turn[0][n] for turn in turns):.3f} ×" for n in range(3))
+            print(f"{title:24} {times}" + (f"; {tree}: {', '.join(ratios)}" if len(trees) > 1 else ""))
+    for worker in workers:
+        worker.communicate()
+
+
+def main() -> None:
+    """Compare the trees, or measure one of them."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("trees", nargs="*", type=Path, metavar="TREE", default=[Path(__file__).parents[2]])
+    parser.add_argument("--repeat", type=int, default=500)
+    parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    for tree in options.trees:
+        if not (tree / "partition").is_dir():
+            parser.error(f"{tree} is not a source tree; create one with `git worktree add FOLDER COMMIT`")
+    if options.serve:
+        serve()
+    else:
+        compare(options.trees, options.repeat)
 
 
 if __name__ == "__main__":
