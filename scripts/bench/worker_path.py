@@ -119,6 +119,8 @@ def take_turn(worker: subprocess.Popen[bytes], title: str) -> list[float]:
 
 def compare(trees: list[Path], repeat: int) -> None:
     """Print a line for each call and tree."""
+    if hasattr(os, "sched_setaffinity"):  # cores can differ in speed more than trees do
+        os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
     workers = [
         subprocess.Popen(
             [sys.executable, __file__, "--serve"],
