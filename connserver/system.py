@@ -40,6 +40,8 @@ PTRACE_DISABLED: Final = 3
 
 # Linux's numbers, the same on x86-64 and Arm.
 _CLOCK_BOOTTIME: Final = 7
+_THREAD_CPUCLOCK_PROF: Final = -4
+_RUSAGE_THREAD: Final = 1
 _M_ARENA_MAX: Final = -8
 _TCP_USER_TIMEOUT: Final = 18
 _TCP_NOTSENT_LOWAT: Final = 25
@@ -62,6 +64,25 @@ def _libc() -> ctypes.CDLL:
 boot_clock_ns: Final = partial(time.clock_gettime_ns, _CLOCK_BOOTTIME if LINUX else time.CLOCK_MONOTONIC)
 """Nanoseconds on a clock that all processes share and that keeps running while the machine is suspended,
 which leases require. On macOS, CLOCK_MONOTONIC is such a clock."""
+
+
+MAX_KERNEL_TICK_S: Final = 0.01
+
+
+def sampled_thread_time() -> float:
+    """The CPU time of this thread. Linux usually counts it in kernel ticks, so that, unlike `thread_time`, it
+    does not jump when a hypervisor has paused the machine."""
+    try:
+        return time.clock_gettime(_THREAD_CPUCLOCK_PROF) if LINUX else time.thread_time()
+    except OSError:  # in a sandbox
+        return time.thread_time()
+
+
+def context_switches() -> tuple[int | None, int]:
+    """How often this thread has blocked, and how often it was preempted. Where that is not counted, the first
+    is None and the second is that of the whole process."""
+    usage = resource.getrusage(_RUSAGE_THREAD if LINUX else resource.RUSAGE_SELF)
+    return usage.ru_nvcsw if LINUX and usage.ru_nvcsw else None, usage.ru_nivcsw
 
 
 def boot_id() -> str:

@@ -147,9 +147,9 @@ def promote(
     receipts = Receipts(backup.retained)
     quarantine = Quarantine(group, services.note, Suspects(backup.store), services.incidents.report)
     background.hang_guard = quarantine
-    deadline = Deadline(
+    deadline: Deadline = Deadline(
         services.plugins.current.time_limits.shortest,
-        lambda: dispatcher.is_overdue(services.plugins.current.time_limits),
+        lambda: dispatcher.is_overdue(services.plugins.current.time_limits, deadline.charge),
         services.heartbeat,
     )
     if services.config.local.debug:

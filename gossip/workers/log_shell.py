@@ -291,8 +291,7 @@ class LogShell:
         granted = {group: (worker.pid, progress[group]) for group, worker in attached.items() if worker.grant}
         for group, pid in self._hangs.check(granted, now):
             log.error("worker.hangs", group=group, pid=pid)
-            if not is_suspended(pid):
-                self._hanging[group] = self._note(group).hanging
+            self._hanging[group] = None if is_suspended(pid) else self._note(group).hanging
             abort_with_traceback(self._loop, pid)
         for group, pid in self.machine.detach_stalled(progress, now):
             log.warning("worker.silent", group=group, pid=pid)
@@ -304,8 +303,10 @@ class LogShell:
         return self._notes[group]
 
     def _take_source(self, group: int) -> Source | None:
+        """Return what has crashed a worker. Nothing has if the worker or its machine was paused."""
         note = self._note(group)
-        source = self._hanging.pop(group, None) or note.source
+        was_paused = self._hangs.follows_pause(self._loop.time())
+        source = self._hanging.pop(group, None if was_paused else note.source)
         note.forget()  # or the next gossip process would report this crash again
         return source
 

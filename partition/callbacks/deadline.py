@@ -1,7 +1,8 @@
 """Interrupts a callback that exceeds its time limit, so that it cannot block its group.
 
 `Deadline` sets an interval timer, whose signal raises `HandlerTimeout` in the main thread. It does so only
-while plugin code runs, never in the worker's own code; the transaction is then rolled back.
+while plugin code runs, never in the worker's own code; the transaction is then rolled back. Time in which
+the process could not run does not count; see `thread_usage`.
 
 Code that never returns to the interpreter (a loop in C) cannot be interrupted this way. Then `Watchdog`
 exits the whole process, and the request that was running counts as suspect of the crash.
@@ -19,6 +20,9 @@ from contextlib import suppress
 from types import FrameType
 from typing import TYPE_CHECKING, Final
 
+from connserver.system import MAX_KERNEL_TICK_S, sampled_thread_time
+from partition.callbacks.thread_usage import ThreadUsage
+
 if TYPE_CHECKING:
     import asyncio
 
@@ -29,8 +33,11 @@ takes, even on a slow machine, and less than half of a gateway's reply timeout.
 
 REARM_S = 2.0
 
-HEARTBEAT_S: Final = 0.5
-"""Longest time between two calls of `Deadline`'s `heartbeat` while a long callback or queue is executed."""
+HEARTBEAT_S: Final = 0.25
+"""The time between two calls of `Deadline`'s `heartbeat` while a long callback or queue is executed."""
+
+ALARMS_PER_LIMIT: Final = 8
+"""A stall of any length costs a callback about one interval between alarms."""
 
 
 class Watchdog:
@@ -112,8 +119,8 @@ class TimeLimits:
 class Deadline:
     """A context manager in which callbacks are executed under their time limits.
 
-    `overdue()` returns whether the running callback has exceeded its limit. Until it does, `heartbeat()` is
-    called periodically to show that the process is busy rather than blocked.
+    `overdue()` returns whether the running callback has exceeded its limit, according to `charge`. Until it
+    does, `heartbeat()` is called periodically to show that the process is busy rather than blocked.
     """
 
     def __init__(
@@ -123,20 +130,48 @@ class Deadline:
         """The shortest time limit; may be changed while the context is not entered."""
         self._overdue = overdue
         self._heartbeat = heartbeat
+        self._interval_s = self._heartbeat_at = self._cpu_s = self._cpu_read_at = 0.0
+        self._is_in_alarm = False
+        self._charged: tuple[float, float, ThreadUsage] | None = None
+        """The start of the callback that was charged last, its total, and the counters at that alarm."""
         self._armed = threading.current_thread() is threading.main_thread()
         if self._armed:
             signal.signal(signal.SIGALRM, self._alarm)
 
     def __enter__(self) -> None:
         if self._armed:
-            interval_s = min(self.limit_s, HEARTBEAT_S)
+            interval_s = self._interval_s = min(self.limit_s / ALARMS_PER_LIMIT, HEARTBEAT_S)
+            if (now := time.monotonic()) - self._cpu_read_at > MAX_KERNEL_TICK_S:  # saves most system calls
+                self._cpu_s, self._cpu_read_at = sampled_thread_time(), now
             signal.setitimer(signal.ITIMER_REAL, interval_s, interval_s)
 
     def __exit__(self, *_: object) -> None:
         if self._armed:
             signal.setitimer(signal.ITIMER_REAL, 0.0)
 
+    def charge(self, started: float, now: float) -> float:
+        """Charge this alarm to the callback that has run since `started`, and return its total in seconds."""
+        usage, total_s, used_s = ThreadUsage.read(), 0.0, self._interval_s
+        if self._charged is not None and self._charged[0] == started:
+            _, total_s, earlier = self._charged
+            used_s = usage.used_since(earlier, self._interval_s)
+        # A long call of C code delays the alarm as a stall does, but uses CPU time.
+        used_s = max(used_s, sampled_thread_time() - self._cpu_s - MAX_KERNEL_TICK_S)
+        total_s = min(total_s + used_s, now - started)
+        self._charged = started, total_s, usage
+        return total_s
+
     def _alarm(self, _signal: int, _frame: FrameType | None) -> None:
-        if self._overdue():
-            raise HandlerTimeout
-        self._heartbeat()
+        if self._is_in_alarm:
+            return  # the process has stalled in the previous alarm, whose time would be charged twice
+        try:
+            self._is_in_alarm = True
+            is_overdue = self._overdue()
+            self._cpu_s = sampled_thread_time()
+            if is_overdue:
+                raise HandlerTimeout
+            if (now := time.monotonic()) - self._heartbeat_at >= HEARTBEAT_S:
+                self._heartbeat_at = now
+                self._heartbeat()
+        finally:
+            self._is_in_alarm = False

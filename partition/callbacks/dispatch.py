@@ -169,10 +169,12 @@ class Dispatcher:
         context = self._context
         return None if context is None else context.method
 
-    def is_overdue(self, limits: TimeLimits) -> bool:
-        """Whether a callback is being executed and has exceeded the time limit of its plugin."""
+    def is_overdue(self, limits: TimeLimits, charge: Callable[[float, float], float]) -> bool:
+        """Whether a callback is running and has exceeded its plugin's time limit; see `Deadline.charge`."""
         context = self._context
-        return context is not None and self.clock() - context.started >= limits.of(context.method.plugin)
+        if context is None:
+            return False
+        return charge(context.started, self.clock()) >= limits.of(context.method.plugin)
 
     # --- calls ---
 

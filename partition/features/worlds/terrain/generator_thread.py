@@ -17,6 +17,8 @@ Job = TypeVar("Job")
 Result = TypeVar("Result")
 
 TIME_LIMIT_S: Final = 5.0
+MAX_POLL_GAP_S: Final = 1.0
+"""Time beyond this between two polls does not count against a job, because the process has stalled."""
 
 MAX_STUCK_THREADS: Final = 4
 """A thread that is blocked in a system call cannot be ended. No others are started beyond this number."""
@@ -36,6 +38,7 @@ class GeneratorThread(Generic[Job, Result]):
         self._stuck: dict[Job, Thread] = {}
         self._queue: deque[Job] = deque()
         self._running: tuple[Job, float] | None = None
+        self._polled_at = monotonic()
         self._results: dict[Job, Result | BaseException] = {}
 
     @property
@@ -52,7 +55,13 @@ class GeneratorThread(Generic[Job, Result]):
     def poll(self) -> dict[Job, Result | BaseException]:
         """Start or replace the thread if necessary, and take the results."""
         with self._lock:
-            if self._running is not None and monotonic() - self._running[1] > TIME_LIMIT_S:
+            now = monotonic()
+            if self._running is not None:
+                job, started = self._running
+                stalled_s = now - max(started, self._polled_at) - MAX_POLL_GAP_S
+                self._running = job, started + max(stalled_s, 0.0)
+            self._polled_at = now
+            if self._running is not None and now - self._running[1] > TIME_LIMIT_S:
                 job, error = self._running[0], TimeoutError(f"it was interrupted after {TIME_LIMIT_S:g} s")
                 self._results[job] = error.with_traceback(self._abandon())
         with self._lock:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from gossip.workers.hang_detection import CHECK_INTERVAL_S, HANG_TIMEOUT_S, LATE_S, HangDetection
+from gossip.workers.log_shell import LogShell
 
 
 class Story:
@@ -95,3 +98,27 @@ def test_a_worker_with_progress_is_not_reported(story: Story) -> None:
         if found:
             return
     raise AssertionError("never found")
+
+
+@pytest.mark.parametrize(
+    ("checks", "is_stopped", "exits_at", "is_blamed"),
+    [
+        ([1, 2, 3], False, 3.5, True),
+        ([1, 2, 3], True, 3.5, False),
+        ([1], False, 1.5, True),
+        ([1], False, 60, False),
+        ([1, 60], False, 60.5, False),
+        ([1, 60, 61], False, 61.5, True),
+    ],
+)
+def test_a_request_is_not_blamed_for_a_pause(
+    monkeypatch: pytest.MonkeyPatch, checks: list[float], is_stopped: bool, exits_at: float, is_blamed: bool
+) -> None:
+    monkeypatch.setattr("gossip.workers.log_shell.is_suspended", lambda pid: is_stopped)
+    monkeypatch.setattr("gossip.workers.log_shell.abort_with_traceback", Mock())
+    shell = Mock(_hangs=HangDetection(0), _hanging={}, workers=Mock(attached={0: Mock()}))
+    shell.machine.detach_stalled.return_value = []
+    shell._loop.time.side_effect = [*checks, exits_at]
+    for _ in checks:
+        LogShell._check_workers(shell)
+    assert (LogShell._take_source(shell, 0) is not None) == is_blamed

@@ -17,6 +17,7 @@ from connserver.runtime.process import RESTART_STATUS
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import Deadline, TimeLimits, Watchdog
 from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.thread_usage import ThreadUsage
 from partition.objects.store import Store
 from partition.versions.version_manager import new_version_manager
 from tests.unit.partition.stages import ANN, caller
@@ -53,12 +54,85 @@ def test_a_callback_is_interrupted_at_the_limit_of_its_plugin() -> None:
     )
     assert run.open_user(ANN, "ann").error is None
     time_limits = TimeLimits({"quick": 0.03, "slow": 5.0}, 0.25)
-    deadline = Deadline(time_limits.shortest, lambda: run.is_overdue(time_limits))
+    deadline: Deadline = Deadline(time_limits.shortest, lambda: run.is_overdue(time_limits, deadline.charge))
     with deadline:
         long = run.call("slow.work", {"ms": 150}, me=ANN, caller=caller(), now=1.0)
         ended = run.call("quick.work", {"ms": 5_000}, me=ANN, caller=caller(), now=1.0)
     assert long.error is None
     assert ended.error is not None and ended.error.error == "timeout"
+
+
+STALLS = """
+import hashlib, os, socket, subprocess, sys, threading, time
+from connserver import system
+from partition.callbacks.deadline import Deadline, HandlerTimeout
+
+def compute(seconds):
+    until = time.thread_time() + seconds
+    while time.thread_time() < until:
+        pass
+
+def share_gil():
+    for _ in range(4):
+        threading.Thread(target=compute, args=[60], daemon=True).start()
+
+def stop():
+    pid = os.getpid()
+    subprocess.run(["sh", "-c", f"kill -STOP {pid}; sleep 0.6; kill -CONT {pid}"])
+
+system.LINUX &= sys.argv[1] == "native"
+exec(sys.argv[2])
+started = time.monotonic()
+deadline = Deadline(0.25, lambda: deadline.charge(started, time.monotonic()) >= 0.25)
+try:
+    with deadline:
+        exec(sys.argv[3])
+except HandlerTimeout:
+    os._exit(7)
+os._exit(0)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("system", ["native", "portable"])
+@pytest.mark.parametrize(
+    ("before", "handler", "is_interrupted"),
+    [
+        ("", "stop(); compute(0.05)", False),
+        ("", "compute(0.05); stop()", False),
+        ("share_gil()", "compute(0.1)", False),
+        ("share_gil()", "compute(60)", True),
+        ("share_gil()", "time.sleep(20)", True),
+        ("", "stop(); compute(0.4)", True),
+        ("", "threading.Event().wait(2)", True),
+        ("pair = socket.socketpair()", "pair[0].recv(1)", True),
+        ("", "while True: compute(0.002); time.sleep(0.01)", True),
+        ("", "hashlib.pbkdf2_hmac('sha512', b'', b'', 2_000_000); compute(0.001)", True),
+    ],
+)
+def test_only_a_handlers_own_time_counts(
+    system: str, before: str, handler: str, is_interrupted: bool
+) -> None:
+    command = [sys.executable, "-P", "-c", STALLS, system, before, handler]
+    assert subprocess.run(command, timeout=90, check=False).returncode == (7 if is_interrupted else 0)
+
+
+@pytest.mark.parametrize(
+    ("usage", "used_s"),
+    [
+        pytest.param(ThreadUsage(0.03, 0.005, 0.005, 0, 2), 0.005, id="starved"),
+        pytest.param(ThreadUsage(0.03, 0.005, 0.005, None, 2), 0.005, id="starved on macOS"),
+        pytest.param(ThreadUsage(0.03, 0.005, 0.005, 0, 0), 0.005, id="steal time"),
+        pytest.param(ThreadUsage(0.03, 0.005, 0.03, 5, 0), 0.005, id="GIL"),
+        pytest.param(ThreadUsage(60, 0.005, 0.005, 1, 0), 0.005, id="stopped"),
+        pytest.param(ThreadUsage(60, 60, 60, 0, 0), 0.045, id="paused VM"),
+        pytest.param(ThreadUsage(0.1, 0.0001, 0.0001, 0, 1), 0.003, id="throttled"),
+        pytest.param(ThreadUsage(0.03, 0.005, 0.005, 3, 0), 0.03, id="polling"),
+        pytest.param(ThreadUsage(0.03, 0.0001, 0.02, 1, 1), 0.03, id="blocked on a busy machine"),
+    ],
+)
+def test_the_time_that_counts_between_two_alarms(usage: ThreadUsage, used_s: float) -> None:
+    assert usage.used_since(ThreadUsage(0, 0, 0, 0, 0), 0.03) == pytest.approx(used_s)
 
 
 def test_time_limits_of_cluster_toml_apply_by_plugin_and_group(tmp_path: Path) -> None:

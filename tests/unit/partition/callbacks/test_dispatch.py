@@ -257,7 +257,9 @@ def test_slow_callbacks_are_reported_and_the_running_one_is_known() -> None:
     def sleep(ctx: Context, me: Object, s: float) -> None:
         seen.append(watching.run.running)
         now[0] += s / 2
-        overdue.append(watching.run.is_overdue(TimeLimits({"watch": 0.2}, 9.0)))
+        overdue.append(
+            watching.run.is_overdue(TimeLimits({"watch": 0.2}, 9.0), lambda start, end: end - start)
+        )
         now[0] += s / 2
 
     watching = Stage(watched, clock=lambda: now[0])
@@ -265,7 +267,7 @@ def test_slow_callbacks_are_reported_and_the_running_one_is_known() -> None:
     assert watching.slow == []
     watching.ok("watch.sleep", s=0.5)
     assert watching.slow == [("watch.sleep", 500.0)] and watching.run.running is None
-    assert overdue == [False, True] and not watching.run.is_overdue(TimeLimits({}, 0.0))
+    assert overdue == [False, True] and not watching.run.is_overdue(TimeLimits({}, 0.0), max)
     running = seen[1]
     assert (running.name, running.version) == ("watch.sleep", "3")
 

@@ -298,6 +298,21 @@ def test_players_keep_walking_on_the_former_tiles_during_a_reload(gate):
     assert bushes(world).keys() == {27}
 
 
+def test_a_stall_of_the_process_does_not_count_against_the_generator(gate, monkeypatch):
+    now, running = 0.0, threading.Event()
+    monkeypatch.setattr(generator_thread, "monotonic", lambda: now)
+    monkeypatch.setattr(generator_thread, "TIME_LIMIT_S", 5)
+    thread = generator_thread.GeneratorThread(lambda job: (running.set(), gate.wait(30)))
+    thread.assign(["chunk"])
+    thread.poll()
+    assert running.wait(30)
+    for seconds in (60, 1, 1, 1, 1):
+        now += seconds
+        assert not thread.poll()
+    now += 1
+    assert isinstance(thread.poll()["chunk"], TimeoutError)
+
+
 def test_an_endless_loop_is_interrupted_and_its_chunk_is_tried_again(gate, monkeypatch):
     looping = threading.Event()
 

@@ -1,0 +1,43 @@
+"""Estimates how much of the time between two alarms a handler has used, and how much the machine has stalled.
+
+CPU time and blocking waits count. Waits are counted in alarms, because each alarm wakes a blocked thread,
+whereas a stopped process receives only one, however long it stops.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final, NamedTuple
+
+from connserver.system import context_switches
+
+COMPUTING_S: Final = 0.001
+"""A thread that uses this much CPU time between two alarms has done more than to handle them."""
+LATE_INTERVALS: Final = 1.5
+MIN_SHARE: Final = 0.1
+"""The part of an interval that always counts, so that every handler ends after a bounded number of alarms."""
+
+
+class ThreadUsage(NamedTuple):
+    """Counters of the calling thread. `blocked` and `preempted` count its context switches."""
+
+    wall_s: float
+    cpu_s: float
+    process_cpu_s: float
+    blocked: int | None
+    preempted: int
+
+    @classmethod
+    def read(cls) -> ThreadUsage:
+        """Return the current values."""
+        return cls(time.monotonic(), time.thread_time(), time.process_time(), *context_switches())
+
+    def used_since(self, earlier: ThreadUsage, interval_s: float) -> float:
+        """Return the seconds that count since the previous alarm: not much more than one interval."""
+        wall_s, cpu_s = self.wall_s - earlier.wall_s, self.cpu_s - earlier.cpu_s
+        max_s = LATE_INTERVALS * interval_s
+        has_shared_gil = self.process_cpu_s - earlier.process_cpu_s - cpu_s >= COMPUTING_S
+        was_delayed = has_shared_gil or self.preempted != earlier.preempted or wall_s > max_s
+        has_blocked = self.blocked is None or self.blocked != earlier.blocked
+        has_waited = has_blocked and (cpu_s < COMPUTING_S or not was_delayed)
+        return min(max(wall_s if has_waited else cpu_s, MIN_SHARE * interval_s), max_s)
