@@ -8,8 +8,18 @@ from itertools import count
 from typing import Any
 
 from connserver import (
-    Context, HttpRequest, Login, Member, Object, Plugin, Reply, Result, RoomObject, every, method,
-)  # fmt: skip
+    Context,
+    HttpRequest,
+    Login,
+    Member,
+    Object,
+    Plugin,
+    Reply,
+    Result,
+    RoomObject,
+    every,
+    method,
+)
 from connserver.protocol.ids import format_oid, named_id, partition_of
 from connserver.world import Avatar, Entity, MapObject, Projectile, TileMap, World, WorldState
 
@@ -79,8 +89,8 @@ def probe_until_committed(ctx: Context, handler: str, me: Any) -> None:
 
 @plugin.kind("ledger")
 class Ledger(Object):
-    values: list[int] = []
-    answers: list[str] = []
+    values: list[int] = []  # noqa: RUF012
+    answers: list[str] = []  # noqa: RUF012
 
 
 @plugin.kind("pot")

@@ -23,8 +23,10 @@ from typing import Any
 import pytest
 
 from connserver import Refused
+from connserver.protocol.ids import parse_oid
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import HandlerTimeout
+from partition.messages.operations import ProfileChanged
 from tests.unit.partition.kernel import rules_game as game
 from tests.unit.partition.kernel.rules_game import CHAT, HALL, LAND, LEDGER, PLAYER, POT, script
 from tests.unit.partition.kernel.rules_scene import Scene
@@ -65,7 +67,7 @@ def wait(scene: Scene) -> None:
 
 @dataclass(frozen=True)
 class Handler:
-    """`prepare` runs before the fault begins, and `trigger` during it. `differs` overrides cells of `TABLE`."""
+    """`prepare` runs before the fault begins, and `trigger` during it. `differs` overrides `TABLE`."""
 
     policy: int
     target: str
@@ -321,7 +323,10 @@ def block(scene: Scene, name: str, reads: str, *, is_down: bool = False) -> str:
         borrower.start("game.donate", to=neighbor if reads == "neighbor" else scene.oid)
     elif is_down:
         # A transaction that is in flight when a group fails has to wait, so the outage must be known first.
-        scene.elsewhere(lambda ctx: ctx.tell(ctx.objects.user(game.BORROWER), "game.hello"))
+        (chunk,) = world.all(f"{LAND}-chunk")
+        for group in scene.cluster.groups[: groups // 2]:
+            with group.event(world.now):
+                group.router.send(parse_oid(chunk), ProfileChanged(parse_oid(chunk)))  # any message will do
         scene.advance(2.5, step_s=0.5)
 
     def release_later() -> None:
