@@ -19,6 +19,7 @@ from connserver.parts import (
     Refund,
     Transaction,
 )
+from connserver.parts.purchases.fulfillment import ORDER_EXPIRY_S
 from connserver.testing import Client, FakeStore, TestWorld
 from tests.support.docs import python_blocks
 from tests.support.operator import operator
@@ -138,6 +139,27 @@ def test_an_order_is_delivered_once_through_any_crash(game: Game) -> None:
     for step in game.world.steps_of(buy):
         game.world.advance(60)
         assert (game.field(), len(game.steam.transactions), game.records()) == (200, 1, ["delivered"]), step
+
+
+def test_an_order_does_not_expire_while_another_check_may_be_charging(game: Game) -> None:
+    receipt, verify = game.order(), game.steam.verify
+
+    def charge_after_answering(receipt: str, sandbox: bool) -> Transaction:
+        unpaid = verify(receipt, sandbox)
+        game.steam.pay(receipt)
+        game.steam.is_down = True  # the second check has charged, but its response is lost
+        return unpaid
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(game.steam, "verify", charge_after_answering)
+        with game.world.hold():
+            game.ann.start("shop.redeem", store="steam", receipt=receipt)
+            game.world.advance(ORDER_EXPIRY_S + 1)
+            assert game.records("running_checks") == [2]
+        game.world.advance(POLL_S)
+    game.steam.is_down = False
+    game.world.advance(2 * POLL_S)
+    assert (game.field(), game.records()) == (100, ["delivered"])
 
 
 def test_a_refund_is_handled_once_through_any_crash(game: Game) -> None:

@@ -86,6 +86,18 @@ def test_a_lent_entity_arrives_after_the_loan():
     assert yard.arrivals(wolf) == [NEAR]
 
 
+def test_an_arrival_that_waits_for_a_loan_is_not_repeated_by_a_failover():
+    yard, runs = Yard(), []
+    yard.on_arrive = lambda me: runs.append(me.position)
+    wolf = yard.walker(START, (27.5, 5.5))
+    with yard.lent(wolf):
+        yard.world.crash_after(1)  # the commit that defers the arrival
+        yard.advance(1.5)
+        assert yard.world.crashed and runs
+    yard.advance(1)
+    assert yard.arrivals(wolf) == [(27.5, 5.5)]
+
+
 def test_a_failed_handler_is_not_repeated():
     yard, runs = Yard(), []
 

@@ -13,6 +13,7 @@ class Yard:
     def __init__(self, text=FIELD, editable=True, **options):
         self.editable = editable
         self.text, self.script, self.result = text, None, None
+        self.scripts = {}  # what `game.tiles` runs for particular users
         self.on_arrive = self.think = lambda entity: None
         self.world = TestWorld([self.plugin()], 2, **options)
         self.advance, self.fields, self.spawn = self.world.advance, self.world.fields, self.world.spawn
@@ -75,7 +76,7 @@ class Yard:
 
         @plugin.method("game.tiles")
         def use_tiles(ctx: Context, me) -> None:
-            yard.result = yard.script(land.tiles())
+            yard.result = yard.scripts.get(me.named, yard.script)(land.tiles())
 
         @plugin.method("game.demolish")
         def demolish(ctx: Context, me, tower: Tower) -> None:
