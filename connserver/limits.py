@@ -239,6 +239,18 @@ STALLED_LOAN_S = 2.0
 """How long an object can be lent, or a group silent, before clients get `busy` instead of waiting for it."""
 WAITING_TRANSACTIONS = 64
 """Transactions of one user that can wait for one object while a client awaits their results."""
+MIN_TIMER_PERIOD_S = 0.1
+"""The shortest period of a repeating timer, each of whose runs is written to the log."""
+HANDLER_RETRIES = 4
+"""Further attempts that a timer, call or hook gets after a timeout, before it is parked or fails."""
+PARKED_REFUSAL_BYTES = 256 << 10
+"""A user's failed work in one group, beyond which requests that would add to it are refused."""
+PARKED_BYTES_PER_USER = 8 << 20
+"""A user's failed work in one group, beyond which further failures are not kept."""
+PARKED_BYTES = 32 << 20
+"""That limit for all users of a group together, and again for the work that no user has caused."""
+PARKED_RESERVE_BYTES = 16 << 10
+"""Failed work that is kept for each user even when PARKED_BYTES is used up."""
 DEFERRED_HANDLERS = 256
 """Inputs, messages and area handlers that can wait for one lent entity. Further ones are dropped."""
 STEP_CREDIT_S = 0.5

@@ -48,7 +48,7 @@ from partition.features.sync.state_sync import StateSync
 from partition.features.transactions.borrowers import Borrowers
 from partition.features.transactions.recall import Recall
 from partition.features.worlds.services import WorldServices
-from partition.kernel.loans import RequestMustWait
+from partition.kernel.executor import RequestMustWait
 from partition.kernel.turn import TURN_BYTES, Turn
 from partition.messages.operations import Wake
 from partition.objects.store import Store
@@ -113,6 +113,8 @@ class Group:
         self.transients, self.rounds, self.outbox = core.transients, core.rounds, core.outbox
         self.router, self.outcomes, self.calls = core.router, core.outcomes, core.calls
         self.reply_sender, self.loans = core.reply_sender, core.loans
+        self.executor, self.retries = core.executor, core.executor.retries
+        self.timer_runs, self.user_hooks = core.timer_runs, core.user_hooks
         self.recall = Recall(core)
 
         self._http_answers = HttpAnswers(core.objects, store, core.turn)
@@ -120,7 +122,6 @@ class Group:
         self.held = HeldCalls(core.turn, self.request)
         self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
         self.worlds = WorldServices(core, self.input_runs, limits)
-        self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas)
         self.inputs = InputRequests(
             core.rooms, self.input_runs, self.held, dispatcher, core.turn, limits, self.worlds.inputs.run
         )
@@ -151,14 +152,15 @@ class Group:
         self.client_calls = ClientCalls(self)
         self.http = HttpRequests(self, self._http_answers)
         self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
+        self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas, self.people)
         self._background = BackgroundWork(core, self.people, background)
         dispatcher.serve(self.people, self.worlds.zones)
         core.router.handle(Wake, lambda operation: None)
 
         self._registries = (
             self.session_services.missed_outputs, core.sessions, self.session_services.roles, core.rooms,
-            self.room_services.search, core.rounds, core.outbox, core.loans, core.transients, self.splitter,
-            self.sync.followed_fields,
+            self.room_services.search, core.rounds, core.outbox, core.executor, core.transients,
+            self.splitter, self.sync.followed_fields,
         )  # fmt: skip
         """The objects that index stored state. They load first, because the other objects consult them."""
 
@@ -266,8 +268,8 @@ class Group:
 
     def resume_waiters(self) -> None:
         """Continue the work that has waited for lent objects, ahead of the next tick."""
-        if self.loans.next_due() <= self.turn.now:
-            self.scheduler.ticks.run_one(self.loans)
+        if self.executor.next_due() <= self.turn.now:
+            self.scheduler.ticks.run_one(self.executor)
 
     def use(self, plugins: PluginTable) -> None:
         """Switch to these plugins from the next call on. Raises PluginLoadError if they are unusable."""
@@ -280,7 +282,7 @@ class Group:
         self.send_interval_s = 1 / plugins.max_send_hz
         self.inputs.refresh()
         self.sync.shared.plugins_changed(former)
-        self.timers.release()
+        self.executor.plugins_changed()
         self.scheduler.periodic_tasks.plugins_changed()
         self.room_services.members.load()
         self._start_world_time()
@@ -334,8 +336,8 @@ class Group:
                 self.session_services.connections.on_closed(gateway, connection)
         except LoginMustWait as must_wait:
             self._logins.begin((gateway, connection), kind, sequence, body, must_wait)
-        except RequestMustWait as lent:
-            self._logins.await_loan((gateway, connection), kind, sequence, body, lent.body)
+        except RequestMustWait as blocked:
+            self._logins.hold((gateway, connection), kind, sequence, body, blocked.obstacle)
         self.router.deliver_local()
 
     def outbox_message(
@@ -406,14 +408,16 @@ class Group:
         return [*describe_builtins(logged_in=logged_in), *self.plugins.describe(roles)]
 
     def retry_call(self, oid: int) -> None:
-        """Run a parked continuation or job again."""
+        """Run parked work again. Raises ValueError if there is none with this ID."""
+        guard = self.scheduler.ticks.crash_guard
         with self.event():
-            (self.jobs if oid in self.jobs.parked else self.calls).retry(oid)
+            self.retries.resume(self.retries.find_parked(oid), guard)
+        guard.enter(0)
 
-    def abandon_job(self, oid: int, now: float) -> None:
-        """Give up a parked job."""
+    def abandon_call(self, oid: int, now: float) -> None:
+        """Give up parked work. Raises ValueError if there is none with this ID."""
         with self.event(now):
-            self.jobs.abandon(oid)
+            self.retries.abandon(self.retries.find_parked(oid))
 
     def background_done(self, work: Background, caller: Caller, result: Result, now: float) -> None:
         """Pass the result of background work to its `then` callback, or to the waiting client."""

@@ -22,7 +22,7 @@ def primary_samples(group: int, active: ActivePrimary, archiver: Archiver) -> li
         ("connserver_lent_objects", label, len(loans.bodies)),
         ("connserver_stalled_loans", label, sum(map(loans.is_stalled, loans.locks))),
         ("connserver_loan_waiters", label, sum(lock.waiters for lock in loans.locks.values())),
-        ("connserver_postponed_transactions", label, len(loans.postponed)),
+        ("connserver_postponed_transactions", label, sum(1 for _ in executed.executor.postponed.delays())),
         ("connserver_uncommitted_bytes", label, queue.bytes),
         ("connserver_unarchived_entries", label, max(0, queue.commit - archiver.archived_op)),
         *(

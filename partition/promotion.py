@@ -37,7 +37,7 @@ from partition.archive.archiver import Archiver
 from partition.archive.purge import KindNames, Purger
 from partition.callbacks.background import BackgroundWork
 from partition.callbacks.deadline import Deadline
-from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.dispatch import Dispatcher, Observer
 from partition.callbacks.effects import Background, Caller
 from partition.callbacks.incident_file import IncidentFile
 from partition.callbacks.log_attribution import LogAttribution
@@ -258,9 +258,11 @@ def _dispatcher(services: WorkerServices, backup: Backup) -> Dispatcher:
         services.plugins.current.table,
         random=random.Random(),
         on_incident=services.incidents.record,
-        incident_prefix=f"{services.node}-{services.group}",
-        on_slow=(lambda method, milliseconds: None) if services.config.local.debug else _slow,
-        on_log=on_log,
+        observer=Observer(
+            incident_prefix=f"{services.node}-{services.group}",
+            on_slow=(lambda method, milliseconds: None) if services.config.local.debug else _slow,
+            on_log=on_log,
+        ),
         memory=services.memory,
     )
     weak_dispatcher = ref(

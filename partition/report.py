@@ -42,6 +42,7 @@ def report(
     damaged = backup.store.damaged()[:MAX_DAMAGED_OBJECTS] if backup else []
     failing = primary.group.dispatcher.failing() if primary else []
     slow = primary.group.scheduler.slow() if primary else []
+    held_timers = primary.group.timer_runs.held if primary else 0  # they have an alert of their own
     limit_mb = memory.limit >> 20 if memory else 0
     full_mb = limit_mb if memory and memory.is_full(backup.store.size if backup else 0) else 0
 
@@ -55,8 +56,8 @@ def report(
         is_loading=state.backup is None,
         plugins=plugins,
         quarantined=active.quarantine.describe() if active else [],
-        parked_calls=primary.group.calls.parked + len(primary.group.jobs.parked) if primary else 0,
-        held_timers=len(primary.group.timers.held) if primary else 0,
+        parked_calls=primary.group.retries.parked - held_timers if primary else 0,
+        held_timers=held_timers,
         failing=[{**row} for row in failing],
         damaged=[{"oid": format_oid(image.oid), "kind": image.kind} for image in damaged],
         waits=describe_waits(primary.group) if primary else [],

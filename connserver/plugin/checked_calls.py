@@ -53,6 +53,9 @@ class CheckedCall(Protocol[T, R]):
     @overload
     def __call__(self, to: T, f: Callback, /, *, then: Callback | None, **kw: Any) -> R: ...
 
+    @overload
+    def __call__(self, to: T, f: Callback, /, *, missing_ok: bool, **kw: Any) -> R: ...
+
     # An object after `ctx` is usually `me`, except in the bound methods of rooms and entities.
     @overload
     def __call__(
@@ -100,6 +103,7 @@ class CheckedTimer(Protocol):
         /,
         after_s: float | None = None,
         at: float | None = None,
+        every_s: float | None = None,
         *_: P.args,
         **kw: P.kwargs,
     ) -> None: ...
@@ -110,6 +114,7 @@ class CheckedTimer(Protocol):
         /,
         after_s: float | None = None,
         at: float | None = None,
+        every_s: float | None = None,
         *_: P.args,
         **kw: P.kwargs,
     ) -> None: ...

@@ -277,7 +277,14 @@ class Context(ABC):
     @checked_call
     @abstractmethod
     def call(
-        self, target: Target, callback: Callback, /, *, then: Callback | None = None, **arguments: Any
+        self,
+        target: Target,
+        callback: Callback,
+        /,
+        *,
+        then: Callback | None = None,
+        missing_ok: bool = False,
+        **arguments: Any,
     ) -> Reply:
         """Call an internal method on an object in any partition.
 
@@ -293,6 +300,10 @@ class Context(ABC):
 
         Return the `Reply` from a method to answer the client with the return value of `then` or, if there is
         no `then`, of the called method. Both can return a `Reply` in turn; see [Calls](calls.md).
+
+        If the target does not exist, the call fails with `not_found`, which is an incident unless something
+        awaits the result. With `missing_ok=True`, it succeeds without a value instead. A call that fails in
+        any other way while nothing awaits it is [parked](handlers.md).
 
         An argument wrapped in `sensitive(…)` reaches only the methods that declare it, and is not stored
         while the call waits. If `then` declares one, it waits in memory, and the rules of `ctx.background`
@@ -564,9 +575,10 @@ class Bot(ABC):
 
 
 class Timer(ABC):
-    """A persistent one-shot timer attached to an object, returned by `ctx.timer()`.
+    """A persistent timer attached to an object, returned by `ctx.timer()`.
 
-    Timers survive failovers. An object has at most one timer with a given name.
+    Timers survive failovers, and one whose handler fails is [retried or parked](handlers.md). An object has
+    at most one timer with a given name. Deleting the object cancels its timers.
 
     Example:
 
@@ -590,12 +602,18 @@ class Timer(ABC):
         *,
         after_s: float | None = None,
         at: float | None = None,
+        every_s: float | None = None,
         **arguments: Any,
     ) -> None:
         """Schedule an internal method to run on the object in `after_s` seconds, or at the Unix time `at`.
 
         This replaces any previous schedule of the timer. In a room, the callback can be one of the room's own
         methods: `ctx.timer("bell").set(self.ring, after_s=3)`.
+
+        With `every_s`, the timer repeats until it is cancelled or replaced. Its first run is one period from
+        now, unless `after_s` or `at` is given. After an outage it runs once, and keeps its rhythm.
+
+        The method can borrow objects, like the target of a `ctx.call`.
         """
 
     @abstractmethod

@@ -28,8 +28,8 @@ Borrowed: TypeAlias = Mapping[int, int | Copy]
 """The objects of a transaction by their IDs: the ID under which each is stored in this group, or its copy."""
 
 WHO_BORROWS = (
-    "only client methods without fast=True and the targets of ctx.call can borrow objects; annotate it "
-    "with Ref[…], and pass it to such a method with ctx.call"
+    "only client methods without fast=True, timers and the targets of ctx.call can borrow objects; "
+    "annotate it with Ref[…], and pass it to such a method with ctx.call"
 )
 
 

@@ -8,7 +8,7 @@ the traceback of an error points to the plugin's line.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from math import isfinite, isnan
+from math import inf, isfinite, isnan
 from random import Random
 from typing import Any, TypeVar, cast
 from uuid import NAMESPACE_OID, uuid5
@@ -22,6 +22,7 @@ from connserver.limits import (
     CALLBACK_SENDS_BYTES,
     JOB_ID_CHARS,
     MAX_REWIND_S,
+    MIN_TIMER_PERIOD_S,
     USER_NAME_CHARS,
 )
 from connserver.plugin.checked_calls import checked_call, checked_timer
@@ -65,11 +66,10 @@ from partition.callbacks.effects import (
     UpdateProfile,
     carried_bytes,
 )
-from partition.callbacks.environment import CallbackEnvironment, OnLog, People
+from partition.callbacks.environment import CallbackEnvironment, OnLog, People, TileUse
 from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
-from partition.callbacks.tile_access import TileUse
 from partition.objects.references import oid_of
 from partition.objects.transaction import Transaction
 
@@ -96,10 +96,10 @@ class RunContext(Context):
         "me",
         "method",
         "now",
+        "participant",
         "present",
         "runs_again",
         "started",
-        "tiles",
         "transaction",
         "world_time",
     )
@@ -113,8 +113,8 @@ class RunContext(Context):
         me: int | None,
         now: float,
         dt: float,
-        runs_again: bool = False,
-        can_restart: bool = False,
+        runs_again: bool,
+        can_restart: bool,
     ) -> None:
         self._environment = environment
         self.method = method
@@ -134,7 +134,7 @@ class RunContext(Context):
         """Whether the request that caused the callback is retried if the worker crashes before replying."""
         self.can_restart = can_restart
         """Whether the callback can run again as a transaction, which changing tiles needs."""
-        self.tiles: TileUse | None = None
+        self.participant: TileUse | None = None
 
     # --- what the callback reads ---
 
@@ -233,7 +233,7 @@ class RunContext(Context):
             )
 
     def plain_method(self, callback: Callback) -> Method:
-        """Return the method for a timer, a sweep or a message. Raises TypeError if it borrows objects."""
+        """Return the method for a sweep or a message. Raises TypeError if it borrows objects."""
         method = self.plugins.internal_of(callback)
         if method.signature.borrows:
             raise TypeError(cannot_borrow(method))
@@ -393,6 +393,11 @@ class RunContext(Context):
         if callee.signature.takes_result:
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
         continuation = self.continuation(then)
+        missing_ok = (
+            _take_option("missing_ok", arguments, callee, continuation)
+            if "missing_ok" in arguments
+            else False
+        )
         hidden = {name: value.default for name, value in arguments.items() if isinstance(value, Sensitive)}
         packed = self.checked_arguments(callee, continuation, arguments | hidden)
         named = target.named if isinstance(target, Ref) else ""
@@ -410,6 +415,7 @@ class RunContext(Context):
             deferred=False,
             sensitive=frozenset(hidden),
             named=named if is_quotable and not callee.create else "",
+            missing_ok=bool(missing_ok),
         )
         if continuation is not None and any(map(continuation.signature.takes, hidden)):
             self.add(self._waiting_in_memory(call, callee))
@@ -656,15 +662,33 @@ class RunTimer(Timer):
         at: float | None = None,
         **arguments: Any,
     ) -> None:
+        method = self._context.plugins.internal_of(callback)
+        every_s = _take_option("every_s", arguments, method)
+        if every_s is not None:
+            if not MIN_TIMER_PERIOD_S <= (every_s := float(every_s)) < inf:
+                raise ValueError(
+                    f"timer {self._name!r}: every_s must be finite and at least {MIN_TIMER_PERIOD_S}, not "
+                    f"{every_s!r}; use a periodic task for more frequent work"
+                )
+            if after_s is None and at is None:
+                after_s = every_s
+        if every_s or method.signature.borrows:
+            self._context.require_level(FeatureLevel.RETRIES)
         if (after_s is None) == (at is None):
             raise ValueError(f"timer {self._name!r}: give either after_s=… or at=…")
         due = self._context.now + max(0.0, float(after_s)) if after_s is not None else float(cast(float, at))
         if not isfinite(due):
             raise ValueError(f"timer {self._name!r}: the time must be finite, not {due!r}")
-        method = self._context.plain_method(callback)
         packed = self._context.checked_arguments(method, None, arguments)
         self._context.add(
-            SetTimer(oid=self._oid, name=self._name, method=method.name, due=due, arguments=packed)
+            SetTimer(
+                oid=self._oid,
+                name=self._name,
+                method=method.name,
+                due=due,
+                arguments=packed,
+                every_s=every_s or 0.0,
+            )
         )
 
     def cancel(self) -> None:
@@ -693,3 +717,10 @@ class RunLog(Log):
 
     def error(self, text: str, /, **facts: Any) -> None:
         self._on_log("error", self._plugin, text, facts)
+
+
+def _take_option(name: str, arguments: dict[str, Any], *methods: Method | None) -> Any:
+    """Remove and return an option. It remains an argument for released games that have such a parameter."""
+    if name not in arguments or any(method and method.signature.takes(name) for method in methods):
+        return None
+    return arguments.pop(name)

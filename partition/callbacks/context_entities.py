@@ -93,8 +93,8 @@ class RunEntities(Struct, gc=False):
         context, world = self._context, entity.DECLARATION.world
         if context.can_restart and entity.map in world.maps and (not is_blocking or entity._cs_is_blocking()):
             context.terrain(world.name, entity.place)
-            assert context.tiles is not None
-            context.tiles.set_blocking(entity, is_blocking)
+            assert context.participant is not None
+            context.participant.set_blocking(entity, is_blocking)
 
     def emit(self, entity: Entity, event: str, radius: float, fields: Mapping[str, Any]) -> None:
         """See `Entity.emit`."""

@@ -1,23 +1,21 @@
-"""Executes one callback and returns its `Outcome`.
+"""Makes one attempt at a handler, and returns its `Outcome`. The executor decides what follows.
 
-A call is one transaction. If the callback raises, the transaction is rolled back and nothing is sent; no
-plugin exception escapes this module. Clients can reach only methods that are declared for clients, and only
-with the required role. The objects that an Outcome lists as changed are already in the store.
+An attempt is one transaction. If the handler raises, the transaction is rolled back and nothing is sent; no
+plugin exception escapes this module. The objects that an Outcome lists as changed are already in the store.
 
-A callback that uses a lent object is rolled back, and its outcome `waits_for` that object. The exception is a
-*stale read*: inputs, ticks and the like see the values from before the loan, if they have no durable result.
+A handler that uses a lent object is rolled back, and its error is `Blocked`. The exception is a *stale read*:
+inputs, ticks and the like see the values from before the loan, if they have no durable result.
 """
 
 from __future__ import annotations
 
 import time
 import traceback
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import asdict
-from functools import partial
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Any
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver.cluster.admin_api.objects import ObjectPage, StoredObject
@@ -25,22 +23,16 @@ from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, InvalidName
 from connserver.limits import SLOW_CALLBACK_MS, STEP_CREDIT_S
-from connserver.plugin.http import Envelope, HttpRequest
 from connserver.plugin.results import Result
-from connserver.plugin.rooms import Member
 from connserver.plugin.values import outgoing
-from connserver.protocol.ids import format_oid, named_id, partition_of
-from connserver.protocol.model import Message, Value
+from connserver.protocol.ids import format_oid
+from connserver.protocol.model import Value
 from connserver.protocol.names import new_user_problem
 from connserver.protocol.objects import Object
 from connserver.runtime.metrics import Histogram
-from connserver.world import Avatar
-from connserver.world.avatar import MOVES, STEER
-from connserver.world.context import running
 from partition.callbacks import object_administration
-from partition.callbacks.arguments import NAME_ARGUMENT
-from partition.callbacks.batches import Batch
-from partition.callbacks.borrowing import Borrowed, with_objects
+from partition.callbacks.blocked import MustBorrow
+from partition.callbacks.borrowing import cannot_borrow, with_objects
 from partition.callbacks.causes import Causes, is_payment, new_payment
 from partition.callbacks.context import RunContext
 from partition.callbacks.context_objects import NOBODY
@@ -48,27 +40,20 @@ from partition.callbacks.deadline import HandlerTimeout, TimeLimits
 from partition.callbacks.effects import (
     OPERATOR,
     SYSTEM_CALLER,
-    Background,
-    Call,
     Caller,
     Outcome,
     any_durable,
 )
 from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People, Zones
 from partition.callbacks.hang_guard import HangGuard
-from partition.callbacks.http_results import without_envelope
 from partition.callbacks.incidents import Incidents
-from partition.callbacks.input_arguments import NO_KEYWORDS
-from partition.callbacks.login_handlers import bind_continuation
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.payments import mark_payment
-from partition.callbacks.plugin_table import HttpRoute, Method, PluginTable, is_client_call
+from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.rate_limits import MethodRates
 from partition.callbacks.return_values import read_return_value, reply_fields_of
 from partition.callbacks.targets import id_taken, open_target
 from partition.callbacks.task_schedule import TaskSchedule
-from partition.callbacks.tile_access import ChunksNeeded, Rerun
-from partition.callbacks.world_table import WorldKind
-from partition.objects.kinds import USER
 from partition.objects.memory import MemoryLimit, MemoryLimitReached
 from partition.objects.store import Store
 from partition.objects.stored_form import DamagedObject
@@ -89,11 +74,22 @@ class CallbackTimes(dict[str, Histogram]):
         return histogram
 
 
+class Observer(Struct, frozen=True):
+    """Where a worker logs what its handlers do. `on_slow` gets the milliseconds, from SLOW_CALLBACK_MS on."""
+
+    incident_prefix: str = "n1"
+    on_slow: Callable[[Method, float], None] = lambda method, milliseconds: None
+    on_log: OnLog = lambda level, plugin, text, facts: None
+
+
+NO_OBSERVER = Observer()
+
+
 class Dispatcher:
     """Executes the callbacks of a group, one at a time.
 
-    `on_incident(number, traceback)` is called when a plugin fails, and `on_slow(method, milliseconds)` when a
-    callback takes SLOW_CALLBACK_MS or longer by `clock`. Calls that would exceed `memory` are refused.
+    `on_incident(number, traceback)` is called when a plugin fails. Calls that would exceed `memory` are
+    refused. Tests pass `on_return`, which is called when a handler has returned, and can fail it.
     """
 
     def __init__(
@@ -103,11 +99,10 @@ class Dispatcher:
         *,
         random: Random,
         on_incident: Callable[[str, str], None],
-        incident_prefix: str = "n1",
         clock: Callable[[], float] = time.perf_counter,
-        on_slow: Callable[[Method, float], None] = lambda method, milliseconds: None,
-        on_log: OnLog = lambda level, plugin, text, facts: None,
+        observer: Observer = NO_OBSERVER,
         memory: MemoryLimit | None = None,
+        on_return: Callable[[Method], None] | None = None,
     ) -> None:
         self.store = store
         self.random = random
@@ -119,10 +114,11 @@ class Dispatcher:
         """Where the causes of changes are collected; None if no history is kept."""
         self._context: RunContext | None = None
         self.clock = clock
-        self._on_slow = on_slow
-        self._on_log = on_log
+        self._on_slow = observer.on_slow
+        self._on_return = on_return
+        self._on_log = observer.on_log
         self.memory = memory
-        self._incidents = Incidents(incident_prefix, random.getrandbits(32), on_incident, clock)
+        self._incidents = Incidents(observer.incident_prefix, random.getrandbits(32), on_incident, clock)
         self._rates = MethodRates()
         self.hang_guard = HangGuard()
         self.times = CallbackTimes()
@@ -178,64 +174,8 @@ class Dispatcher:
 
     # --- calls ---
 
-    def call(self, method: str, fields: Message, *, me: int, caller: Caller, now: float) -> Outcome:
-        """Execute a client's call. `fields` are the message's fields, without `msg` and `id`."""
-        callback = self.plugins.methods.get(method)
-        if callback is None:
-            return Outcome(error=ClientError("unknown_method", f"there is no method {method}"))
-        refusal = self.refusal(callback, caller, now)
-        if refusal is not None:
-            return Outcome(error=refusal)
-        try:
-            positional, keywords = callback.signature.bind(fields)
-        except ClientError as error:
-            return Outcome(error=error)
-        if callback.signature.borrows:
-            return self._as_call(callback, me, fields)
-        outcome = self._run(
-            callback,
-            partition_of(me),
-            me,
-            caller,
-            now,
-            positional,
-            keywords,
-            runs_again=True,
-            can_restart=True,
-        )
-        return outcome if outcome.error is None else self.rerun(outcome, callback, me, fields)
-
-    def rerun(
-        self,
-        outcome: Outcome,
-        method: Method,
-        me: int,
-        arguments: Message,
-        result: Result | None = None,
-        *,
-        may_fail: bool = True,
-    ) -> Outcome:
-        """If a callback has failed for lack of chunks, return the outcome that repeats it with them."""
-        if not (isinstance(outcome.error, ChunksNeeded) and outcome.error.chunks):
-            return outcome
-        return self._as_call(
-            method,
-            me,
-            arguments,
-            Rerun(outcome.error.chunks, may_fail, None if result is None else asdict(result)),
-        )
-
-    def _as_call(self, method: Method, me: int, arguments: Message, rerun: Rerun | None = None) -> Outcome:
-        """Return the outcome that runs a borrowing method as a call, which can fetch its objects."""
-        entity = self._zones.read(me) if self._zones is not None and self.plugins.worlds else None
-        target, name = me if entity is None else entity.oid, self.plugins.call_name(method)
-        call = Call(
-            target=target, origin=me, method=name, arguments=arguments, then="", deferred=True, rerun=rerun
-        )
-        return Outcome(deferred=True, effects=[call], partition=partition_of(me))
-
     def refusal(self, method: Method, caller: Caller, now: float) -> ClientError | None:
-        """Why a client may not call a method now: a missing role, its rate limit, or a guard."""
+        """Why a client may not call a method now: a missing role, or its rate limit."""
         if method.roles and (error := missing_role(method, caller)) is not None:
             return error
         if method.rate_hz:
@@ -246,207 +186,11 @@ class Dispatcher:
             )
             if error is not None:
                 return error
-        return self.veto(method.guard, caller, now) if method.guard else None
-
-    def veto(self, topic: str, caller: Caller, now: float) -> ClientError | None:
-        """Run the guards of a topic on the caller's user object, and return the first objection."""
-        for guard in self.plugins.guards.get(topic, ()):
-            read_only = replace(guard, function=partial(_run_read_only, guard))
-            if (error := self.hook(read_only, caller.user, caller, now, stale_reads=True).error) is not None:
-                return error
         return None
 
     def too_often(self, session: int, method: str, rate_hz: float, now: float) -> ClientError | None:
         """Count a call, and return an error if the session exceeds `rate_hz`."""
         return self._rates.take(session, method, rate_hz, now)
-
-    def in_room(
-        self,
-        method: Method,
-        me: int,
-        member: Member | None,
-        arguments: Message,
-        *,
-        caller: Caller,
-        now: float,
-        create: str = "",
-        values: Message | None = None,
-    ) -> Outcome:
-        """Execute a method or hook of a room object. `member` is the member that it concerns, if any.
-
-        If the room's object does not exist yet, `create` is the room's name, and `values` are its initial
-        fields.
-        """
-        try:
-            positional, keywords = method.signature.bind(arguments)
-        except ClientError as error:
-            return Outcome(error=error)
-        if method.signature.borrows:
-            return self._as_call(method, me, arguments)
-        if member is not None:
-            positional.insert(0, member)
-        outcome = self._run(
-            method,
-            partition_of(me),
-            me,
-            caller,
-            now,
-            positional,
-            keywords,
-            named=create,
-            values=values,
-            stale_reads=method.fast,
-            can_restart=method.room in self.plugins.worlds,
-        )
-        return outcome if outcome.error is None else self.rerun(outcome, method, me, arguments)
-
-    def run_batch(self, batch: Batch, me: int, now: float) -> Outcome:
-        """Execute steps of a room in one transaction. The outcome is that of step `batch.last`."""
-        step = batch.steps[batch.first]
-        return self._run(step.method, me >> 48, me, step.caller, now, [], {}, batch=batch, stale_reads=True)
-
-    def on_entity(
-        self,
-        method: Method,
-        body: int,
-        caller: Caller,
-        now: float,
-        positional: Sequence[Any] = (),
-        keywords: Mapping[str, Any] = NO_KEYWORDS,
-        input_time: float = 0.0,
-        begun: bool = False,
-    ) -> Outcome:
-        """Execute an input, message or hook of an entity, with arguments that are already converted.
-
-        Its zone must be up to date. For `begun`, see `Transaction.finish`. If the outcome `needs_chunks`,
-        pass it to `rerun`.
-        """
-        return self._run(
-            method,
-            body >> 48,
-            body,
-            caller,
-            now,
-            positional,
-            keywords,
-            input_time=input_time,
-            on_entity=True,
-            begun=begun,
-            stale_reads=True,
-        )
-
-    def on_zone(
-        self,
-        method: Method,
-        function: Callable[..., None],
-        address: int,
-        caller: Caller,
-        now: float,
-        arguments: Message,
-    ) -> Outcome:
-        """Like `on_entity`, for a function that runs under a method's name in a zone, without a `me`."""
-        method = replace(method, function=function)
-        return self._run(
-            method, partition_of(address), None, caller, now, (), arguments, on_entity=True, begun=True
-        )
-
-    def run_for_world(
-        self,
-        world: WorldKind,
-        name: str,
-        function: Callable[[RunContext], None],
-        partition: int,
-        caller: Caller,
-        now: float,
-    ) -> Outcome:
-        """Execute a function of the server that creates entities, as a callback of the world's plugin."""
-        template = self.plugins.internal_of(world.avatar.cls._remove)
-        method = replace(
-            template, name=f"{world.name}.{name}", function=function, plugin=world.avatar.kind.plugin
-        )
-        return _with_stored_cause(self._run(method, partition, None, caller, now, (), NO_KEYWORDS))
-
-    def choose(self, route: HttpRoute, request: HttpRequest, partition: int, now: float) -> Outcome:
-        """Evaluate an HTTP request's idempotency key and target object; see `http_assembly`."""
-        return self._run(route.choose, partition, None, SYSTEM_CALLER, now, [request], {})
-
-    def http(
-        self,
-        route: HttpRoute,
-        request: HttpRequest,
-        *,
-        partition: int,
-        me: int | None,
-        named: str,
-        caller: Caller,
-        now: float,
-    ) -> Outcome:
-        """Answer an HTTP request. `named`: the name of the object, if it is to be created."""
-        return self._run(route.run, partition, me, caller, now, [request], {}, named=named, runs_again=True)
-
-    def internal(
-        self,
-        method: str,
-        arguments: Message,
-        *,
-        me: int,
-        caller: Caller,
-        now: float,
-        result: Result | None = None,
-        runs_again: bool = False,
-        can_restart: bool = True,
-        borrowed: Borrowed | None = None,
-    ) -> Outcome:
-        """Execute a stored call: for `ctx.call`, a `then` (with its `result`) or a timer.
-
-        `runs_again`, `can_restart`: see RunContext.
-        """
-        callback = self.plugins.called(method)
-        if callback is None:
-            reason = f"no attached plugin has the internal method {method}"
-            return Outcome(error=ClientError("unknown_method", reason), failed=True)
-        if result is not None and isinstance(result.value, Envelope):
-            callback, result = without_envelope(callback, result.value)
-        is_clients = is_client_call(method)
-        try:
-            if is_clients:
-                positional, keywords = self._bind_clients(callback, arguments, me, caller)
-            else:
-                positional, keywords = callback.signature.bind_internal(arguments, result)
-        except ClientError as error:
-            return Outcome(error=error, failed=True)
-        if callback.signature.borrows and borrowed is None:
-            return self._as_call(callback, me, arguments)
-        named = arguments.get(NAME_ARGUMENT) if callback.create else None
-        outcome = self._run(
-            callback,
-            partition_of(me),
-            me,
-            caller,
-            now,
-            positional,
-            keywords,
-            named=str(named or ""),
-            begun=not is_clients,
-            runs_again=runs_again,
-            can_restart=can_restart,
-            borrowed=borrowed,
-        )
-        if outcome.error is not None and borrowed is None:
-            outcome = self.rerun(outcome, callback, me, arguments, result, may_fail=is_clients)
-        return _with_stored_cause(outcome)
-
-    def _bind_clients(
-        self, method: Method, fields: Message, me: int, caller: Caller
-    ) -> tuple[list[Any], dict[str, Any]]:
-        """Convert the arguments of a client's call that has waited. Its user may have left a room since."""
-        positional, keywords = method.signature.bind(fields)
-        if method.room in self.plugins.rooms:
-            member = self._people.member_at(me, caller.session)
-            if member is None:
-                raise ClientError("forbidden", f"{method.name}: no longer a member of the room")
-            positional.insert(0, member)
-        return positional, keywords
 
     def returned(self, function: str, result: Result, caller: Caller) -> Outcome:
         """Return the outcome that sends a background function's result to a client."""
@@ -481,88 +225,6 @@ class Dispatcher:
         """Report an exception of plugin code that has run outside a callback, and return the incident."""
         return self._incidents.report(method, error).incident or ""
 
-    def hook(
-        self,
-        method: Method,
-        me: int,
-        caller: Caller,
-        now: float,
-        offered: Mapping[str, Value] = NO_KEYWORDS,
-        *,
-        stale_reads: bool = False,
-    ) -> Outcome:
-        """Execute a hook on a user object. It receives those `offered` arguments that it declares."""
-        try:
-            positional, keywords = method.signature.bind_internal(offered, None)
-        except ClientError as error:
-            self.report(error.reason)
-            return Outcome(error=error, failed=True)
-        return _with_stored_cause(
-            self._run(
-                method, partition_of(me), me, caller, now, positional, keywords, stale_reads=stale_reads
-            )
-        )
-
-    def about_user(
-        self, method: Method, name: str, now: float, caller: Caller = SYSTEM_CALLER, **offered: Value
-    ) -> Outcome:
-        """Execute a callback that gets a user's name instead of the object, in the partition of the user."""
-        positional, keywords = method.signature.bind_internal({"user": name, **offered}, None)
-        partition = partition_of(named_id(USER, name))
-        return _with_stored_cause(
-            self._run(method, partition, None, caller, now, positional, keywords, stale_reads=True)
-        )
-
-    def login(
-        self, oid: int, fields: Message, now: float, finished: tuple[Background, Result] | None = None
-    ) -> Outcome:
-        """Execute the `@plugin.login` callback: the result is `{"roles": […]}`, or the client's error.
-
-        `oid`: the id of the user's object, which may not exist yet. `fields`: those of the `login` message.
-        `finished`: the work for which the callback has waited, and its result. Its `then` runs instead.
-        """
-        method = self.plugins.login
-        if method is None:
-            reason = "no attached plugin has a @plugin.login callback, which this server requires"
-            return Outcome(error=ClientError("unauthorized", reason))
-        try:
-            if finished is None:
-                positional, keywords = method.signature.bind(fields)
-            else:
-                method, positional, keywords = bind_continuation(self.plugins, fields["user"], *finished)
-        except ClientError as error:
-            return Outcome(error=error)
-        outcome = self._run(
-            method,
-            partition_of(oid),
-            None,
-            SYSTEM_CALLER,
-            now,
-            positional,
-            keywords,
-            runs_again=True,
-            stale_reads=True,
-        )
-        return _refusing_login(_with_stored_cause(outcome))
-
-    def admit(self, method: Method, name: str, now: float) -> Outcome:
-        """Execute an `admit` callback: the outcome has an error if the user must not log in."""
-        return _refusing_login(self.about_user(method, name, now))
-
-    def every(self, name: str, partition: int, dt: float, now: float, me: int | None = None) -> Outcome:
-        """Execute a periodic task in one partition or on one object, unless it is paused after a timeout."""
-        schedule = self.schedule
-        has_timed_out = schedule.has_timed_out(name, partition, me)
-        if has_timed_out and schedule.is_paused((name, partition, me), now):
-            return Outcome()
-        method = self.plugins.periodic_tasks[name].method
-        outcome = self._run(method, partition, me, SYSTEM_CALLER, now, [], {}, dt=dt, stale_reads=True)
-        if outcome.error is not None and outcome.error.error == "timeout":
-            schedule.pause((name, partition, me), now)
-        elif has_timed_out:
-            schedule.clear_timeouts((name, partition, me))
-        return outcome
-
     # --- users and operators ---
 
     def open_user(self, oid: int, name: str) -> Outcome:
@@ -590,6 +252,11 @@ class Dispatcher:
     def user_name(self, oid: int) -> str | None:
         """The name of a user object or another named object; None if there is no such object."""
         return object_administration.name_of(self.store, oid)
+
+    def public_id(self, oid: int) -> int:
+        """Return the ID by which plugins know a stored object. It differs for one that has moved here."""
+        moved = self._zones.read(oid) if self._zones is not None and self.plugins.interceptor else None
+        return oid if moved is None else moved.oid
 
     def admin_get(self, oid: int) -> StoredObject:
         """An object, for operators; ClientError `not_found`."""
@@ -627,164 +294,184 @@ class Dispatcher:
 
     # --- execution ---
 
-    def _run(
-        self,
-        method: Method,
-        partition: int,
-        me: int | None,
-        caller: Caller,
-        now: float,
-        positional: Sequence[Any],
-        keywords: Mapping[str, Any],
-        *,
-        dt: float = 0.0,
-        input_time: float = 0.0,
-        on_entity: bool = False,
-        named: str = "",
-        values: Message | None = None,
-        begun: bool = False,
-        runs_again: bool = False,
-        can_restart: bool = False,
-        batch: Batch | None = None,
-        stale_reads: bool = False,
-        borrowed: Borrowed | None = None,
-    ) -> Outcome:
-        """Run a callback, or a `batch` of them, in one transaction.
-
-        If `me` does not exist and is `named`, it is created with `values`. For `begun`, see
-        `Transaction.finish`; for `runs_again` and `can_restart`, see `RunContext`.
-        """
+    def attempt(self, invocation: Invocation, now: float) -> Outcome:
+        """Run a handler, or a batch of them, in one transaction."""
         assert self._context is None, "callbacks run one at a time"
-        lent = self.store.lent
-        # Once a handler of an entity has been deferred, only moves may overtake it.
-        if me in lent and (not stale_reads or (lent[me] and method.name not in MOVES)):
-            return Outcome(error=ObjectLent(me))
-        has_client = not on_entity or caller is not SYSTEM_CALLER
+        policy, method, me, caller = invocation.policy, invocation.method, invocation.me, invocation.caller
+        if me is not None:
+            invocation.partition = me >> 48
+        if (invocation.arguments is not None or me in self.store.lent) and (
+            refusal := self._admit(invocation)
+        ):
+            return refusal
+        has_client = not policy.is_direct or caller is not SYSTEM_CALLER
         if has_client and (quarantined := self.hang_guard.enter_callback(method, caller)) is not None:
             return Outcome(error=quarantined, failed=True)
         self.runs += 1
         if method.payment:
-            action = new_payment(now, self.random, is_silent=method.payment == "refund")
-            caller = replace(caller, action=action)
-        transaction = Transaction(self.store, self.plugins.kinds, partition)
+            caller = replace(
+                caller, action=new_payment(now, self.random, is_silent=method.payment == "refund")
+            )
+        plugins = self.plugins
+        transaction = Transaction(self.store, plugins.kinds, invocation.partition)
         context = RunContext(
-            self._environment, transaction, method, caller, me, now, dt, runs_again, on_entity or can_restart
+            self._environment,
+            transaction,
+            method,
+            caller,
+            me,
+            now,
+            invocation.dt,
+            policy.is_resent,
+            policy.can_restart,
         )
-        if self.plugins.worlds:
-            running.set(context)
-            context.world_time = context.present = now + self.world_offset
-            context.input_time = input_time and input_time - self.world_offset
-            if not on_entity and me is not None and self._zones is not None:
-                self._zones.prepare(me)
+        if plugins.interceptor is not None and not policy.is_direct and me is not None:
+            plugins.interceptor.prepare(self._environment, me)
         context.started = self.clock()
         try:
-            targets = (
-                () if me is None else (open_target(self.plugins, method, transaction, me, named, values),)
-            )
-            if borrowed is not None and targets:
-                positional, keywords = with_objects(
-                    method.signature, transaction, targets[0], borrowed, positional, keywords
-                )
-            avatar = targets[0] if targets and isinstance(targets[0], Avatar) else None
-            speed = avatar.speed if avatar is not None else 0.0
-            if avatar is not None and avatar.cs_input_lag_s:
-                context.world_time = avatar._own_time(context.present)
-            self._context = context
-            if on_entity and targets:
-                handler = getattr(targets[0], method.attribute)
-                value = (
-                    handler(context, *positional, **keywords) if positional or keywords else handler(context)
-                )
-            elif batch is None:
-                value = method.function(context, *targets, *positional, **keywords)
-            else:
-                assert targets
-                value = batch.run(context, targets[0], self.hang_guard, self.clock, self.times)
-                caller = context.caller
-            # the time limit must not interrupt the server's own code, which follows
-            self._context = None
-            if avatar is not None and avatar.speed != speed:
-                avatar._slow_down(speed)
-            if context.tiles is not None:
-                context.tiles.write()
-            if (
-                lent
-                and (not stale_reads or any_durable(context.effects))
-                and (used := transaction.conflict())
-            ):
-                raise used
-            return self._commit(context, value, targets, avatar, begun)
+            return self._run(invocation, context)
         except BaseException as error:
             self._context = None
             if transaction.is_applied:
                 raise  # the process ends, because the call can neither be completed nor be undone
-            if isinstance(error, MemoryError):
-                traceback.clear_frames(error.__traceback__)  # frees the plugin's allocations
-            # any exception in a plugin, even SystemExit, fails only its call
-            transaction.roll_back()
-            if isinstance(error, KeyboardInterrupt):
-                raise
-            if lent and not stale_reads and (used := transaction.conflict()):
-                return Outcome(error=used)  # it may have failed because of the old values
-            return self._failure(context, error, caller, batch)
+            return self._roll_back(invocation, context, error)
         finally:
             context.closed = True
-            if context.tiles is not None:
-                context.tiles.close()
+            if context.participant is not None:
+                context.participant.close()
             if has_client:
                 self.hang_guard.leave_callback()
             elapsed_s = self.clock() - context.started
-            if batch is not None:
-                batch.last_s = elapsed_s
+            if invocation.batch is not None:
+                invocation.batch.last_s = elapsed_s
             self.times[context.method.name].observe(elapsed_s)
             if elapsed_s * 1000 >= SLOW_CALLBACK_MS:
                 self._on_slow(context.method, elapsed_s * 1000)
 
+    def _admit(self, invocation: Invocation) -> Outcome | None:
+        """Convert the arguments, or return why the handler cannot begin."""
+        policy, method, me = invocation.policy, invocation.method, invocation.me
+        if invocation.error is not None:
+            return Outcome(error=invocation.error, failed=True)
+        if (arguments := invocation.arguments) is not None:
+            signature = method.signature
+            try:
+                if policy.from_client:
+                    positional, invocation.keywords = signature.bind(arguments)
+                else:
+                    positional, invocation.keywords = signature.bind_internal(arguments, invocation.result)
+            except ClientError as error:
+                return Outcome(error=error.with_traceback(None), failed=not policy.from_client)
+            invocation.positional = (
+                [*invocation.positional, *positional] if invocation.positional else positional
+            )
+            if signature.borrows and invocation.borrowed is None:
+                if policy.is_direct:  # since a reload
+                    return Outcome(error=ClientError("bad_argument", cannot_borrow(method)), failed=True)
+                return Outcome(error=MustBorrow({}))
+        if me not in self.store.lent:
+            return None
+        interceptor, has_deferred = self.plugins.interceptor, self.store.lent[me]
+        if policy.stale_reads and (not has_deferred or (interceptor and interceptor.may_overtake(method))):
+            return None
+        return Outcome(error=ObjectLent(me))
+
+    def _run(self, invocation: Invocation, context: RunContext) -> Outcome:
+        method, me, plugins = invocation.method, invocation.me, self.plugins
+        positional, keywords, interceptor = invocation.positional, invocation.keywords, plugins.interceptor
+        targets: tuple[Object, ...] = ()
+        if me is not None:
+            transaction = context.transaction
+            targets = (open_target(plugins, method, transaction, me, invocation.named, invocation.values),)
+            if invocation.borrowed is not None:
+                positional, keywords = with_objects(
+                    method.signature, transaction, targets[0], invocation.borrowed, positional, keywords
+                )
+        state = None
+        if interceptor is not None:
+            state = interceptor.begin(context, targets, self.world_offset, invocation.input_time)
+        self._context = context
+        if invocation.policy.is_direct and targets:
+            handler = getattr(targets[0], method.attribute)
+            value = handler(context, *positional, **keywords) if positional or keywords else handler(context)
+        elif invocation.batch is None:
+            value = method.function(context, *targets, *positional, **keywords)
+        else:
+            value = invocation.batch.run(context, targets[0], self.hang_guard, self.clock, self.times)
+        self._context = None  # the time limit must not interrupt the server's own code, which follows
+        if self._on_return is not None:
+            self._on_return(context.method)
+        if state is None or interceptor is None:
+            return self._commit(invocation, context, value, targets)
+        interceptor.before_commit(state)
+        outcome = self._commit(invocation, context, value, targets)
+        interceptor.after_commit(state, context, outcome, self.store)
+        return outcome
+
     def _commit(
-        self, context: RunContext, value: Any, targets: Iterable[Object], avatar: Avatar | None, begun: bool
+        self, invocation: Invocation, context: RunContext, value: Any, targets: Iterable[Object]
     ) -> Outcome:
-        """Check and apply what a callback has done that has returned `value`."""
-        transaction, caller, me, name = context.transaction, context.caller, context.me, context.method.name
-        outcome = Outcome(context.effects, transaction.partition)
+        """Check and apply what a handler has done that has returned `value`."""
+        transaction, caller, effects, policy = (
+            context.transaction,
+            context.caller,
+            context.effects,
+            invocation.policy,
+        )
+        if context.participant is not None:
+            context.participant.write()
+        if (
+            self.store.lent
+            and (not policy.stale_reads or any_durable(effects))
+            and (used := transaction.conflict())
+        ):
+            raise used
+        outcome = Outcome(effects, transaction.partition)
+        outcome.has_stored_cause = policy.is_stored
         if value is not None:
             outcome.result, outcome.error, outcome.deferred = read_return_value(value, context, caller.http)
-        if len(context.effects) > 1:
-            context.check_size()
-        if caller.http and me:
+        if effects:
+            if len(effects) > 1:
+                context.check_size()
+            if invocation.barred:
+                _refuse_barred(invocation, context)
+        if caller.http and (me := context.me):
             outcome.before = self.store.image(me) or Image(me, "", 0, None)
-        outcome.images = transaction.finish(self.memory, begun=begun)
+        outcome.images = transaction.finish(self.memory, begun=policy.is_begun)
         if transaction.borrowed:
             outcome.edits = transaction.edits()
-        if avatar is not None and (
-            outcome.images
-            or outcome.effects
-            or outcome.edits
-            or (me in self.store.changed_entities and name != STEER)
-        ):
-            self.store.set_transient(avatar._oid, "cs_route_final_at", context.world_time)
         if caller.action and is_payment(caller.action):
             mark_payment(outcome, caller, [*targets, *(each.live for each in transaction.borrowed.values())])
-        return outcome if self.causes is None else self.record_cause(outcome, caller, name)
+        return outcome if self.causes is None else self.record_cause(outcome, caller, context.method.name)
 
-    def _failure(
-        self, context: RunContext, error: BaseException, caller: Caller, batch: Batch | None
-    ) -> Outcome:
-        """Return the outcome of a callback that has raised `error` and has been rolled back."""
-        if context.tiles is not None and context.tiles.needed is not None:
-            return Outcome(error=ChunksNeeded(context.tiles.needed.chunks))
-        if batch is not None:
+    def _roll_back(self, invocation: Invocation, context: RunContext, error: BaseException) -> Outcome:
+        """Undo a handler that has raised `error`. Any exception, even SystemExit, fails only its call."""
+        if isinstance(error, MemoryError):
+            traceback.clear_frames(error.__traceback__)  # frees the plugin's allocations
+        context.transaction.roll_back()
+        if isinstance(error, KeyboardInterrupt):
+            raise error
+        if self.store.lent and not invocation.policy.stale_reads and (used := context.transaction.conflict()):
+            return Outcome(error=used)  # it may have failed because of the old values
+        if (batch := invocation.batch) is not None:
             batch.fail(error)
             if not batch.is_reported:
                 # An earlier input of this transaction may be at fault, so the steps are run again.
                 return Outcome(failed=True)
-        if isinstance(error, InvalidName) and (caller.user or context.runs_again or context.address):
+        if context.participant is not None and context.participant.needed is not None:
+            error = context.participant.needed
+        if isinstance(error, InvalidName) and (context.caller.user or context.runs_again or context.address):
             # The name probably came from a client, which must not be able to cause incidents.
             return Outcome(
                 error=ClientError("bad_argument", str(error), code=InvalidName.CODE), is_raised=True
             )
-        failed = not isinstance(error, ClientError) or isinstance(error, MemoryLimitReached)
-        refusal = self._client_error(context.method, error, context.started)
-        return Outcome(error=refusal, failed=failed, is_raised=True, partition=context.partition)
+        return Outcome(
+            partition=context.partition,
+            error=self._client_error(context.method, error, context.started),
+            failed=not isinstance(error, ClientError) or isinstance(error, MemoryLimitReached),
+            is_raised=True,
+            has_stored_cause=invocation.policy.is_stored,
+        )
 
     def record_cause(self, outcome: Outcome, caller: Caller, called: str) -> Outcome:
         """Add the cause of an outcome to the history, if one is kept."""
@@ -823,25 +510,9 @@ def missing_role(method: Method, caller: Caller) -> ClientError | None:
     return None
 
 
-def _with_stored_cause(outcome: Outcome) -> Outcome:
-    outcome.has_stored_cause = True
-    return outcome
-
-
-def _run_read_only(guard: Method, context: RunContext, *positional: Any, **keywords: Any) -> None:
-    """Run a guard outside a handler, where nothing would apply its changes or effects."""
-    guard.function(context, *positional, **keywords)
-    reason = f"the guard {guard.name} must not change or send anything"
-    if context.effects:
-        raise ValueError(reason)
-    context.transaction.refuse_changes(reason)
-
-
-def _refusing_login(outcome: Outcome) -> Outcome:
-    """The outcome of a callback that decides about a login, with the error for the client."""
-    refusal = outcome.error
-    if refusal is not None and refusal.error == "refused":
-        outcome.error = ClientError(
-            "unauthorized", refusal.reason, code=refusal.code, retry_after_ms=refusal.retry_after_ms
-        )
-    return outcome
+def _refuse_barred(invocation: Invocation, context: RunContext) -> None:
+    for effect in context.effects:
+        for name in (getattr(effect, "method", ""), getattr(effect, "then", "")):
+            if name in invocation.barred:
+                reason = f"{name} keeps failing, and too much of it is parked; try again once it is fixed"
+                raise ClientError("refused", reason, code="backlog")

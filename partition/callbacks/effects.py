@@ -14,9 +14,9 @@ from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from connserver.protocol.model import Message, Value, pack
 from connserver.protocol.records import Record, replace
-from partition.callbacks.tile_access import ChunksNeeded, Rerun
+from partition.callbacks.blocked import Rerun
 from partition.objects.edits import Edit
-from partition.objects.transaction import ObjectLent
+from partition.objects.transaction import Blocked
 
 
 class RoomSend(Struct, frozen=True, kw_only=True):
@@ -139,7 +139,8 @@ class Call(Struct, frozen=True, kw_only=True):
     `then`: the internal method to run with the result on `origin`, the calling object; "" for none. It gets
     the `arguments` too. `deferred`: the callback returned the Reply, so the client's reply is what `then`
     returns. `sensitive`: the names of arguments that must not be stored with the continuation. `named`: the
-    target's name, if known, for the error if the target does not exist. `rerun`: see `Rerun`.
+    target's name, if known, for the error if the target does not exist. The remaining fields are
+    those of the operations `CallObject` and `Borrow`.
     """
 
     target: int
@@ -150,7 +151,11 @@ class Call(Struct, frozen=True, kw_only=True):
     deferred: bool
     sensitive: frozenset[str] = frozenset()
     named: str = ""
+    missing_ok: bool = False
+    runs_once: bool = False
     rerun: Rerun | None = None
+    timer: tuple[str, float] | None = None
+    failures: int = 0
 
 
 class EachObject(Struct, frozen=True, kw_only=True):
@@ -175,6 +180,7 @@ class SetTimer(Struct, frozen=True, kw_only=True):
     due: float
     arguments: Message
     cancel: bool = False
+    every_s: float = 0.0
 
 
 class Background(Struct, frozen=True, kw_only=True):
@@ -186,7 +192,8 @@ class Background(Struct, frozen=True, kw_only=True):
     `call`: if set, this call takes the place of the function, because its `then` has sensitive arguments.
     `runs_again`: it is deferred, and its request is repeated after a crash. Any other waiting request is
     stored in the continuation `held`, which the group adds; see `Calls.hold`.
-    `job`: the stored job of which this is an attempt, or 0.
+    `job`: the stored job of which this is an attempt, or 0. `origin`: added by the group, to notice the
+    deletion of `oid`.
     """
 
     oid: int
@@ -201,6 +208,7 @@ class Background(Struct, frozen=True, kw_only=True):
     runs_again: bool = False
     held: int = 0
     job: int = 0
+    origin: Any = None
 
 
 class StartJob(Struct, frozen=True, kw_only=True):
@@ -389,6 +397,8 @@ class Outcome(Struct):
     * `has_stored_cause`: the log records that the callback has run, for example because it consumed a call or
       a timer. Its transient changes must then be saved too.
     * `edits`: the changes of the borrowed objects that are in other groups.
+    * `is_restarted`: the callback has not run yet; its only effect is the call that runs it as a transaction.
+    * `keeps_timers`: the timers of the objects that it deletes are not cancelled.
     """
 
     effects: list[CallEffect] = field(default_factory=list)
@@ -405,16 +415,13 @@ class Outcome(Struct):
     before: Image | None = None
     has_stored_cause: bool = False
     edits: dict[int, dict[str, Edit] | None] | None = None
+    is_restarted: bool = False
+    keeps_timers: bool = False
 
     @property
-    def waits_for(self) -> int:
-        """The lent object that has kept the callback from running, or 0."""
-        return self.error.oid if type(self.error) is ObjectLent else 0
-
-    @property
-    def needs_chunks(self) -> bool:
-        """Whether the callback must run again, because it has used tiles that are elsewhere."""
-        return type(self.error) is ChunksNeeded
+    def is_skipped(self) -> bool:
+        """Whether the callback was blocked, and its policy has not let it wait."""
+        return isinstance(self.error, Blocked)
 
     @property
     def is_durable(self) -> bool:

@@ -12,6 +12,7 @@ from connserver.plugin.rooms import Member
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object, copied
 from connserver.world import Entity, TileMap, WorldState
+from partition.callbacks.blocked import Participant
 from partition.callbacks.context_views import (
     Smoothing,
 )
@@ -63,6 +64,13 @@ class Terrain(Protocol):
     """The map of one place in an editable world."""
 
     in_units: TileMap
+
+
+class TileUse(Participant, Protocol):
+    """The tiles that a running handler has read and changed."""
+
+    def set_blocking(self, entity: Entity, is_blocking: bool) -> None:
+        """Let an entity that the handler has spawned block its tile, or free that of one that it removes."""
 
 
 class Terrains(Protocol):

@@ -24,6 +24,7 @@ from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
 from connserver.world import Entity, WorldState
 from partition.callbacks.arguments import Parameter, Signature, describe_arguments
+from partition.callbacks.interceptor import Interceptor
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import USER, Kind, Kinds
 from partition.objects.store import Store
@@ -262,6 +263,7 @@ class PluginTable(Struct, kw_only=True, eq=False):
     worlds: dict[str, WorldKind] = field(default_factory=dict)
     entities: dict[type[Object], EntityKind] = field(default_factory=dict)
     backgrounds: dict[str, BackgroundFunction] = field(default_factory=dict)
+    interceptor: Interceptor | None = None
     login: Method | None = None
     profiles: list[Method] = field(default_factory=list)
     profile_changes: list[Method] = field(default_factory=list)

@@ -30,6 +30,7 @@ from partition.callbacks.projectile_assembly import HIT_HOOKS, flight_kind
 from partition.callbacks.room_assembly import refuse_taken
 from partition.callbacks.spawn_points import read_spawn_points
 from partition.callbacks.state_assembly import state_kind
+from partition.callbacks.world_runs import WorldRuns
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import Kind
 
@@ -85,6 +86,7 @@ def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> N
         state = state_kind(
             declared, stored, _add_internal_methods(stored.cls, stored, plugin, table)["on_start"]
         )
+    table.interceptor = WorldRuns()
     table.worlds[name] = WorldKind(
         declared=declared,
         kinds=tuple(kinds),

@@ -10,13 +10,16 @@ from partition.callbacks.dispatch import Dispatcher
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.sessions.replies import ReplySender
 from partition.features.sessions.session_registry import SessionRegistry
+from partition.features.sessions.user_hooks import UserHooks
+from partition.features.worlds.records import locator_id
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.calls import Calls
-from partition.kernel.loans import Loans
+from partition.kernel.executor import Executor
 from partition.kernel.outbox import Outbox
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.rounds import Rounds
 from partition.kernel.system_objects import SystemObjects
+from partition.kernel.timer_runs import TimerRuns
 from partition.kernel.timers import Timers
 from partition.kernel.transients import Transients
 from partition.kernel.turn import TurnBuilder
@@ -50,15 +53,16 @@ class Core:
 
         self.sessions = SessionRegistry(objects, resume_window_s, session_max_age_s)
         self.rooms = RoomRegistry(objects)
-        self.timers = Timers(objects)
-        self.transients = Transients(objects, dispatcher)
         self.rounds = Rounds(objects, self.first_partition)
 
         self.outbox = Outbox(objects, self.first_partition)
         self.router = CallRouter(number, groups, self.outbox, turn)
         self.reply_sender = ReplySender(self.sessions, self.router, turn)
-        self.loans = Loans(objects, self.router, dispatcher, turn)
-        self.outcomes = Outcomes(
-            dispatcher, self.reply_sender, self.transients, self.loans, self.router, turn
-        )
-        self.calls = Calls(objects, self.router, self.outcomes)
+        executor = self.executor = Executor(dispatcher, objects, self.router)
+        self.loans = executor.loans
+        self.timers = Timers(objects, executor.retries)
+        self.transients = Transients(objects, dispatcher, executor.loans)
+        self.outcomes = Outcomes(executor, self.reply_sender, self.transients, self.timers, turn)
+        self.calls = Calls(objects, self.router, self.outcomes, lambda oid: locator_id(oid) in store)
+        self.timer_runs = TimerRuns(self.timers, self.outcomes, self.router, turn)
+        self.user_hooks = UserHooks(self.outcomes, self.calls, self.router)

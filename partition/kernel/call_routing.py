@@ -98,9 +98,9 @@ class CallRouter:
 
     def execute(self, operation: Operation, quarantined: ClientError | None) -> None:
         """Run the handler of one operation now. For `quarantined`, see `receive`."""
-        self.quarantined = quarantined
+        outer, self.quarantined = self.quarantined, quarantined
         self._handlers[type(operation)](operation)
-        self.quarantined = None
+        self.quarantined = outer
 
     def run_timed(self, guard: CrashGuard, key: int, what: str, action: Callable[[], None]) -> None:
         """Run timed work and all its local consequences under one crash guard key.

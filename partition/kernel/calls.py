@@ -3,8 +3,8 @@
 A *continuation* is a stored object that says what to do with the result. A called method answers
 a `PendingRequest`, as a client's method does, so it can defer its reply in the same ways and to any depth.
 
-Invariant: a continuation runs in the entry that deletes it. If it fails, it is parked for an operator, never
-dropped, and the continuations that depend on its result keep waiting.
+Invariants: a continuation runs in the entry that deletes it, and never on a successor of its object. While it
+is retried or parked, the continuations that depend on its result keep waiting.
 """
 
 from __future__ import annotations
@@ -21,18 +21,23 @@ from connserver.errors import ClientError
 from connserver.plugin import Result
 from connserver.plugin.http import Envelope
 from connserver.protocol.ids import format_oid, partition_of
-from connserver.telemetry.lines import scrub
-from connserver.world import Entity
+from connserver.protocol.records import pack_record
+from partition.callbacks import policies
 from partition.callbacks.effects import Call, Caller, Outcome
 from partition.callbacks.http_results import is_body, is_error_response
+from partition.callbacks.invocation import Invocation, stored_call
 from partition.callbacks.missing_objects import name_missing_object
 from partition.callbacks.plugin_table import Method, is_client_call
-from partition.features.http.progress import compensates, footprint_of, has_committed
 from partition.kernel.call_routing import CallRouter
+from partition.kernel.crash_guard import CrashGuard, guarded
+from partition.kernel.footprints import compensates, footprint_of, has_committed
 from partition.kernel.late_refusals import LateRefusals
 from partition.kernel.outcomes import Outcomes
+from partition.kernel.signals import Signal
+from partition.kernel.suspects import key_of
 from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
-from partition.messages.operations import CallObject, Refusal, Return, error_of
+from partition.kernel.work import Failure, Work
+from partition.messages.operations import CallObject, ObjectDeleted, Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.world_operations import CallEntity
 
@@ -46,7 +51,11 @@ INTERRUPTED: Final = Refusal(
 
 
 class Parked(msgspec.Struct):
-    """The result on which a continuation failed, and the reason."""
+    """The result on which a continuation failed, and the reason.
+
+    Without a `failure`, an earlier release has parked it. Only an operator retries such a continuation,
+    because one may have made up for it by hand.
+    """
 
     incident: str | None
     reason: str = ""
@@ -54,12 +63,15 @@ class Parked(msgspec.Struct):
     error: Refusal | None = None
     is_body: bool = False
     unchanged: bool = False
+    is_partial: bool = False
+    failure: Failure | None = None
 
 
 class Continuation(StoredRecord):
     """The stored callback that awaits a call's result. `parked` is set if it has failed.
 
     `entity` is the ID of the entity whose body `origin` is, or 0. For `is_held`, see `Calls.hold`.
+    `cancelled` is the error that `question` gets instead of the result, because `then` will never run.
     """
 
     KIND: ClassVar[str] = "cs.call"
@@ -72,44 +84,84 @@ class Continuation(StoredRecord):
     parked: Parked | None = None
     entity: int = 0
     is_held: bool = False
+    cancelled: Refusal | None = None
 
 
 class Calls:
-    """Sends calls, and executes incoming calls and results."""
+    """Sends calls, and executes incoming calls and results.
 
-    def __init__(self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes) -> None:
-        self.parked = 0
-        """Number of parked continuations."""
+    `has_moved` says whether an object that is not stored here exists elsewhere.
+    """
+
+    def __init__(
+        self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes, has_moved: Callable[[int], bool]
+    ) -> None:
+        self.late_refusals = LateRefusals(outcomes.dispatcher)
+        self.keyed_result = Signal[[PendingRequest, Return, bool]]()
+        """A `then` of a request with an idempotency key has run: (request, result, whether it is parked)."""
+        self.other_result = Signal[[Return]]()
+        """A result has arrived that is not addressed to a continuation."""
+        self.borrowing = Signal[[Method, CallObject, Call, PendingRequest | None]]()
+        """A call must collect the objects that its method borrows."""
         self._objects = objects
         self._router = router
-        self._in_memory: dict[int, Callable[[Result, Return], None]] = {}
-        self.late_refusals = LateRefusals(outcomes.dispatcher)
         self._outcomes = outcomes
-        self.on_http_result: Callable[[PendingRequest, Return, bool], None] = lambda *_: None
-        """Called before the outcome of a continuation is applied: (request, result, whether it is parked)."""
-        self.forward: Callable[[CallObject], bool] = lambda call: False
-        """Called for a missing target. Returns whether it has taken the call, because that is an entity."""
-        self.on_other_result: Callable[[Return], None] = lambda result: None
-        """Called with a result that is not addressed to a continuation."""
-        self.begin_transaction: Callable[[Method, CallObject, Call, PendingRequest | None], None] = (
-            lambda *_: None
-        )
-        """Takes a call whose method borrows objects."""
+        self._executor = outcomes.executor
+        self._has_moved = has_moved
         self._store = outcomes.dispatcher.store
+        self._in_memory: dict[int, Callable[[Result, Return], None]] = {}
+        self._by_origin: dict[int, set[int]] = {}
+        """The continuations with a `then`, by the public ID of their object."""
         router.handle(CallObject, self._on_call)
-        router.handle(Return, self._on_return)
+        router.handle(Return, self.on_return)
+        router.handle(ObjectDeleted, lambda deleted: self._object_deleted(deleted.oid))
         outcomes.handle(Call, self.send)
-        outcomes.on_call_outcome(self._answer)
+        outcomes.handle_reply("call", self._answer)
+        outcomes.deleted.connect(self._object_deleted)
 
     def load(self) -> None:
-        """Count the parked continuations, and fail the requests that awaited the former worker's threads."""
-        self.parked = 0
+        """Index the continuations, and fail the requests that awaited the former worker's threads."""
         for oid, record in list(self._objects.all(Continuation)):
-            if record.parked:
-                self.parked += 1
+            self._index(oid, record)
+            if (parked := record.parked) is not None:
+                result = Return(
+                    oid, parked.value, parked.error, parked.is_body, parked.unchanged, parked.is_partial
+                )
+                error, caller = (
+                    Refusal("plugin_error", parked.reason, incident=parked.incident),
+                    record.caller,
+                )
+                legacy = Failure(record.then, record.origin, caller.user, caller.name, error, 0, True)
+                self._executor.retries.restore(_Then(oid, self, record, result, 0), parked.failure or legacy)
             elif record.is_held:
                 # Later, because plugins have no time limit or crash guard while the group loads.
                 self._router.send_later(oid, Return(oid, None, INTERRUPTED))
+
+    def _index(self, oid: int, continuation: Continuation) -> None:
+        if continuation.then:
+            self._by_origin.setdefault(continuation.entity or continuation.origin, set()).add(oid)
+
+    def _delete(self, oid: int, continuation: Continuation) -> None:
+        self._objects.delete(oid, Continuation.KIND)
+        if continuation.parked is not None:
+            self._executor.retries.forget(oid)
+        if (oids := self._by_origin.get(origin := continuation.entity or continuation.origin)) is not None:
+            oids.discard(oid)
+            if not oids:
+                del self._by_origin[origin]
+
+    def _object_deleted(self, origin: int) -> None:
+        self._executor.object_deleted(origin)
+        for oid in sorted(self._by_origin.pop(origin, ())):
+            self.cancel(oid, _missing(origin))
+
+    def cancel(self, oid: int, error: Refusal) -> None:
+        """Drop the `then` of a continuation and its arguments. Its request still awaits the result."""
+        if (record := self._objects.get(oid, Continuation)) is not None and record.then:
+            self._objects.put(oid, replace(record, then="", arguments={}, parked=None, cancelled=error))
+            if record.parked is not None:
+                self._executor.retries.forget(oid)
+                self._router.send(oid, Return(oid, None, error))
 
     def send(self, call: Call, caller: Caller, request: PendingRequest | None) -> None:
         """Send a call; if its result is needed, store a continuation first."""
@@ -145,9 +197,13 @@ class Calls:
         operation = CallObject(
             call.target, call.method, call.arguments, caller, continuation, call.named, sensitive
         )
+        if call.missing_ok or call.runs_once:
+            operation = replace(
+                operation, is_quiet=call.missing_ok, missing_ok=call.missing_ok, runs_once=call.runs_once
+            )
         method = self._outcomes.plugins.called(call.method)
         if method is not None and (method.signature.borrows or call.rerun):
-            self.begin_transaction(method, operation, call, question)
+            self.borrowing.emit(method, operation, call, question)
         else:
             self._router.send(call.target, operation)
 
@@ -167,9 +223,15 @@ class Calls:
         if not then and question is None:
             return 0
         oid = self._objects.allocate(partition_of(origin or (question.session if question else 0)))
-        live = self._store.live(origin) if then and self._outcomes.plugins.worlds else None
-        entity = live.oid if isinstance(live, Entity) else 0
-        self._objects.put(oid, Continuation(origin, then, arguments, caller, question, entity=entity))
+        entities = self._outcomes.plugins.entities
+        live = self._store.live(origin) if then and entities else None
+        entity = live.oid if live is not None and type(live) in entities else 0
+        if then and origin not in self._store:  # the calling handler has deleted it
+            continuation = Continuation(origin, "", {}, caller, question, cancelled=_missing(origin))
+        else:
+            continuation = Continuation(origin, then, arguments, caller, question, entity=entity)
+        self._objects.put(oid, continuation)
+        self._index(oid, continuation)
         return oid
 
     def hold(self, origin: int, caller: Caller, request: PendingRequest) -> int:
@@ -186,21 +248,28 @@ class Calls:
         self._objects.delete(oid, Continuation.KIND)
 
     def _on_call(self, call: CallObject) -> None:
-        if call.target in self._store or not self.forward(call):
-            self.run(call, call.target)
-
-    def run(self, call: CallObject, me: int) -> None:
-        """Run a call on the object `me`, which is its target or the target's body, and return the result."""
-        outcome = Outcome(error=self._router.quarantined)
-        if outcome.error is None:
-            outcome = self._outcomes.dispatcher.internal(
-                call.method, call.arguments, me=me, caller=call.caller, now=self._outcomes.now
-            )
-            name_missing_object(outcome, self._outcomes.dispatcher, call.target, call.named)
-        if outcome.waits_for:
-            self._outcomes.loans.wait(outcome.waits_for, call if me == call.target else CallEntity(call, me))
+        if call.target in self._store or not self._has_moved(call.target):
+            self.run(call, call.target, self._router.quarantined)
         else:
-            self.finish(call, outcome)
+            self._router.execute(CallEntity(call), self._router.quarantined)
+
+    def invocation(self, call: CallObject, me: int, result: Result | None = None) -> Invocation:
+        """Return the invocation of a call on `me`, which is its target or the target's body."""
+        plugins = self._outcomes.dispatcher.plugins
+        return stored_call(plugins, _policy_of(call), call.method, me, call.caller, call.arguments, result)
+
+    def run(self, call: CallObject, me: int, error: ClientError | None = None) -> None:
+        """Run a call on `me`, or fail it with `error`, and return the result."""
+        invocation = self.invocation(call, me)
+        if error is not None:
+            invocation.error = error
+        outcome = self._executor.execute(invocation, call if me == call.target else CallEntity(call, me))
+        if outcome is None:
+            return
+        if outcome.error is not None and outcome.error.error == "not_found" and me not in self._store:
+            name_missing_object(outcome, self._outcomes.dispatcher, call.target, call.named)
+            outcome.error = None if call.missing_ok else outcome.error
+        self.finish(call, outcome)
 
     def finish(self, call: CallObject, outcome: Outcome, question: PendingRequest | None = None) -> None:
         """Apply the outcome of a call, and return its result to its continuation or to `question`."""
@@ -208,7 +277,12 @@ class Calls:
         if outcome.deferred and self._outcomes.dispatcher.level < FeatureLevel.CLUSTER_TIME:
             outcome.deferred = False  # like the previous release, whose workers could not answer the request
         self._outcomes.apply(outcome, call.caller, request)
-        if request is None and outcome.error is not None and not (self._router.quarantined or call.is_quiet):
+        if (
+            request is None
+            and outcome.error is not None
+            and (call.missing_ok or not call.is_quiet)
+            and not self._router.quarantined
+        ):
             self._outcomes.dispatcher.report_unheard(call.method, call.target, call.caller, outcome.error)
 
     def _answer(self, outcome: Outcome, caller: Caller, request: PendingRequest) -> None:
@@ -230,63 +304,59 @@ class Calls:
         )
         self._router.send(request.continuation, result)
 
-    def _on_return(self, result: Return) -> None:
-        continuation = self._objects.get(result.continuation, Continuation)
+    def on_return(self, result: Return, failures: int = 0, error: ClientError | None = None) -> None:
+        """Pass a result to its continuation. With `error`, its `then` fails without running."""
+        oid = result.continuation
+        continuation = self._objects.get(oid, Continuation)
         if continuation is None:
             if not result.is_parked:
-                self.on_other_result(result)
-            return
-        if (on_result := self._in_memory.pop(result.continuation, None)) is not None:
-            self._objects.delete(result.continuation, Continuation.KIND)
+                self.other_result.emit(result)
+        elif (on_result := self._in_memory.pop(oid, None)) is not None:
+            self._delete(oid, continuation)
             on_result(Result.of(result.value, error_of(result.error)), result)
-            return
-        if result.is_parked:
-            self._stall(result.continuation, continuation, result.error)
-            return
-        if continuation.entity and continuation.origin not in self._store:
+        elif result.is_parked:
+            self._stall(oid, continuation, result.error)
+        elif continuation.entity and continuation.then and continuation.origin not in self._store:
             self._follow_entity(continuation, result)
-            return
-        error, quarantined = error_of(result.error), self._router.quarantined
-        caller, question, value = continuation.caller, continuation.question, result.value
-        if caller.http and isinstance(value, dict) and not result.is_body:
-            value = Envelope(value)
-        result = replace(result, value=value) if caller.http else result
+        else:
+            self._continue(
+                _Then(oid, self, continuation, result, failures), error or self._router.quarantined
+            )
+
+    def _continue(self, work: _Then, error: ClientError | None) -> None:
+        continuation, result = work.continuation, work.result
+        caller, question, then = continuation.caller, continuation.question, continuation.then
+        if caller.http and isinstance(result.value, dict) and not result.is_body:
+            result = work.result = replace(result, value=Envelope(result.value))
         if question is not None and question.continuation and has_committed(result):
             question = replace(question, footprint=question.footprint | {CALLED})
         if caller.action:
             caller = replace(caller, depth=caller.depth + 1)  # after the call itself
-        if not continuation.then:
-            outcome = Outcome(result=value, error=error)
-        elif quarantined is not None:
-            outcome = Outcome(error=quarantined)
-        else:
-            outcome = self._outcomes.dispatcher.internal(
-                continuation.then,
-                continuation.arguments,
-                me=continuation.origin,
-                caller=caller,
-                now=self._outcomes.now,
-                result=Result.of(value, error),
+        if then:
+            given, plugins = (
+                Result.of(result.value, error_of(result.error)),
+                self._outcomes.dispatcher.plugins,
             )
-        if outcome.waits_for:
-            self._outcomes.loans.wait(outcome.waits_for, result)
-            return
-        failure = outcome.error if outcome.failed or quarantined is not None else None
-        if failure is not None:
-            self._park(replace(continuation, question=question), result, failure)
+            invocation = stored_call(
+                plugins, policies.THEN, then, continuation.origin, caller, continuation.arguments, given
+            )
+            invocation.error = error or invocation.error
+            if (outcome := self._executor.execute(invocation, work)) is None:
+                return
+        elif continuation.cancelled is not None:
+            outcome = Outcome(error=error_of(continuation.cancelled))
         else:
-            self._objects.delete(result.continuation, Continuation.KIND)
+            outcome = Outcome(result=result.value, error=error_of(result.error))
+        self._delete(work.key, continuation)
         if question is not None and question.has_key:
-            self.on_http_result(question, result, failure is not None)
-        elif failure is not None:
-            question = None  # `_park` has dealt with it
+            self.keyed_result.emit(question, result, False)
         else:
-            self.late_refusals.check(continuation.then, continuation.origin, result, outcome)
+            self.late_refusals.check(then, continuation.origin, result, outcome)
         self._outcomes.apply(outcome, caller, question)
 
     def _follow_entity(self, continuation: Continuation, result: Return) -> None:
         """Send a continuation after the entity that has left its zone since it made the call."""
-        self._objects.delete(result.continuation, Continuation.KIND)
+        self._delete(result.continuation, continuation)
         call = CallObject(
             continuation.entity, continuation.then, continuation.arguments, continuation.caller, 0
         )
@@ -297,26 +367,40 @@ class Calls:
         parked.
         """
         oid = self.wait(body, then.method, then.arguments, then.caller, question)
-        self._on_return(replace(result, continuation=oid))
+        self.on_return(replace(result, continuation=oid))
 
-    def park_rerun(self, body: int, then: CallObject, result: Result, error: ClientError) -> None:
-        """Park a continuation that has failed after it had become a transaction."""
+    def fail_restarted(
+        self, body: int, then: CallObject, result: Result, error: ClientError, failures: int
+    ) -> None:
+        """Turn a `then` that has failed as a transaction back into a continuation, which can be parked."""
         question = PendingRequest.of_call(then.continuation) if then.continuation else None
         oid = self.wait(body, then.method, then.arguments, then.caller, question)
-        continuation = self._objects.get(oid, Continuation)
-        assert continuation is not None
-        self._park(continuation, Return(oid, result.value, Refusal.of(result.failure())), error)
+        self.on_return(Return(oid, result.value, Refusal.of(result.failure())), failures, error)
 
-    def _park(self, continuation: Continuation, result: Return, error: ClientError) -> None:
-        """Store a failed continuation with its result and incident, so that an operator can retry it."""
-        self.parked += 1
+    def keep(self, continuation: Continuation, result: Return, failure: Failure) -> None:
+        """Store a failed continuation with its result."""
+        error, question = failure.error, continuation.question
         parked = Parked(
-            error.incident, scrub(error.reason), result.value, result.error, result.is_body, result.unchanged
+            error.incident,
+            error.reason,
+            result.value,
+            result.error,
+            result.is_body,
+            result.unchanged,
+            result.is_partial,
+            failure,
         )
-        self._stall(result.continuation, replace(continuation, parked=parked), Refusal.of(error))
+        if not failure.is_parked:
+            self._objects.put(result.continuation, replace(continuation, parked=parked))
+            return
+        # The code tells a client that its request can still take effect.
+        self._stall(result.continuation, replace(continuation, parked=parked), replace(error, code="parked"))
+        if question is not None and question.has_key:
+            self.keyed_result.emit(question, result, True)
+            self._outcomes.apply(Outcome(error=error_of(error)), continuation.caller, question)
 
     def _stall(self, oid: int, continuation: Continuation, error: Refusal | None) -> None:
-        """Store a continuation that depends on an operator's retry, and send the error to the client.
+        """Store a continuation that depends on parked work, and send the error to the client.
 
         A calling `then` must not see the error, or it would refund what the retry delivers. An HTTP request
         with an idempotency key is kept too, so that the operator's retry completes the request and the
@@ -335,31 +419,53 @@ class Calls:
         """Delete a parked continuation, because a retry of its HTTP request takes its place."""
         record = self._objects.get(oid, Continuation)
         if record is not None and record.parked is not None:
-            self.parked -= 1
-            self._objects.delete(oid, Continuation.KIND)
+            self._delete(oid, record)
 
-    def retry(self, oid: int) -> None:
-        """Run a parked continuation again. Raises ValueError if there is none with this id."""
-        record = self._objects.get(oid, Continuation)
-        if record is None or record.parked is None:
-            raise ValueError(f"no parked call has the id {format_oid(oid)}")
-        self.parked -= 1
-        parked = record.parked
-        self._on_return(Return(oid, parked.value, parked.error, parked.is_body, parked.unchanged))
 
-    def describe_parked(self) -> list[ParkedCall]:
-        """The parked continuations for an operator, in the order of ids."""
-        return [
-            ParkedCall(
-                call=format_oid(oid),
-                object=format_oid(record.origin),
-                then=record.then,
-                user=record.caller.name,
-                incident=record.parked.incident or "",
-                reason=record.parked.reason,
-                job="",
-                job_id="",
-            )
-            for oid, record in self._objects.all(Continuation)
-            if record.parked is not None
-        ]
+class _Then(Work):
+    KIND: ClassVar[str] = "then"
+    calls: Calls
+    continuation: Continuation
+    result: Return
+    count: int
+
+    @property
+    def failures(self) -> int:
+        return self.count
+
+    @property
+    def size(self) -> int:
+        return len(pack_record(replace(self.continuation, parked=None))) + len(pack_record(self.result))
+
+    def operation(self) -> Return:
+        return self.result
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        error = guarded(guard, key_of("then", format_oid(self.key)), self.continuation.then)
+        self.calls.on_return(self.result, failures, error)
+
+    def store(self, failure: Failure) -> None:
+        self.calls.keep(self.continuation, self.result, failure)
+
+    def abandon(self, error: Refusal) -> None:
+        self.calls.cancel(self.key, error)
+
+    def needs_operator(self, failure: Failure) -> bool:
+        return not failure.count or super().needs_operator(failure)
+
+    def describe(self, row: ParkedCall) -> ParkedCall:
+        return replace(row, then=row.method)
+
+
+def _policy_of(call: CallObject) -> policies.Policy:
+    if is_client_call(call.method):
+        return policies.DELAYED_REQUEST
+    if call.runs_once:
+        return policies.ONCE
+    if call.continuation or call.sensitive:  # sensitive arguments must not stay stored
+        return policies.AWAITED_CALL
+    return policies.HOOK if call.is_hook else policies.CALL
+
+
+def _missing(oid: int) -> Refusal:
+    return Refusal("not_found", f"there is no object {format_oid(oid)}")

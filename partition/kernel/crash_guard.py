@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from connserver.errors import ClientError
+
 
 class CrashGuard(Protocol):
     """`allows` checks whether a key may run. `enter` records the key that is now running (0 for none)."""
@@ -24,3 +26,18 @@ class NoCrashGuard:
 
     def enter(self, key: int) -> None:
         """Does nothing."""
+
+
+def guarded(
+    guard: CrashGuard, key: int, method: str, plugin: str = "", version: str = ""
+) -> ClientError | None:
+    """Enter a key, and return the error with which its work fails if it is quarantined."""
+    if not guard.allows(key, method, plugin, version):
+        return quarantine_error(method)
+    guard.enter(key)
+    return None
+
+
+def quarantine_error(method: str) -> ClientError:
+    """Return the error of a method that is not run."""
+    return ClientError("quarantined", f"{method} has crashed the server repeatedly")

@@ -12,7 +12,7 @@ from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Outcome
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import Method
-from partition.features.http.progress import has_committed
+from partition.kernel.footprints import has_committed
 from partition.messages.operations import Return
 
 REPEAT_S: Final = 600.0

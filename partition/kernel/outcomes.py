@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Literal, Protocol, TypeVar
 
 from connserver.cluster.messages import Image
+from connserver.errors import ClientError
 from connserver.protocol.ids import partition_of
-from connserver.protocol.model import Value
-from connserver.protocol.records import replace
-from partition.callbacks.causes import new_payment
-from partition.callbacks.dispatch import Dispatcher
-from partition.callbacks.effects import SYSTEM_CALLER, Background, CallEffect, Caller, Outcome
-from partition.callbacks.plugin_table import Method, PluginTable
-from partition.features.sessions.replies import ReplySender
-from partition.kernel.call_routing import CallRouter
-from partition.kernel.loans import Loans
+from connserver.protocol.model import Message
+from partition.callbacks.effects import Background, CallEffect, Caller, Outcome
+from partition.callbacks.invocation import Invocation
+from partition.callbacks.plugin_table import PluginTable
+from partition.kernel.executor import Again, Executor
+from partition.kernel.signals import Signal
+from partition.kernel.timers import Timers
 from partition.kernel.transients import Transients
 from partition.kernel.turn import TurnBuilder
-from partition.messages.operations import CallObject, UserDeleted
-from partition.messages.pending_requests import PendingRequest
+from partition.messages.pending_requests import PendingRequest, RequestSource
 
 E = TypeVar("E", bound=CallEffect)
 
@@ -27,33 +25,50 @@ EffectHandler = Callable[[E, Caller, PendingRequest | None], None]
 """Executes an effect. Arguments: the effect, its caller, and the request whose reply it may defer."""
 
 
+class Replies(Protocol):
+    """Answers the requests of sessions; see `partition.features.sessions.replies`."""
+
+    def mark_pending(self, request: PendingRequest | None, *, durable: bool = True) -> None: ...
+
+    def reply(
+        self, request: PendingRequest, fields: Message, error: ClientError | None = None, *, durable: bool
+    ) -> None: ...
+
+    def received(self, request: PendingRequest) -> None: ...
+
+    def keep(
+        self, request: PendingRequest, body: bytes, *, is_sent: bool = False, later: bool = False
+    ) -> None: ...
+
+    def send(self, source: RequestSource, body: bytes) -> None: ...
+
+
 class Outcomes:
     """Applies the results and effects of callbacks. Each effect type has exactly one handler per group."""
 
     def __init__(
-        self,
-        dispatcher: Dispatcher,
-        replies: ReplySender,
-        transients: Transients,
-        loans: Loans,
-        router: CallRouter,
-        turn: TurnBuilder,
+        self, executor: Executor, replies: Replies, transients: Transients, timers: Timers, turn: TurnBuilder
     ) -> None:
-        self.dispatcher = dispatcher
+        self.executor = executor
+        self.dispatcher = executor.dispatcher
         self.replies = replies
-        self.loans = loans
         self.image_listeners: dict[str, Callable[[Image], None]] = {}
         """By kind, what to call with each changed or deleted object."""
-        self._router = router
+        self.deleted = Signal[[int]]()
+        """A plugin or an operator has deleted the object with this ID."""
+        self.users_deleted = Signal[[Outcome]]()
+        """This outcome has filled `Store.deleted_users`."""
+        self.paid = Signal[[int]]()
+        """A payment has reached this user."""
+        self.shared_changed = Signal[[]]()
+        """Objects that clients see have changed."""
+        self.settling = Signal[[]]()
+        """Objects that can move may have changed. It follows the effects, which they may take with them."""
+        self._timers = timers
         self._transients = transients
         self._turn = turn
         self._handlers: dict[type[Any], EffectHandler[Any]] = {}
-        self._deleted: list[Callable[[int], None]] = []
-        self._shared: Callable[[], None] = lambda: None
-        self._entities: Callable[[], None] = lambda: None
-        self._http: Callable[[Outcome, Caller, PendingRequest], None] = self.apply_effects
-        self._call: Callable[[Outcome, Caller, PendingRequest], None] = self.apply_effects
-        router.handle(UserDeleted, self._resume_on_delete)
+        self._repliers: dict[str, Callable[[Outcome, Caller, PendingRequest], None]] = {}
 
     @property
     def plugins(self) -> PluginTable:
@@ -70,42 +85,35 @@ class Outcomes:
         assert effect not in self._handlers, effect
         self._handlers[effect] = handler
 
-    def on_deleted(self, listener: Callable[[int], None]) -> None:
-        """Register a listener for the id of each object that a plugin or an operator deletes."""
-        self._deleted.append(listener)
+    def handle_reply(
+        self, kind: Literal["http", "call"], handler: Callable[[Outcome, Caller, PendingRequest], None]
+    ) -> None:
+        """Register the handler that answers one kind of request, and applies its effects."""
+        assert kind not in self._repliers, kind
+        self._repliers[kind] = handler
 
-    def on_shared_change(self, listener: Callable[[], None]) -> None:
-        """Register the listener for changes to objects that clients see."""
-        self._shared = listener
-
-    def on_entities_changed(self, listener: Callable[[], None]) -> None:
-        """Register the listener for changes to entities. It runs after the effects, which it may move
-        away.
-        """
-        self._entities = listener
-
-    def on_http_outcome(self, handler: Callable[[Outcome, Caller, PendingRequest], None]) -> None:
-        """Register the handler that replies to an HTTP request and then applies the outcome's effects."""
-        self._http = handler
-
-    def on_call_outcome(self, handler: Callable[[Outcome, Caller, PendingRequest], None]) -> None:
-        """Register the handler that applies an outcome's effects and then replies to a `ctx.call`."""
-        self._call = handler
+    def run(
+        self, invocation: Invocation, again: Again, request: PendingRequest | None = None
+    ) -> Outcome | None:
+        """Like `Executor.execute`, and apply the outcome."""
+        if (outcome := self.executor.execute(invocation, again)) is not None:
+            self.apply(outcome, invocation.caller, request)
+        return outcome
 
     def apply(self, outcome: Outcome, caller: Caller, request: PendingRequest | None = None) -> None:
         """Apply an outcome. `request` is the request that caused it, if that has no reply yet."""
         self.apply_images(outcome)
         for payer in outcome.payers:
-            self._notify_payment(payer)
+            self.paid.emit(payer)
         if request is None:
             self.apply_effects(outcome, caller)
             return
         writes = self._turn.writes
         if request.kept_s:
             # An HTTP request, which has no session to cache its reply.
-            self._http(outcome, caller, request)
+            self._repliers["http"](outcome, caller, request)
         elif request.continuation:
-            self._call(outcome, caller, request)
+            self._repliers["call"](outcome, caller, request)
         else:
             if outcome.deferred:
                 # Work on a thread is lost in a crash, so the request must then be able to run again.
@@ -119,22 +127,6 @@ class Outcomes:
             # The reply is stored, so the request will not run again after a crash.
             self._transients.save(outcome.partition)
 
-    def _notify_payment(self, user: int) -> None:
-        for method in self.plugins.hooks.get("on_payment", ()):
-            action = new_payment(self.now, self.dispatcher.random, is_silent=True)
-            caller = replace(SYSTEM_CALLER, action=action)
-            self.run_hook(method, user, caller)
-
-    def run_hook(self, method: Method, user: int, caller: Caller, **offered: Value) -> None:
-        """Run a hook on a user object. It becomes a call if that is lent or in another group."""
-        call = CallObject(user, self.plugins.call_name(method), offered, caller, 0, is_quiet=True)
-        if not self._router.is_local(user):
-            self._router.send(user, call)
-        elif (outcome := self.dispatcher.hook(method, user, caller, self.now, offered)).waits_for:
-            self.loans.wait(outcome.waits_for, call)
-        else:
-            self.apply(outcome, caller)
-
     def apply_images(self, outcome: Outcome) -> None:
         """Add the changed objects to the turn, and publish their shared fields.
 
@@ -146,8 +138,9 @@ class Outcomes:
                 self.image_listeners[image.kind](image)
             if image.data is None:
                 self._transients.forget(image.oid)
-                for deleted in self._deleted:
-                    deleted(image.oid)
+                if not outcome.keeps_timers:
+                    self._timers.take(image.oid)
+                self.deleted.emit(image.oid)
         if outcome.images:
             # An operator's change has no `partition`.
             partition = outcome.partition if outcome.partition >= 0 else partition_of(outcome.images[0].oid)
@@ -156,33 +149,10 @@ class Outcomes:
         elif outcome.has_stored_cause or (outcome.effects and outcome.is_durable):
             self._transients.save(outcome.partition)
         if self.dispatcher.store.shared_changes:
-            self._shared()
+            for listener in self.shared_changed.listeners:
+                listener()
         if self.dispatcher.store.deleted_users:
-            self._notify_deleted_users(outcome.caller, temporary=outcome.is_temporary_user)
-
-    def _notify_deleted_users(self, cause: Caller | None, *, temporary: bool) -> None:
-        """Run the `on_delete` handlers, so that plugins can remove their other data about deleted users.
-
-        Their changes continue the action of `cause`, so that an erasure finds them in the history.
-        """
-        caller = replace(SYSTEM_CALLER, action=cause.action, depth=cause.depth) if cause else SYSTEM_CALLER
-        names, self.dispatcher.store.deleted_users = self.dispatcher.store.deleted_users, []
-        for name in names:
-            for method in self.plugins.deletions:
-                self._run_on_delete(method, UserDeleted(name, method.name, caller, temporary))
-
-    def _run_on_delete(self, method: Method, deleted: UserDeleted) -> None:
-        name, caller = deleted.name, deleted.caller
-        outcome = self.dispatcher.about_user(method, name, self.now, caller, temporary=deleted.temporary)
-        if outcome.waits_for:
-            self.loans.wait(outcome.waits_for, deleted)
-        else:
-            self.apply(outcome, caller)
-
-    def _resume_on_delete(self, deleted: UserDeleted) -> None:
-        for method in self.plugins.deletions:
-            if method.name == deleted.method and self._router.quarantined is None:
-                self._run_on_delete(method, deleted)
+            self.users_deleted.emit(outcome)
 
     def save_transients(self, oid: int) -> None:
         """Save the transient fields of an object's partition with this turn."""
@@ -196,4 +166,5 @@ class Outcomes:
         if self.dispatcher.store.previous_images and self.dispatcher.causes is not None:
             self.dispatcher.causes.add(caller, "ctx.timer")
         if self.dispatcher.store.changed_entities or self.image_listeners:  # new tiles can move entities
-            self._entities()
+            for listener in self.settling.listeners:
+                listener()

@@ -3,24 +3,18 @@
 from __future__ import annotations
 
 import heapq
-from collections import deque
-from collections.abc import Callable, Iterator, Set
-from functools import partial
+from collections.abc import Iterator, Set
 from math import inf
 from typing import ClassVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.ids import partition_of
 from connserver.protocol.model import Message
-from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
-from partition.kernel.call_routing import CallRouter
-from partition.kernel.crash_guard import CrashGuard
-from partition.kernel.outcomes import Outcomes
-from partition.kernel.suspects import key_of
+from partition.callbacks.effects import SetTimer
+from partition.kernel.retries import Retries
 from partition.kernel.system_objects import StoredRecord, SystemObjects
-from partition.kernel.turn import TurnBuilder
 from partition.objects.kinds import TIMER
 
 MAX_STALE_ENTRIES = 1_024
@@ -28,7 +22,7 @@ MAX_STALE_ENTRIES = 1_024
 
 
 class Timer(Struct, frozen=True):
-    """`method` of the object `target` runs at `due` (Unix seconds) with `arguments`."""
+    """`method` of the object `target` runs at `due` (Unix seconds) with `arguments`, then `every_s`."""
 
     oid: int
     target: int
@@ -36,16 +30,18 @@ class Timer(Struct, frozen=True):
     method: str
     due: float
     arguments: Message
+    every_s: float = 0.0
 
 
 def _stored(timer: Timer) -> Message:
-    return {
+    stored: Message = {
         "target": timer.target,
         "name": timer.name,
         "method": timer.method,
         "due": timer.due,
         "arguments": timer.arguments,
     }
+    return {**stored, "every_s": timer.every_s} if timer.every_s else stored
 
 
 class _DueTime(StoredRecord):
@@ -63,7 +59,8 @@ class Timers:
     timers is read only when one of them is needed, so that a failover does not wait for all of them.
     """
 
-    def __init__(self, objects: SystemObjects) -> None:
+    def __init__(self, objects: SystemObjects, retries: Retries) -> None:
+        self._retries = retries
         self._objects = objects
         self._by_target: dict[int, dict[str, Timer]] = {}
         self._by_oid: dict[int, Timer] = {}
@@ -72,8 +69,10 @@ class Timers:
         self._unread = 0
         """The number of timers in the other partitions."""
         self._queue: list[tuple[float, int]] = []
-        self._held: list[tuple[float, int]] = []
-        """(due, id) of overdue timers that may not run; some may have been replaced since."""
+        self._waiting: set[int] = set()
+        """The overdue timers that the executor keeps, and that are therefore not queued."""
+        self._added: list[tuple[float, int]] | None = None
+        """While `due` runs, the new entries of the queue. A timer that sets itself waits for a tick."""
 
     def load(self) -> None:
         """Load the due times from the group's objects."""
@@ -85,7 +84,7 @@ class Timers:
         if partition not in self._read_partitions:
             for oid, stored in self._objects.of_kind(TIMER, partition):
                 fields = (stored[name] for name in ("target", "name", "method", "due", "arguments"))
-                self._index(Timer(oid, *fields))
+                self._index(replace(Timer(oid, *fields), every_s=stored.get("every_s", 0.0)))
                 self._unread -= 1
             self._read_partitions.add(partition)
 
@@ -103,10 +102,12 @@ class Timers:
         former = self._of(change.oid).get(change.name)
         if change.cancel:
             if former:
-                self._remove(former)
+                self.remove(former)
             return
         oid = former.oid if former else self._objects.allocate(partition_of(change.oid))
-        timer = Timer(oid, change.oid, change.name, change.method, change.due, change.arguments)
+        timer = Timer(
+            oid, change.oid, change.name, change.method, change.due, change.arguments, change.every_s
+        )
         self._objects.write(oid, TIMER, _stored(timer))
         self._add(timer)
 
@@ -125,7 +126,7 @@ class Timers:
         """Cancel and return the timers of one object."""
         timers = list(self._of(target).values())
         for timer in timers:
-            self._remove(timer)
+            self.remove(timer)
         return timers
 
     def reverse(self, oid: int, after: Message | None, before: Message | None) -> str:
@@ -134,7 +135,7 @@ class Timers:
             present = self._get(oid)
             if present is None or _stored(present) != after:
                 return "has fired or was changed"
-            self._remove(present)
+            self.remove(present)
         if before is not None:
             timer = Timer(oid, **before)  # type: ignore[arg-type]
             if timer.name not in self._of(timer.target):
@@ -147,55 +148,44 @@ class Timers:
         """When the first timer may be due; infinity if there is none."""
         return self._queue[0][0] if self._queue else inf
 
-    def due(self, now: float, may_run: Callable[[Timer], bool]) -> Iterator[Timer]:
-        """Remove and yield the due timers one at a time, so that each runs in the entry that deletes it.
-
-        A timer that may not run is held until `release`.
-        """
-        due_now: deque[tuple[float, int]] = deque()
-        while self._queue and self._queue[0][0] <= now:
-            due_now.append(heapq.heappop(self._queue))
+    def due(self, now: float) -> Iterator[Timer]:
+        """Yield the due timers one at a time. Each must be consumed."""
+        added = self._added = []
         try:
-            while due_now:
-                due, oid = due_now.popleft()
+            while self._queue and self._queue[0][0] <= now:
+                due, oid = heapq.heappop(self._queue)
                 timer = self._get(oid)  # an earlier one may have cancelled or replaced it
-                if timer is None or timer.due != due:
-                    continue
-                if may_run(timer):
-                    self._remove(timer)
+                if timer is not None and timer.due == due and oid not in self._waiting:
                     yield timer
-                else:
-                    self._held.append((due, oid))
         finally:
-            for entry in due_now:  # the caller has run out of time
+            self._added = None
+            for entry in added:
                 heapq.heappush(self._queue, entry)
+            self._compact()
+
+    def consume(self, timer: Timer, now: float) -> None:
+        """Delete a timer that is about to run, or move a repeating one to its first time after `now`."""
+        if not timer.every_s:
+            self.remove(timer)
+            return
+        due = now + timer.every_s - (now - timer.due) % timer.every_s
+        following = replace(timer, due=max(due, timer.due + timer.every_s))
+        self._objects.write(timer.oid, TIMER, _stored(following))
+        self._add(following)
 
     def put_back(self, timer: Timer) -> None:
-        """Store a due timer again that has to wait. It is not queued, but can still be cancelled."""
+        """Undo `consume` for a timer that has to wait. It is not queued, but can still be cancelled."""
         self._objects.write(timer.oid, TIMER, _stored(timer))
         self._index(timer)
+        self._waiting.add(timer.oid)
 
-    def take_again(self, timer: Timer, may_run: Callable[[Timer], bool]) -> bool:
-        """Remove a timer that was put back, and return whether it is still to run."""
-        if self._by_oid.get(timer.oid) is not timer:
-            return False
-        if not may_run(timer):
-            self._held.append((timer.due, timer.oid))
-            return False
-        self._remove(timer)
-        return True
+    def is_current(self, timer: Timer) -> bool:
+        """Whether a timer has been neither cancelled nor replaced."""
+        return self._by_oid.get(timer.oid) is timer
 
-    def release(self) -> None:
-        """Retry the held timers, after a change of plugins or the end of a quarantine."""
-        for entry in self._held:
-            heapq.heappush(self._queue, entry)
-        self._held.clear()
-
-    @property
-    def held(self) -> list[Timer]:
-        """Overdue timers that may not run."""
-        entries = ((due, self._by_oid.get(oid)) for due, oid in self._held)
-        return [timer for due, timer in entries if timer is not None and timer.due == due]
+    def find(self, target: int, name: str) -> Timer | None:
+        """Return a timer of an object."""
+        return self._of(target).get(name)
 
     def _index(self, timer: Timer) -> None:
         self._by_target.setdefault(timer.target, {})[timer.name] = timer
@@ -203,74 +193,31 @@ class Timers:
 
     def _add(self, timer: Timer) -> None:
         self._index(timer)
-        heapq.heappush(self._queue, (timer.due, timer.oid))
+        self._end_wait(timer.oid)
+        if self._added is None:
+            heapq.heappush(self._queue, (timer.due, timer.oid))
+            self._compact()
+        else:
+            self._added.append((timer.due, timer.oid))
+
+    def _end_wait(self, oid: int) -> None:
+        if oid in self._waiting:
+            self._waiting.remove(oid)
+            self._retries.forget(oid)
+
+    def _compact(self) -> None:
         if len(self._queue) > 2 * (len(self._by_oid) + self._unread) + MAX_STALE_ENTRIES:
             # Most entries belong to timers that were replaced before they were due.
             unread = [entry for entry in self._queue if partition_of(entry[1]) not in self._read_partitions]
             read = {(timer.due, timer.oid) for timer in self._by_oid.values()}
-            self._queue = [*unread, *read.difference(self._held)]
+            self._queue = [*unread, *read]
             heapq.heapify(self._queue)
 
-    def _remove(self, timer: Timer) -> None:
+    def remove(self, timer: Timer) -> None:
+        """Cancel a timer."""
+        self._end_wait(timer.oid)
         del self._by_target[timer.target][timer.name]
         if not self._by_target[timer.target]:
             del self._by_target[timer.target]
         del self._by_oid[timer.oid]
         self._objects.delete(timer.oid, TIMER)
-
-
-class TimerRuns:
-    """Runs the methods of timers that are due."""
-
-    def __init__(self, timers: Timers, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder) -> None:
-        self._timers = timers
-        self._outcomes = outcomes
-        self._router = router
-        self._turn = turn
-        outcomes.handle(SetTimer, lambda effect, caller, request: timers.apply(effect))
-
-    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Run the due timers, until the time slice ends."""
-        for timer in self._timers.due(self._turn.now, partial(self._may_run, guard)):
-            self._fire(timer, guard)
-            self._router.deliver_local()  # while the crash guard still has its key
-            self._turn.end_if_large()
-            if not has_time_left():
-                break
-
-    def _fire(self, timer: Timer, guard: CrashGuard) -> None:
-        dispatcher = self._outcomes.dispatcher
-        guard.enter(self._key(timer))
-        outcome = dispatcher.internal(
-            timer.method, timer.arguments, me=timer.target, caller=SYSTEM_CALLER, now=self._turn.now
-        )
-        if outcome.waits_for:
-            self._timers.put_back(timer)
-            (dispatcher.store.previous_images or {}).pop(timer.oid, None)  # no change for the history
-            self._outcomes.loans.retry(outcome.waits_for, timer.oid, partial(self._fire_again, timer))
-        else:
-            if outcome.deferred and outcome.caller is None:
-                # It continues as a transaction, which must share its action with the timer's deletion.
-                dispatcher.record_cause(outcome, SYSTEM_CALLER, timer.method)
-            self._outcomes.apply(outcome, SYSTEM_CALLER)
-
-    def _fire_again(self, timer: Timer, guard: CrashGuard) -> None:
-        if self._timers.take_again(timer, partial(self._may_run, guard)):
-            self._fire(timer, guard)
-
-    def next_due(self) -> float:
-        """When the first timer may be due; infinity if there is none."""
-        return self._timers.next_due
-
-    def _may_run(self, guard: CrashGuard, timer: Timer) -> bool:
-        method = self._outcomes.plugins.internals.get(timer.method)
-        if method is None or not method.signature.fits(timer.arguments):
-            return False
-        return guard.allows(self._key(timer), timer.method, method.plugin, method.version)
-
-    def _key(self, timer: Timer) -> int:
-        """Return a timer's crash guard key. It includes the version, so that a fixed plugin may run it
-        again.
-        """
-        method = self._outcomes.plugins.internals[timer.method]
-        return key_of("timer", format_oid(timer.oid), method.plugin, method.version)

@@ -11,7 +11,7 @@ transactions. The only exception is an object that exceeds a size limit, which i
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from itertools import groupby
 from typing import Any, ClassVar, Final
 
@@ -25,10 +25,11 @@ from connserver.protocol.objects import Object
 from connserver.protocol.records import pack_into
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER
+from partition.kernel.loans import Loans
 from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.kernel.transient_pages import PagedSnapshot, PartKey, StoredPart, join_parts
 from partition.kernel.turn import IMAGE_BYTES
-from partition.objects.conversion import Conversion, TransientValues
+from partition.objects.conversion import TransientValues
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
 from partition.objects.store import describe_reset
 
@@ -62,13 +63,12 @@ class Transients:
     `unsaved`: the objects that have unsaved changes, by partition.
     """
 
-    def __init__(self, objects: SystemObjects, dispatcher: Dispatcher) -> None:
+    def __init__(self, objects: SystemObjects, dispatcher: Dispatcher, loans: Loans) -> None:
         self._objects = objects
         self._dispatcher = dispatcher
         self._store = dispatcher.store
         self.unsaved = self._store.unsaved_transients
-        self.defer_image: Callable[[int, Conversion], bool] = lambda oid, conversion: False
-        """Returns whether an object's image must stay unconverted for now, because the object is lent."""
+        self._loans = loans
         self._unpaged: dict[int, int] = {}
         """Object id → id of its snapshot, if that is one object."""
         self._paged: dict[int, PagedSnapshot] = {}
@@ -125,7 +125,7 @@ class Transients:
         conversion, image = store.take_converted(oid), store.image(oid)
         if conversion is None or image is None:
             return {}
-        if conversion.image is not None and not self.defer_image(oid, conversion):
+        if conversion.image is not None and not self._loans.defer_conversion(oid, conversion):
             self._objects.place(conversion.image)
         store.restore_transients(oid, conversion.values)
         if store.transients_of(oid) is None:

@@ -29,6 +29,7 @@ from partition.messages.operations import (
     Leave,
     Lose,
     Move,
+    ObjectDeleted,
     Operation,
     ProfileChanged,
     Refusal,
@@ -37,6 +38,7 @@ from partition.messages.operations import (
     Report,
     Resume,
     Return,
+    RoomHook,
     Send,
     SetRoomView,
     SetUserView,
@@ -83,6 +85,7 @@ Known: TypeAlias = (
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
     | StartFlight
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
+    | RoomHook | ObjectDeleted
     | ChunksWanted | ChunkReplicas | SetBlockers
     | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
 )  # fmt: skip

@@ -12,8 +12,8 @@ from typing import Any, TypeAlias
 from connserver.errors import ClientError
 from connserver.limits import BOT_ROLE
 from connserver.protocol.records import Record, Row, field
+from partition.callbacks.blocked import Chunks, Rerun
 from partition.callbacks.effects import SYSTEM_CALLER, Caller
-from partition.callbacks.tile_access import Chunks, Rerun
 from partition.messages.pending_requests import PendingRequest, RequestKey
 from partition.objects.copies import Copy
 from partition.objects.edits import Edit
@@ -60,6 +60,11 @@ class Operation(Record, tag_field="op", omit_defaults=True):
         """The name of the plugin method that the operation runs, or else its tag."""
         return str(getattr(self, "method", "") or self.__struct_config__.tag)
 
+    @property
+    def is_deferred(self) -> bool:
+        """Whether it is real-time work, which later work of that kind must not overtake."""
+        return False
+
 
 # --- memberships ----------------------------------------------------------------------------------------
 
@@ -78,6 +83,7 @@ class Join(Operation, tag="room.join", kw_only=True):
     * `profile`: what the room may know about the user.
     * `party`: (user, session) for the others who need seats too. Session 0 means all of the user's sessions.
     * `continuation`: the continuation that awaits the result, or 0.
+    * `has_waited`: the session's later operations may have overtaken it.
     """
 
     room: str
@@ -101,6 +107,7 @@ class Join(Operation, tag="room.join", kw_only=True):
     question: PendingRequest | None = None
     party: list[tuple[int, int]] = field(default_factory=list, name="company")
     continuation: int = 0
+    has_waited: bool = False
 
     @property
     def is_bot(self) -> bool:
@@ -118,7 +125,7 @@ class Joined(Operation, tag="session.joined"):
 
     `inside` is whether the session is now in the room. `searched` means that a search chose the room, so the
     session does not know it yet. `body` is the reply to the client. `later` marks a retryable error, which is
-    not cached.
+    not cached. For `has_waited`, see `Join`.
     """
 
     session: int
@@ -131,6 +138,7 @@ class Joined(Operation, tag="session.joined"):
     body: bytes = b""
     error: Refusal | None = None
     later: bool = False
+    has_waited: bool = False
 
 
 class Leave(Operation, tag="room.leave"):
@@ -187,6 +195,26 @@ class Lose(Operation, tag="room.lost"):
 
     room: str
     session: int
+
+
+class StoredMember(Row):
+    """A `Member` as it was at the time of an event."""
+
+    name: str
+    key: str
+    online: bool
+    is_bot: bool
+    roles: frozenset[str]
+    profile: Fields
+
+
+class RoomHook(Operation, tag="room.hook"):
+    """Runs the hook `name` of a room, which has had to wait or has failed."""
+
+    room: str
+    name: str
+    user: int
+    member: StoredMember | None
 
 
 class Close(Operation, tag="room.close"):
@@ -317,7 +345,7 @@ class DeleteGuest(Operation, tag="guest.delete"):
 
 
 class UserDeleted(Operation, tag="user.deleted"):
-    """Runs the `on_delete` handler `method`, which has had to wait for a lent object."""
+    """Runs the `on_delete` handler `method`, which has had to wait or has failed."""
 
     name: str
     method: str
@@ -401,7 +429,8 @@ class CallObject(Operation, tag="call"):
     """A `ctx.call`. `continuation` is the id of the continuation that awaits the result, or 0.
 
     For `named` and `sensitive`, see `Call`. Earlier releases ignore them. `is_quiet`: the server has made the
-    call for a handler that had to wait, so a missing target is no mistake.
+    call for a handler that had to wait, so a missing target is no mistake. For the previous release, it
+    is also set with `missing_ok`. `is_hook` and `runs_once` select the policies HOOK and ONCE.
     """
 
     target: int
@@ -412,6 +441,9 @@ class CallObject(Operation, tag="call"):
     named: str = ""
     sensitive: tuple[str, ...] = ()
     is_quiet: bool = False
+    missing_ok: bool = False
+    is_hook: bool = False
+    runs_once: bool = False
 
 
 class Return(Operation, tag="result"):
@@ -430,6 +462,13 @@ class Return(Operation, tag="result"):
     unchanged: bool = False
     is_partial: bool = False
     is_parked: bool = False
+
+
+class ObjectDeleted(Operation, tag="object.deleted"):
+    """Tells the group of `to` that an object is gone which may have left work there, because it has moved."""
+
+    to: int
+    oid: int
 
 
 class Sweep(Operation, tag="sweep"):
@@ -592,6 +631,12 @@ class Borrow(Operation, tag="borrow"):
     """The room that has made the call to itself, if any."""
     question: PendingRequest | None = None
     rerun: Rerun | None = None
+    timer: tuple[str, float] | None = None
+    """The name and due time of the target's timer that it runs, unless that has been cancelled meanwhile."""
+    failures: int = 0
+    """How many attempts in a row have failed."""
+    error: Refusal | None = None
+    """It cannot run, and only returns to its target to consume its timer or to be parked."""
 
     @property
     def chunks(self) -> Chunks:

@@ -39,7 +39,7 @@ class PendingRequest(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     request created the user object.
 
     If `continuation` is set, the request is a `ctx.call`, and the reply is a `Return` to that continuation.
-    `footprint` then names what its steps have committed so far, as in `partition.features.http.progress`.
+    `footprint` then names what its steps have committed so far, as in `partition.kernel.footprints`.
     """
 
     session: int

@@ -15,7 +15,7 @@ def receiver_of(operation: op.Operation) -> int | None:
     """Return the object whose group gets an operation, or None if it is not addressed to an object."""
     match operation:
         case (
-            op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close() | op.ReleaseRoom()
+            op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close() | op.ReleaseRoom() | op.RoomHook()
             | op.ShowProfile() | op.Send() | op.Who() | op.CallRoom() | op.Update() | op.SetRoomView()
         ):  # fmt: skip
             return named_id("room", operation.room)
@@ -55,7 +55,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.checksums[0][0]
         case world.LocateEntities():
             return operation.entities[0][1]
-        case world.ChunkReplicas() | world.Sightings():
+        case world.ChunkReplicas() | world.Sightings() | op.ObjectDeleted():
             return operation.to
         case world.StateWanted():
             return operation.oid
@@ -74,6 +74,16 @@ def receiver_of(operation: op.Operation) -> int | None:
         case _:
             assert isinstance(operation, op.EventsDropped | op.Wake), operation
             return None
+
+
+def notices_of(operation: op.Operation, error: op.Refusal) -> Iterator[op.Operation]:
+    """Yield the operations for those who await an operation that is given up."""
+    call = operation.call if isinstance(operation, op.Borrow | world.CallEntity) else operation
+    if isinstance(call, op.CallObject) and call.continuation:
+        is_tolerated = call.missing_ok and error.error == "not_found"
+        yield op.Return(call.continuation, None, None if is_tolerated else error, unchanged=True)
+    if isinstance(operation, op.Borrow | op.RoomHook) and operation.room:
+        yield op.ReleaseRoom(operation.room)
 
 
 def reroute(body: bytes, groups: Groups, former: int) -> Iterator[tuple[int, bytes]]:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from connserver.protocol.records import Record, Row, field
 from connserver.world.maps.chunks import Blocker
+from partition.callbacks.blocked import ChunkName
 from partition.callbacks.effects import Caller, Launch
-from partition.callbacks.tile_access import ChunkName
 from partition.messages.operations import (
     Binding,
     CallObject,
@@ -30,13 +30,14 @@ class Controller(Record, omit_defaults=True):
     tracked: tuple[int, ...] = ()
 
 
-class TimerInTransit(Record):
+class TimerInTransit(Record, omit_defaults=True):
     """A timer that travels with its entity."""
 
     name: str
     method: str
     due: float
     arguments: Fields
+    every_s: float = 0.0
 
 
 class Handover(Operation, tag="entity.handover", kw_only=True):
@@ -71,6 +72,7 @@ class CallEntity(Operation, tag="entity.call"):
     `epoch` is the entity's when the call was last forwarded. With `result`, the method is the `then` of a
     call that the entity has made. With `world`, it is a method that the avatar's client has called.
     With `kind`, it is part of a `Sweep`, and returns NOT_VISITED unless the entity exists and has that kind.
+    If the sweep `is_unheard`, because it has no `then`, it awaits only the arrival.
     """
 
     call: CallObject
@@ -80,6 +82,12 @@ class CallEntity(Operation, tag="entity.call"):
     world: str = ""
     question: PendingRequest | None = None
     kind: str = ""
+    is_unheard: bool = False
+
+    @property
+    def is_deferred(self) -> bool:
+        """See `Operation`."""
+        return self.call.is_quiet and not (self.call.missing_ok or self.call.is_hook)
 
 
 NOT_VISITED = Refusal("not_found", "the entity was removed, or has another kind", "cs.not_visited")

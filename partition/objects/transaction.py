@@ -35,13 +35,21 @@ ALWAYS_FITTING_OBJECTS = CALLBACK_BYTES // OBJECT_BYTES
 """This many objects fit into one log entry, however large they are."""
 
 
-class ObjectLent(ClientError):
-    """A callback has used the object `oid`, which is lent. It is rolled back, and can run again later."""
+class Blocked(ClientError):
+    """A callback needs the object `oid`, which it cannot use yet. It is rolled back, and can run again."""
+
+    def __init__(self, oid: int, problem: str, retry_after_ms: int) -> None:
+        super().__init__(
+            "overloaded", f"{problem}; try again later", code="busy", retry_after_ms=retry_after_ms
+        )
+        self.oid = oid
+
+
+class ObjectLent(Blocked):
+    """The object is lent to a transaction."""
 
     def __init__(self, oid: int) -> None:
-        reason = f"object {format_oid(oid)} is in use by a transaction; try again later"
-        super().__init__("overloaded", reason, code="busy", retry_after_ms=1000)
-        self.oid = oid
+        super().__init__(oid, f"object {format_oid(oid)} is in use by a transaction", 1000)
 
 
 class Transaction(Struct, eq=False):

@@ -25,8 +25,10 @@ from connserver.protocol.model import Value
 from connserver.protocol.records import convert
 from connserver.system import PR_SET_PTRACER, prctl, used_memory
 from connserver.world.entity import SERVER_FIELDS, Entity
+from partition.callbacks import policies
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.effects import Call, Outcome, operator
+from partition.callbacks.invocation import stored_call
 from partition.features.faults.quarantine import Quarantine
 from partition.features.rooms.room_requests import page_of
 from partition.features.sessions.roles import checked_roles
@@ -123,7 +125,9 @@ def _run_internal(
     group.set_time(now)
     fields = request.fields | ({NAME_ARGUMENT: request.name} if request.name else {})
     caller, me = operator(request.operator), parse_oid(request.oid)
-    outcome = group.dispatcher.internal(request.method, fields, me=me, caller=caller, now=now)
+    outcome = group.executor.execute_now(
+        stored_call(group.plugins, policies.COMMAND, request.method, me, caller, fields)
+    )
     awaited = [each for each in outcome.effects if isinstance(each, Call) and each.deferred]
     if any(
         each.rerun or ((method := group.plugins.called(each.method)) and method.signature.borrows)
@@ -191,10 +195,7 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
 
 
 def _list_parked_calls(request: objects.ListParkedCalls, group: Group, now: float) -> objects.ParkedCallPage:
-    above = _cursor(request.after)
-    calls = [parked for parked in group.calls.describe_parked() if parse_oid(parked.call) > above]
-    calls += islice(group.jobs.describe_parked(above), ADMIN_ROWS + 1)
-    calls.sort(key=lambda parked: parked.call)
+    calls = list(islice(group.retries.describe(_cursor(request.after)), ADMIN_ROWS + 1))
     rows = calls[:ADMIN_ROWS]
     return objects.ParkedCallPage(rows, next=rows[-1].call if len(calls) > len(rows) else "")
 
@@ -206,7 +207,7 @@ def _retry_call(request: objects.RetryCall, group: Group, now: float) -> Empty:
 
 
 def _abandon_job(request: objects.AbandonJob, group: Group, now: float) -> Empty:
-    group.abandon_job(parse_oid(request.oid), now)
+    group.abandon_call(parse_oid(request.oid), now)
     return Empty()
 
 

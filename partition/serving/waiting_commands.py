@@ -24,6 +24,7 @@ from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Value
 from partition.callbacks.effects import Caller, Outcome
 from partition.group import Group
+from partition.kernel.work import Repeat
 from partition.messages.operations import Return, error_of
 from partition.messages.pending_requests import PendingRequest
 from partition.objects.transaction import ObjectLent
@@ -61,7 +62,7 @@ class WaitingCommand:
             self._answer(AdminReply(self._number, self._execute(), ""))
         except ObjectLent as lent:
             self._lent = lent.oid
-            group.loans.retry(lent.oid, self, lambda guard: self.run())
+            group.executor.wait(lent, Repeat(self, self.run))
         except StartsTransaction as transaction:
             self._await(transaction)
         except (ClientError, ClusterError) as error:

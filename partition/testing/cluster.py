@@ -32,7 +32,7 @@ from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.protocol.ids import Groups, even_groups, named_id, parse_oid
 from connserver.protocol.model import Message, Value, pack, unpack
 from connserver.telemetry.lines import scrub
-from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.dispatch import Dispatcher, Observer
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outcome
 from partition.callbacks.fixed_options import FixedOptions, remember_options
 from partition.callbacks.job_attempts import run_attempt
@@ -157,8 +157,10 @@ class Cluster:
             self.plugins,
             random=random.Random(f"{self.seed} {number} {self._starts}"),
             on_incident=self.incidents.__setitem__,
-            incident_prefix=f"t{self._starts}",
-            on_log=lambda level, plugin, text, facts: self.logged.append((level, text, facts)),
+            observer=Observer(
+                incident_prefix=f"t{self._starts}",
+                on_log=lambda level, plugin, text, facts: self.logged.append((level, text, facts)),
+            ),
         )
         dispatcher.level = self._level
         group = Group(

@@ -13,11 +13,15 @@ from connserver.protocol.records import replace
 from connserver.world import Entity, TileMap
 from connserver.world.entity import create_entity
 from connserver.world.places import Point, checked_place
+from partition.callbacks import policies
+from partition.callbacks.blocked import DataMissing, MustBorrow
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.object_administration import field_values
-from partition.callbacks.tile_access import ChunksNeeded
+from partition.callbacks.world_table import WorldKind
 from partition.features.worlds.records import Locator, locator_id
+from partition.features.worlds.server_runs import world_method
 from partition.objects.storing import check_fields
 from partition.testing.cluster import Cluster
 
@@ -57,9 +61,7 @@ def spawn(
         spawned.append(entity.oid)
 
     with _raising(create) as handler:
-        cluster.write(
-            0, lambda run: run.run_for_world(world, "spawn", handler, 0, SYSTEM_CALLER, cluster.now)
-        )
+        _run_in_world(cluster, world, "spawn", handler, 0)
     return format_oid(spawned[0])
 
 
@@ -81,7 +83,7 @@ def place(cluster: Cluster, oid: int, at: Point | str | None, map_name: str, ins
             function=handler,
             plugin=cluster.plugins.kinds.of_class(type(entity)).plugin,
         )
-        cluster.write(body, lambda run: run.hook(method, body, caller, cluster.now), caller)
+        _run(cluster, body, Invocation(policies.SETUP, method, body, caller))
 
 
 def use_tile(
@@ -101,18 +103,32 @@ def use_tile(
 
     def run_near(oid: int) -> None:
         with _raising(handle) as handler:
-            cluster.write(
-                oid,
-                lambda run: run.run_for_world(
-                    world, "tile", handler, partition_of(oid), SYSTEM_CALLER, cluster.now
-                ),
-            )
+            _run_in_world(cluster, world, "tile", handler, oid)
 
     try:
         run_near(0)
-    except ChunksNeeded as needed:
+    except MustBorrow as needed:
         run_near(*needed.chunks)
     return results[-1]
+
+
+def _run_in_world(
+    cluster: Cluster, world: WorldKind, name: str, handler: Callable[..., None], near: int
+) -> None:
+    method = world_method(cluster.plugins, world, name, handler)
+    _run(cluster, near, Invocation(policies.SETUP, method, None, SYSTEM_CALLER, partition=partition_of(near)))
+
+
+def _run(cluster: Cluster, oid: int, invocation: Invocation) -> None:
+    """Run a handler of the test. Time stands still while it fetches the tiles that it reads."""
+    group, missing = cluster.groups[cluster.group_of(oid)], set[int]()
+    group.set_time(cluster.now)
+    while isinstance(error := (outcome := group.executor.execute_now(invocation)).error, DataMissing):
+        if error.oid in missing:
+            break
+        missing.add(error.oid)
+        cluster.settle()
+    cluster.write(oid, lambda _: outcome, invocation.caller)
 
 
 def _check_position(at: object) -> None:
@@ -135,4 +151,4 @@ def _raising(function: Callable[..., None]) -> Iterator[Callable[..., None]]:
     try:
         yield handler
     except ClientError as refusal:
-        raise (errors[0] if errors else refusal) from None
+        raise (errors[-1] if errors else refusal) from None

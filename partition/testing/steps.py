@@ -12,10 +12,10 @@ from typing import Any
 
 from connserver.plugin.providers import Provider, ProviderSettings, use_provider_settings
 from connserver.plugin.secrets import use_secrets
-from partition.callbacks.batches import Batch
+from partition.callbacks.context import RunContext
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Outcome
-from partition.callbacks.plugin_table import Method
+from partition.callbacks.invocation import Invocation
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,13 +102,16 @@ class RecordingDispatcher(Dispatcher):
         self._plugin_environment = environment
         super().__init__(*positional, **named)
 
-    def _run(self, method: Method, *positional: Any, **named: Any) -> Outcome:
-        self._causes.callbacks.append(method.name)
-        with self._plugin_environment.active():
-            return super()._run(method, *positional, **named)
-
-    def run_batch(self, batch: Batch, me: int, now: float) -> Outcome:
+    def attempt(self, invocation: Invocation, now: float) -> Outcome:
         """See Dispatcher."""
-        outcome = super().run_batch(batch, me, now)
-        self._causes.callbacks += (step.method.name for step in batch.steps[batch.first + 1 : batch.last + 1])
+        with self._plugin_environment.active():
+            outcome = super().attempt(invocation, now)
+        if (batch := invocation.batch) is not None:
+            self._causes.callbacks += (
+                step.method.name for step in batch.steps[batch.first + 1 : batch.last + 1]
+            )
         return outcome
+
+    def _run(self, invocation: Invocation, context: RunContext) -> Outcome:
+        self._causes.callbacks.append(invocation.method.name)
+        return super()._run(invocation, context)

@@ -20,9 +20,11 @@ from collections.abc import Callable
 from connserver import Context, Object, Plugin, Refused, transient
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message, pack, unpack
+from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Caller
+from partition.callbacks.invocation import Invocation
 from partition.objects.store import Store
 
 plugin = Plugin("bench", version="1")
@@ -116,10 +118,17 @@ def main() -> None:
         packed = pack(fields)
 
         def plain(method: str = method, fields: Message = fields) -> object:
-            return dispatcher.call(method, fields, me=me, caller=caller, now=1.0)
+            return dispatcher.attempt(
+                Invocation(policies.USER_METHOD, dispatcher.plugins.methods[method], me, caller, fields), 1.0
+            )
 
         def unpacked(method: str = method, packed: bytes = packed) -> object:
-            return dispatcher.call(method, unpack(packed), me=me, caller=caller, now=1.0)
+            return dispatcher.attempt(
+                Invocation(
+                    policies.USER_METHOD, dispatcher.plugins.methods[method], me, caller, unpack(packed)
+                ),
+                1.0,
+            )
 
         print(f"{method:16}{least(rounds, plain):8.2f}{least(rounds, unpacked):8.2f}")
 

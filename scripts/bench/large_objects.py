@@ -21,9 +21,11 @@ from connserver import Context, Object, Plugin, Refused, transient
 from connserver.cluster.messages import Entry
 from connserver.plugin import shared
 from connserver.protocol.ids import named_id
+from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Caller
+from partition.callbacks.invocation import Invocation
 from partition.objects.store import Store
 from partition.serving.entry_encoding import EntryEncoder, decode_entry
 
@@ -130,7 +132,12 @@ class World:
 
     def _call(self, method: str, fields: dict[str, Any]) -> None:
         store = self._dispatcher.store
-        outcome = self._dispatcher.call(method, fields, me=ME, caller=self._caller, now=1.0)
+        outcome = self._dispatcher.attempt(
+            Invocation(
+                policies.USER_METHOD, self._dispatcher.plugins.methods[method], ME, self._caller, fields
+            ),
+            1.0,
+        )
         changes, store.shared_changes = store.shared_changes, []
         for change in changes:
             change.difference(self._kind)

@@ -18,9 +18,11 @@ from statistics import median
 from connserver import Context, Object, Plugin
 from connserver.plugin.context import Objects
 from connserver.protocol.ids import named_id
+from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.invocation import stored_call
 from partition.objects.store import Store
 
 plugin = Plugin("bench", version="1")
@@ -71,7 +73,9 @@ def main() -> None:
 
     def run_ms(method: str, query: str = "") -> float:
         started = time.process_time()
-        outcome = dispatcher.internal(method, {"query": query}, me=OWNER, caller=SYSTEM_CALLER, now=0)
+        outcome = dispatcher.attempt(
+            stored_call(dispatcher.plugins, policies.CALL, method, OWNER, SYSTEM_CALLER, {"query": query}), 0
+        )
         assert outcome.error is None, outcome.error
         return (time.process_time() - started) * 1000
 

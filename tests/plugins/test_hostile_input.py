@@ -142,7 +142,7 @@ class Attack:
         incidents = self.stage.world.incidents
         self.harm += [f"{what}: {text.splitlines()[-1][:200]}" for text in incidents.values()]
         incidents.clear()
-        if any(group.calls.parked for group in self.stage.cluster.groups):
+        if any(group.retries.parked for group in self.stage.cluster.groups):
             self.harm.append(f"{what}: parked a call")
 
     def call(self, client: Client, msg: str, fields: Message) -> bool:

@@ -212,7 +212,7 @@ class ListKindsWithoutDetails(Request[dict[str, DeclaredKind]]):
 
 
 class ParkedCall(AdminRecord):
-    """A call whose `then` handler failed on `object`, or a failed durable job of the function `job`."""
+    """Work whose `method` has failed on `object`. Its `kind` is "call", "then", "timer" or "job"."""
 
     call: str
     object: str
@@ -222,6 +222,8 @@ class ParkedCall(AdminRecord):
     reason: str
     job: str = fallback("")
     job_id: str = fallback("")
+    kind: str = fallback("")
+    method: str = fallback("")
 
 
 class ParkedCallPage(Page[ParkedCall]):

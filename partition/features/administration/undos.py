@@ -103,8 +103,7 @@ class Undos:
             if not self._router.is_local(step.oid):
                 self._router.send(step.oid, undo)
                 return
-            if step.oid in self._store.lent:
-                self._outcomes.loans.wait(step.oid, undo)
+            if self._outcomes.executor.wait_if_lent(step.oid, undo):
                 return
             if step.entity and step.oid not in self._store and self._follow_entity(undo, step):
                 return
@@ -187,6 +186,7 @@ class Undos:
         outcome = self._outcomes.dispatcher.admin_reverse(
             step.oid, step.kind, step.schema, step.name, change, caller=caller
         )
+        outcome.keeps_timers = True  # they have steps of their own, and the undo may yet be taken back
         self._outcomes.apply(outcome, caller)
         if outcome.error is None:
             return ""

@@ -4,15 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
+from connserver.errors import ClientError
 from connserver.plugin.results import Result
-from partition.callbacks.effects import Background, Caller
+from connserver.protocol.ids import format_oid
+from connserver.protocol.model import pack
+from partition.callbacks import policies
+from partition.callbacks.effects import Background, Caller, Outcome
+from partition.callbacks.invocation import stored_call
 from partition.features.core import Core
 from partition.features.sessions.people import People
-from partition.messages.operations import Return
+from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.work import Work
+from partition.messages.operations import Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
+
+
+class _Origin:
+    """Tells an object from a successor with the same ID, for as long as work refers to it."""
 
 
 class BackgroundWork:
@@ -22,12 +34,19 @@ class BackgroundWork:
         self._core = core
         self._people = people
         self._submit = submit
+        self._origins = WeakValueDictionary[int, _Origin]()
         core.outcomes.handle(Background, self._start)
+        core.outcomes.deleted.connect(self._object_deleted)
+
+    def _object_deleted(self, oid: int) -> None:
+        self._origins.pop(oid, None)
 
     def _start(self, work: Background, caller: Caller, request: PendingRequest | None) -> None:
         if work.deferred and request is not None:
             held = 0 if work.runs_again else self._core.calls.hold(work.oid, caller, request)
             work = replace(work, question=request, held=held)
+        if work.then and work.oid in self._core.dispatcher.store:
+            work = replace(work, origin=self._origins.setdefault(work.oid, _Origin()))
         if work.call is None:
             self._submit(work, caller)
         else:
@@ -40,30 +59,54 @@ class BackgroundWork:
 
         `returned` is the message with that result, if the work was a call.
         """
-        if work.held and not self._core.router.is_local(work.held):
+        self.run_then(_Finished(object(), self, work, caller, result, returned))
+
+    def run_then(self, finished: _Finished) -> None:
+        """Make an attempt at the `then` of finished work."""
+        core, work, caller, result = self._core, finished.work, finished.caller, finished.result
+        if work.held and not core.router.is_local(work.held):
             return  # a split has moved the request to another worker
-        dispatcher = self._core.dispatcher
-        if work.then:
-            with self._people.request_from(work.address):
-                outcome = dispatcher.internal(
-                    work.then,
-                    work.arguments,
-                    me=work.oid,
-                    caller=caller,
-                    now=self._core.turn.now,
-                    result=result,
-                    runs_again=work.runs_again,
-                    can_restart=False,  # its result and arguments cannot be stored
-                )
+        outcome: Outcome | None
+        if finished.error is not None:
+            outcome = Outcome(error=error_of(finished.error))
+        elif not work.then:
+            outcome = core.dispatcher.returned(work.function, result, caller)
+        elif work.origin is None or self._origins.get(work.oid) is not work.origin:
+            outcome = Outcome(error=ClientError("not_found", f"there is no object {format_oid(work.oid)}"))
         else:
-            outcome = dispatcher.returned(work.function, result, caller)
-        if outcome.waits_for:
-            self._core.loans.retry(
-                outcome.waits_for, object(), lambda _: self.finish(work, caller, result, returned)
+            policy = policies.RESENT_THEN if work.runs_again else policies.THEN_IN_MEMORY
+            invocation = stored_call(
+                core.dispatcher.plugins, policy, work.then, work.oid, caller, work.arguments, result
             )
+            with self._people.request_from(work.address):
+                outcome = core.executor.execute(invocation, finished)
+        if outcome is None:
             return
         if work.held:
-            self._core.calls.release(work.held)
-        if returned is not None:
-            self._core.calls.late_refusals.check(work.then, work.oid, returned, outcome)
-        self._core.outcomes.apply(outcome, caller, work.question)
+            core.calls.release(work.held)
+        if finished.returned is not None:
+            core.calls.late_refusals.check(work.then, work.oid, finished.returned, outcome)
+        core.outcomes.apply(outcome, caller, work.question)
+
+    def fail_soon(self, finished: _Finished, error: Refusal) -> None:
+        """Answer with an error, once the outcome that is being applied is complete."""
+        self._core.executor.soon(replace(finished, error=error))
+
+
+class _Finished(Work):
+    background: BackgroundWork
+    work: Background
+    caller: Caller
+    result: Result
+    returned: Return | None
+    error: Refusal | None = None
+
+    @property
+    def size(self) -> int:
+        return len(pack(self.work.arguments))
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        self.background.run_then(self)
+
+    def abandon(self, error: Refusal) -> None:
+        self.background.fail_soon(self, error)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import heapq
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from math import inf
 from typing import ClassVar, Final
@@ -36,6 +36,7 @@ from partition.features.core import Core
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.system_objects import Fields, StoredRecord
 from partition.kernel.turn import TURN_BYTES
+from partition.kernel.work import Failure, Work
 from partition.messages.operations import Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
 from partition.objects.masking import JOB
@@ -90,8 +91,7 @@ class Jobs:
     """Stores, schedules and retries a group's jobs. `submit` runs an attempt, which ends in `finish`."""
 
     def __init__(self, core: Core, submit: Callable[[Background, Caller], None]) -> None:
-        self.parked: dict[int, Refusal] = {}
-        """The jobs that wait for an operator, and those that wait for a plugin which can run them."""
+        self._retries = core.executor.retries
         self._core = core
         self._objects = core.objects
         self._submit = submit
@@ -104,8 +104,9 @@ class Jobs:
 
     def load(self) -> None:
         """Schedule the stored jobs that are not running. Called again when the plugins have changed."""
-        self.parked, self._delayed, self._ready = {}, [], {}
+        self._delayed, self._ready = [], {}
         for oid, job in sorted(self._objects.scan(JobState)):
+            self._retries.forget(oid)
             if oid in self._running:
                 continue
             if job.starts > 1:
@@ -143,10 +144,10 @@ class Jobs:
 
     def _schedule(self, oid: int, job: JobState) -> None:
         if job.parked is not None:
-            self.parked[oid] = job.parked
+            self._list_as_parked(oid, job, job.parked)
         elif (function := self._function(job)) is None:
             reason = f"no attached plugin has the durable background function {job.function}"
-            self.parked[oid] = Refusal("unknown_method", reason)
+            self._list_as_parked(oid, job, Refusal("unknown_method", reason))
         elif (wait_s := min(job.due - self._core.turn.now, job.delay_s)) > 0:
             heapq.heappush(self._delayed, (self._core.turn.world_time + wait_s, oid))
         else:
@@ -188,7 +189,7 @@ class Jobs:
             function.signature.check_call(job.arguments)
         except TypeError:  # its message can quote an argument, which operators must not see
             reason = f"the stored arguments do not fit the parameters of {job.function}"
-            self.parked[oid] = Refusal("bad_argument", reason)
+            self._list_as_parked(oid, job, Refusal("bad_argument", reason))
             return
         if job.starts >= JOB_INTERRUPTIONS:
             reason = f"{job.function} was running when its worker stopped, {job.starts} times in a row"
@@ -235,7 +236,7 @@ class Jobs:
             self._complete(oid, job, Result.of(None, error))
 
     def _complete(self, oid: int, job: Job, result: Result) -> None:
-        self.parked.pop(oid, None)
+        self._retries.forget(oid)
         self._objects.delete(oid, Job.KIND)
         if not job.continuation:
             return
@@ -265,34 +266,40 @@ class Jobs:
 
     # --- for operators ---
 
+    def _list_as_parked(self, oid: int, job: JobState, error: Refusal) -> None:
+        # It has no target or user, because it outlives its object, and `erase` decides whose it is.
+        self._retries.add(_ParkedJob(oid, self), Failure(job.function, 0, 0, job.caller.name, error, 0, True))
+
     def retry(self, oid: int) -> None:
         """Queue a parked job again, with all its retries."""
-        job = self._parked_job(oid)
-        del self.parked[oid]
-        self._store(oid, replace(job, parked=None, failures=0, starts=0, due=0.0))
+        self._store(oid, replace(self.read(oid), parked=None, failures=0, starts=0, due=0.0))
         self._start_ready()
 
-    def abandon(self, oid: int) -> None:
+    def abandon(self, oid: int, error: Refusal) -> None:
         """Delete a parked job, and pass its error to its `then`."""
-        self._complete(oid, self._parked_job(oid), Result.of(None, error_of(self.parked[oid])))
+        self._complete(oid, self.read(oid), Result.of(None, error_of(error)))
 
-    def _parked_job(self, oid: int) -> Job:
-        job = self._objects.get(oid, Job) if oid in self.parked else None
-        if job is None:
-            raise ValueError(f"no parked job has the id {format_oid(oid)}; see `cs-cluster call list`")
+    def read(self, oid: int) -> Job:
+        """Return a parked job. Raises ValueError if it is damaged."""
+        if (job := self._objects.get(oid, Job)) is None:
+            raise ValueError(f"the job {format_oid(oid)} is damaged; see `cs-cluster status`")
         return job
 
-    def describe_parked(self, above: int) -> Iterator[ParkedCall]:
-        """The parked jobs with higher IDs than `above`, in order."""
-        for oid in sorted(oid for oid in self.parked if oid > above):
-            job, error = self._parked_job(oid), self.parked[oid]
-            yield ParkedCall(
-                call=format_oid(oid),
-                object=format_oid(job.origin) if job.origin else "",
-                then=job.then,
-                user=job.caller.name,
-                incident=error.incident or "",
-                reason=error.reason,
-                job=job.function,
-                job_id=job.arguments[JOB_ID],
-            )
+
+class _ParkedJob(Work):
+    KIND: ClassVar[str] = "job"
+    jobs: Jobs
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        self.jobs.retry(self.key)
+
+    def abandon(self, error: Refusal) -> None:
+        self.jobs.abandon(self.key, error)
+
+    def needs_operator(self, failure: Failure) -> bool:
+        return True  # unlike a handler, a failed attempt may have had its effect
+
+    def describe(self, row: ParkedCall) -> ParkedCall:
+        job = self.jobs.read(self.key)
+        origin = format_oid(job.origin) if job.origin else ""
+        return replace(row, object=origin, then=job.then, job=job.function, job_id=job.arguments[JOB_ID])

@@ -1,7 +1,8 @@
 """Refuses code that has repeatedly crashed its worker, until an operator releases it.
 
-A quarantined request, login or call from another group fails with `quarantined`. A quarantined timer or other
-timed callback is skipped. The rest of the group keeps running, and an incident identifies the cause.
+A quarantined request, login or call from another group fails with `quarantined`. Stored work that nobody
+awaits is parked, and a tick is skipped. The rest of the group keeps running, and an incident identifies the
+cause.
 
 A callback or background function that hangs workers is refused only for the client that triggers it (see
 `culprits`).
@@ -244,7 +245,7 @@ class Quarantine(HangGuard):
     def release(self, incident: str) -> list[dict[str, Any]]:
         """Release everything quarantined under an incident, and return descriptions of it."""
         released = self._suspects.release(incident, self._group.system_objects)
-        self._group.timers.release()
+        self._group.retries.release()
         return [suspect.describe() for suspect in released]
 
 

@@ -22,15 +22,19 @@ from connserver.protocol.ids import named_id, object_id, partition_of
 from connserver.protocol.model import Message, pack
 from connserver.protocol.names import user_name_problem
 from connserver.protocol.records import record_reader, replace
+from partition.callbacks import policies
 from partition.callbacks.context_objects import id_of_named
 from partition.callbacks.dispatch import missing_role
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.missing_objects import name_missing_object
 from partition.callbacks.plugin_table import HttpRoute
 from partition.features.http.answers import AnswerSlot, HttpAnswers, slot_of
 from partition.features.http.budgets import HttpBudgets
 from partition.features.http.steps import HttpSteps, Payment
 from partition.features.http.users import HttpUsers
+from partition.features.sessions.access import call_user_method
+from partition.kernel.executor import RequestMustWait
 from partition.messages.pending_requests import UNKEYED_RETENTION_S, PendingRequest, RequestSource, pack_reply
 from partition.objects.kinds import USER
 
@@ -98,7 +102,7 @@ class HttpRequests:
         if (elsewhere := self._elsewhere(http_call, target)) is not None:
             send(source, pack({"msg": HTTP, "status": 0, **elsewhere}), reads=False)
             return
-        self._group.loans.hold_request(target.me or 0)
+        self._group.executor.hold_if_lent(target.me or 0)
         slot = _slot(http_call, route, key, target)
         request = PendingRequest(*slot, source, HTTP, None, key.kept_s, key.content)
         # A gateway's repetition was authenticated the first time, and may itself have revoked its token.
@@ -124,7 +128,12 @@ class HttpRequests:
             except ClientError as error:
                 send(source, refusal(error))
                 return
-            self._group.outcomes.apply(self._run(http_call, route, target, caller), caller, request)
+            try:
+                outcome = self._run(http_call, route, target, caller)
+            except RequestMustWait:
+                self._steps.withdraw(request, caller)
+                raise
+            self._group.outcomes.apply(outcome, caller, request)
 
     def _open_user(self, request: PendingRequest, caller: Caller) -> PendingRequest:
         try:
@@ -163,9 +172,11 @@ class HttpRequests:
         """Return a request's key and target. Raises ClientError if the plugin rejects the request."""
         group, selection = self._group, dict[str, Any]()
         if route is not None:
-            outcome = group.dispatcher.choose(
-                route, _plugin_request(http_call), group.first_partition, group.now
+            choice = Invocation(
+                policies.HTTP_CHOICE, route.choose, None, SYSTEM_CALLER, partition=group.first_partition
             )
+            choice.positional = [_plugin_request(http_call)]
+            outcome = group.executor.execute_now(choice)
             if outcome.error is not None:
                 raise outcome.error
             selection = outcome.result if isinstance(outcome.result, dict) else {}
@@ -233,20 +244,13 @@ class HttpRequests:
         return caller
 
     def _run(self, http_call: HttpCall, route: HttpRoute | None, target: Target, caller: Caller) -> Outcome:
-        dispatcher, now = self._group.dispatcher, self._group.now
+        dispatcher, executor = self._group.dispatcher, self._group.executor
         if route is None:
-            return dispatcher.call(
-                http_call.call, http_call.arguments, me=caller.user, caller=caller, now=now
-            )
-        outcome = dispatcher.http(
-            route,
-            _plugin_request(http_call),
-            partition=target.partition,
-            me=target.me,
-            named=target.name if route.run.create else "",
-            caller=caller,
-            now=now,
-        )
+            return call_user_method(executor, http_call.call, http_call.arguments, caller, self._group.now)
+        invocation = Invocation(policies.HTTP_ROUTE, route.run, target.me, caller, partition=target.partition)
+        invocation.positional = [_plugin_request(http_call)]
+        invocation.named = target.name if route.run.create else ""
+        outcome = executor.execute_now(invocation)
         if target.me is not None and not route.run.create:
             name_missing_object(outcome, dispatcher, target.me, target.name)
         return outcome

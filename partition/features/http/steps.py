@@ -21,15 +21,9 @@ from partition.callbacks.effects import Caller, Outcome
 from partition.callbacks.http_results import is_error_response, reply_fields
 from partition.features.http.answers import AnswerSlot, HttpAnswers, StoredAnswer, slot_of_request
 from partition.features.http.budgets import HttpBudgets
-from partition.features.http.progress import (
-    IRREVERSIBLE,
-    Awaited,
-    Progress,
-    compensates,
-    footprint_of,
-    has_committed,
-)
+from partition.features.http.progress import Awaited, Progress
 from partition.features.http.users import HttpUsers
+from partition.kernel.footprints import IRREVERSIBLE, compensates, footprint_of, has_committed
 from partition.messages.operations import Return
 from partition.messages.pending_requests import PendingRequest
 
@@ -59,12 +53,18 @@ class HttpSteps:
         self._users = users
         self._payments: dict[AnswerSlot, Payment] = {}
         self._budgets = budgets
-        group.outcomes.on_http_outcome(self._apply)
-        group.calls.on_http_result = self._record_result
+        group.outcomes.handle_reply("http", self._apply)
+        group.calls.keyed_result.connect(self._record_result)
 
     def track(self, request: PendingRequest, payment: Payment) -> None:
         """Log this webhook if it fails because an object does not exist, since a refund may be due."""
         self._payments[slot_of_request(request)] = payment
+
+    def withdraw(self, request: PendingRequest, caller: Caller) -> None:
+        """Forget a request whose handler is blocked. It will be admitted again."""
+        self._payments.pop(slot_of_request(request), None)
+        self._budgets.cancel(request)
+        self._users.failed(caller, request, is_resumable=False)
 
     def resume(self, request: PendingRequest) -> bool:
         """Continue an earlier attempt that has failed; False if the request must run from the start."""

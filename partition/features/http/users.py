@@ -95,4 +95,4 @@ class HttpUsers:
         caller = replace(caller, action=b"", depth=0)  # the hooks are not part of a payment
         for method in group.plugins.hooks.get("on_http", ()):
             if group.dispatcher.user_name(caller.user) is not None:  # the request may have deleted its user
-                group.outcomes.run_hook(method, caller.user, caller)
+                group.user_hooks.run(method, caller.user, caller)

@@ -13,7 +13,9 @@ from math import inf
 from typing import Final
 
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
+from partition.callbacks import policies
 from partition.callbacks.batches import Batch, Step
+from partition.callbacks.invocation import Invocation
 from partition.features.inputs.budgets import BEHIND_S, EXPENSIVE_S, MAX_RUN_S, SLOWEST_TICK_S, InputBudgets
 from partition.features.inputs.jitter_buffer import BufferedInput, JitterBuffer
 from partition.features.inputs.queue import MAX_INPUTS_PER_MEMBER, MAX_WINDOW_S, MIN_WINDOW_S, InputQueue
@@ -173,7 +175,10 @@ class InputRuns:
             if first == len(steps) or steps[first] is tick:
                 return False
             batch = Batch(steps, first, first + 1 if first < alone_until else end, until, expensive_s, first)
-            outcome = dispatcher.run_batch(batch, room.object, self._turn.now)
+            step = steps[first]
+            outcome = self._outcomes.executor.execute_now(
+                Invocation(policies.ROOM_INPUT, step.method, room.object, step.caller, batch=batch)
+            )
             last, step = batch.last, steps[batch.last]
             if not batch.rolled_back or last == first:
                 self._outcomes.apply(outcome, step.caller)

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import INITIAL_STATE_MAX_BYTES
 from connserver.protocol.model import Message, Value
+from partition.callbacks import policies
 from partition.callbacks.context_objects import room_object_id
 from partition.callbacks.effects import Outcome, SetView
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import PLAIN, RoomKind
 from partition.features.rooms.members import CLOSED, Members
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
@@ -51,17 +54,21 @@ class Joins:
         if room is not None and kind is not PLAIN and not room.kind:
             self._members.close_now(room)  # it was a plain room before the plugin declared its kind
             room = self._rooms.get(join.room)
+        if room is not None and room.transactions and self._makes_way(room, kind, join):
+            self._router.send(room.oid, replace(join, has_waited=True))  # behind the end of the room
+            return
         secret = self._members.secret_of(room, kind)
         outcome = Outcome(error=self._router.quarantined)
         if outcome.error is None and join.question is not None:
             outcome.error = self._shared.rates.refusal(join.user, INITIAL_STATE_MAX_BYTES)
         is_member = room is not None and _is_member(room, join)
         watches = not is_member and kind.is_watched(join.fields)
-        if outcome.error is None and watches:
-            outcome = self._admit_spectator(room, kind, join, secret)
-        elif outcome.error is None and not is_member:
-            outcome = self._admit(room, kind, join, secret)
-            if outcome.error is not None and join.search and not _is_final(room, join, outcome.error):
+        if outcome.error is None and not is_member:
+            admit = self._admit_spectator if watches else self._admit
+            if (decision := admit(room, kind, join, secret)) is None:
+                return
+            outcome = decision
+            if outcome.error and join.search and not (watches or _is_final(room, join, outcome.error)):
                 self._continue_search(room, join, outcome.error)
                 return
         elif outcome.error is None and room is not None and not join.search:
@@ -85,7 +92,7 @@ class Joins:
 
     # --- admission ---
 
-    def _admit(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> Outcome:
+    def _admit(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> Outcome | None:
         """Apply the rules and run `on_join`; the outcome has an error if the user cannot join."""
         refusal = self._refusal(room, kind, join)
         if refusal is not None or kind.join is None or kind.create is None or kind.kind is None:
@@ -102,18 +109,13 @@ class Joins:
         }
         fields = kind.kind.fields
         with self._members.attendance.joining(join, secret) as member:
-            return self._outcomes.dispatcher.in_room(
-                kind.create if room is None else kind.join,
-                room_object_id(join.room),
-                member,
-                arguments,
-                caller=join.caller,
-                now=self._outcomes.now,
-                create=join.room if room is None else "",
-                values={name: fields[name].from_stored(value) for name, value in join.by.items()},
-            )
+            method, oid = kind.create if room is None else kind.join, room_object_id(join.room)
+            invocation = Invocation(policies.ROOM_JOIN, method, oid, join.caller, arguments, (member,))
+            invocation.named = join.room if room is None else ""
+            invocation.values = {name: fields[name].from_stored(value) for name, value in join.by.items()}
+            return self._decide(invocation, join)
 
-    def _admit_spectator(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> Outcome:
+    def _admit_spectator(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> Outcome | None:
         """Run `on_watch` for a spectator. The outcome has an error if the user cannot watch."""
         if room is None or room.closing:
             return Outcome(error=ClientError("refused", f"there is no room {join.room}", code=CLOSED))
@@ -125,13 +127,28 @@ class Joins:
             for name, value in join.fields.items()
             if name != "watch" and (hook.signature.takes(name) or not kind.takes(name))
         }
-        return self._outcomes.dispatcher.in_room(
-            hook,
-            room.object,
-            self._members.attendance.newcomer(join, secret),
-            arguments,
-            caller=join.caller,
-            now=self._outcomes.now,
+        member = self._members.attendance.newcomer(join, secret)
+        return self._decide(
+            Invocation(policies.ROOM_JOIN, hook, room.object, join.caller, arguments, (member,)), join
+        )
+
+    def _decide(self, invocation: Invocation, join: Join) -> Outcome | None:
+        """Run the handler of a join. Returns None if the join waits."""
+        if self._outcomes.dispatcher.level < FeatureLevel.RETRIES:  # its session would ignore `has_waited`
+            invocation.policy = replace(invocation.policy, when_blocked=policies.WhenBlocked.SKIP)
+        return self._outcomes.executor.execute(invocation, replace(join, has_waited=True))
+
+    def _makes_way(self, room: Room, kind: RoomKind, join: Join) -> bool:
+        """Clear the failed work that is in the way of a join. Returns whether the room may now end."""
+        if join.user not in room.users:
+            self._members.hooks.retry_now(room, join.user)
+        is_over = not room.viewers and (room.closing or not kind.declared.kept_s)
+        is_wanted = join.create and not (join.search or kind.is_watched(join.fields))
+        return (
+            is_over
+            and is_wanted
+            and bool(self._refusal(room, kind, join))
+            and self._members.hooks.free_name(room)
         )
 
     def _refusal(self, room: Room | None, kind: RoomKind, join: Join) -> ClientError | None:
@@ -199,6 +216,8 @@ class Joins:
         if watches:
             self._outcomes.apply_effects(outcome, join.caller)
             return
+        if is_new and room.transactions:
+            self._members.hooks.supersede(room, join.user)
         if is_new and join.user in room.former:
             room.former.remove(join.user)
             self._rooms.write(room)
@@ -281,6 +300,7 @@ class Joins:
                 body,
                 Refusal.of(error) if is_unheard else None,
                 later=error is not None and error.error in NOT_NOW,
+                has_waited=join.has_waited,
             ),
         )
         if join.continuation:

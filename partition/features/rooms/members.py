@@ -26,6 +26,7 @@ from partition.callbacks.effects import SYSTEM_CALLER, Caller, RoomClose, RoomJo
 from partition.callbacks.plugin_table import PLAIN, RoomKind
 from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.attendance import Attendance
+from partition.features.rooms.hooks import RoomHooks
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.seats import SEAT_RESERVATION_S, Seats
@@ -76,6 +77,7 @@ class Members:
         self._inputs = inputs
         self.attendance = Attendance(rooms)
         self.seats = Seats(rooms, outcomes, router, turn)
+        self.hooks = RoomHooks(rooms, self.seats, outcomes, router)
         self._turn = turn
         self._idle_s = idle_s
         self._secret = secret
@@ -93,7 +95,7 @@ class Members:
         outcomes.handle(RoomClose, lambda effect, caller, request: self.close(effect.room))
         outcomes.handle(RoomStart, self._start)
         outcomes.handle(RoomJoin, self._move)
-        outcomes.on_deleted(self._object_deleted)
+        outcomes.deleted.connect(self._object_deleted)
 
     def load(self) -> None:
         """Resume the work that a failover interrupted, or that was waiting for a plugin."""
@@ -151,7 +153,7 @@ class Members:
 
     def on_reconnect(self, room: Room, user: int) -> None:
         """Handle the reconnection of a lost member."""
-        self.run_hook(room, "on_back", user)
+        self.hooks.run(room, "on_back", user)
         self.start_if_ready(room)
         self.seats.report(room.name, room.search)
 
@@ -166,7 +168,7 @@ class Members:
     def check_profile(self, room: Room, user: int, former: Mapping[str, Any] | None) -> None:
         """Run `on_profile` if a member's profile differs from `former`, which is None for a new member."""
         if former is not None and user in room.users and room.member(user).profile != former:
-            self.run_hook(room, "on_profile", user)
+            self.hooks.run(room, "on_profile", user)
 
     def _move(self, effect: RoomJoin, caller: Caller, request: PendingRequest | None) -> None:
         """Make a user join or leave a room on behalf of a plugin.
@@ -227,7 +229,7 @@ class Members:
             return
         self._rooms.disconnect(room, viewer.session, lost=True)
         if not viewer.watches and not room.is_online(viewer.user):
-            self.run_hook(room, "on_lost", viewer.user)
+            self.hooks.run(room, "on_lost", viewer.user)
             if not room.started:
                 self.seats.report(room.name, room.search)
 
@@ -252,7 +254,7 @@ class Members:
         if user not in room.users:
             self._on_member_left(room, room.member_of([viewer]), user, reason)
         elif was_online and not room.is_online(user):
-            self.run_hook(room, "on_lost", user)
+            self.hooks.run(room, "on_lost", user)
 
     def _on_member_left(self, room: Room, member: Member, user: int, reason: str) -> None:
         """Handle the departure of a member's last session."""
@@ -264,7 +266,7 @@ class Members:
         elif room.started and not kind.declared.late and not reason:
             room.former.append(user)
             self._rooms.write(room)
-        self.run_hook(room, "on_leave", user, member)
+        self.hooks.run(room, "on_leave", user, member)
         if room.users or room.closing or kind is None or kind.declared.kept_s:
             self.seats.report(room.name, room.search)
         elif room.spectators:
@@ -277,27 +279,6 @@ class Members:
         if binding != NOT_CONNECTED:
             left: Message = {"msg": "room.left", "room": room, "reason": reason}
             self._turn.message(binding[0], binding[1], OutputKind.EVENT, left)
-
-    # --- hooks ---
-
-    def run_hook(self, room: Room, hook: str, user: int = 0, member: Member | None = None) -> None:
-        """Run a hook on the room's object if its class defines one. `user` is 0 for hooks without a
-        member.
-        """
-        kind = self.seats.kind_of(room)
-        method = kind.hooks.get(hook) if kind is not None else None
-        if method is None or self._router.without_hooks:
-            return
-        if user and member is None:
-            member = room.member(user)
-        caller = Caller(user=user, session=0, name=member.name if member else "", roles=frozenset())
-        outcome = self._outcomes.dispatcher.in_room(
-            method, room.object, member, {}, caller=caller, now=self._turn.now
-        )
-        self._outcomes.save_transients(room.object)
-        self._outcomes.apply(outcome, caller)
-        if outcome.error is not None:
-            self.run_hook(room, f"{hook} failed", user, member)
 
     # --- starting a room ---
 
@@ -339,7 +320,7 @@ class Members:
             self._begin(room, kind)
 
     def _begin(self, room: Room, kind: RoomKind) -> None:
-        self.run_hook(room, "on_start")
+        self.hooks.run(room, "on_start")
         if not kind.declared.late:
             self.seats.report(room.name, room.search)
 
@@ -388,8 +369,10 @@ class Members:
 
     def _delete(self, room: Room) -> None:
         """Delete a room without members, unless it still has to pay someone, for example."""
+        if room.transactions and not room.has_ended:
+            self.hooks.supersede(room, 0)  # a failed `on_start`
         if room.object in self._outcomes.dispatcher.store and not (room.transactions or room.has_ended):
-            self.run_hook(room, "on_end")
+            self.hooks.run(room, "on_end")
             room.closing = room.has_ended = True
         self._closing.pop(room.name, None)
         if room.transactions:
@@ -401,7 +384,7 @@ class Members:
         self.seats.report(room.name, room.search)
         if room.kind and room.object in self._outcomes.dispatcher.store:
             gone = self._outcomes.dispatcher.admin_delete(room.object, SYSTEM_CALLER, "room.close")
-            self._outcomes.apply_images(gone)
+            self._outcomes.apply(gone, SYSTEM_CALLER)
 
     # --- timed work ---
 
@@ -429,7 +412,7 @@ class Members:
         for user, name, is_bot in left:
             if user not in room.users:
                 gone = Member(name, room.key(user, name), Ref(user, name), online=False, is_bot=is_bot)
-                self.run_hook(room, "on_leave", user, gone)
+                self.hooks.run(room, "on_leave", user, gone)
 
     def _run_timed(self, guard: CrashGuard, name: str, what: str, action: Callable[[Room], None]) -> None:
         """Run timed work in a room if its plugin is attached. Otherwise `load` reschedules it on

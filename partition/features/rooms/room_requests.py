@@ -9,8 +9,10 @@ from connserver.errors import ClientError
 from connserver.limits import BOT_ROLE, ROOM_WHO_BYTES, ROOM_WHO_PAGE
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message, Value, pack
+from partition.callbacks import policies
 from partition.callbacks.batches import Step
 from partition.callbacks.effects import Caller, Outcome, RoomSend
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import PLAIN
 from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.room import Room
@@ -95,13 +97,12 @@ class RoomRequests:
             error = ClientError("unknown_method", f"{call.room} has no method {call.method}")
         if error is None and room is not None and caller.session in room.spectators:
             error = ClientError("forbidden", f"spectators of {call.room} cannot call {call.method}")
-        outcome = Outcome(error=error)
-        if error is None and room is not None and method is not None:
-            member = room.member(caller.user)
-            outcome = self._outcomes.dispatcher.in_room(
-                method, room.object, member, call.arguments, caller=caller, now=self._turn.now
-            )
-        self._outcomes.apply(outcome, caller, call.question)
+        if error is not None or room is None or method is None:
+            self._outcomes.apply(Outcome(error=error), caller, call.question)
+            return
+        members = (room.member(caller.user),)
+        invocation = Invocation(policies.ROOM_METHOD, method, room.object, caller, call.arguments, members)
+        self._outcomes.run(invocation, call, call.question)
 
     def _queue_as_input(self, call: CallRoom) -> bool:
         """Queue a call to a fast method with the room's inputs. Return False if it cannot run."""

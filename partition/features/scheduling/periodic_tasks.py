@@ -14,9 +14,11 @@ from msgspec import Struct
 
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
 from connserver.protocol.ids import format_oid, partition_of
+from partition.callbacks import policies
 from partition.callbacks.batches import Step
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.callbacks.input_arguments import NO_KEYWORDS
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import Every
 from partition.features.inputs.budgets import SLOWEST_TICK_S
 from partition.features.inputs.queue import MAX_WINDOW_S
@@ -28,6 +30,7 @@ from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.suspects import key_of
 from partition.kernel.turn import TurnBuilder
+from partition.kernel.work import Repeat
 
 SLOW = 0.8
 """A task is reported as slow below this fraction of its declared rate."""
@@ -136,15 +139,30 @@ class PeriodicTasks:
             may_run = may_run and bool(room.users)
         if may_run and not has_run:
             guard.enter(key)
-            outcome = self._dispatcher.every(name, target.partition, dt, now, oid)
-            self._outcomes.apply(outcome, SYSTEM_CALLER)
-            if outcome.waits_for:
-                target.ran_at -= dt
-                self._outcomes.loans.retry(outcome.waits_for, key, partial(self._run_again, name, target, dt))
+            self._run_alone(every, target, dt, guard)
         self._router.deliver_local()  # while the crash guard still has its key
         if room is not None:
             self._updates.add(room)
         self._turn.end_if_large()
+
+    def _run_alone(self, every: Every, target: _Target, dt: float, guard: CrashGuard) -> None:
+        """Run a task in a transaction of its own, unless it is paused after a timeout."""
+        name, partition, oid, schedule = every.method.name, target.partition, target.oid, self._schedule
+        has_timed_out = schedule.has_timed_out(name, partition, oid)
+        if has_timed_out and schedule.is_paused((name, partition, oid), self._turn.now):
+            return
+        invocation = Invocation(
+            policies.PERIODIC_TASK, every.method, oid, SYSTEM_CALLER, dt=dt, partition=partition
+        )
+        outcome = self._outcomes.run(
+            invocation, Repeat((target.key, partition), self._run_again, (name, target, dt, guard))
+        )
+        if outcome is None:
+            target.ran_at -= dt
+        elif outcome.error is not None and outcome.error.error == "timeout":
+            schedule.pause((name, partition, oid), self._turn.now)
+        elif has_timed_out:
+            schedule.clear_timeouts((name, partition, oid))
 
     def _run_again(self, name: str, target: _Target, dt: float, guard: CrashGuard) -> None:
         if (every := self._dispatcher.plugins.periodic_tasks.get(name)) is not None:

@@ -17,7 +17,6 @@ from partition.features.sessions.waiting_logins import WaitingLogins
 from partition.features.sync.state_sync import StateSync
 from partition.features.worlds.services import WorldServices
 from partition.kernel.ticks import Ticks
-from partition.kernel.timers import TimerRuns
 
 
 class Scheduler:
@@ -45,8 +44,8 @@ class Scheduler:
         self.ticks = Ticks(
             [
                 rooms.downtime,  # first, because it postpones timers and deadlines after an outage
-                core.loans,
-                TimerRuns(core.timers, outcomes, router, turn),
+                core.executor,
+                core.timer_runs,
                 inputs.deferred,
                 self.periodic_tasks,
                 sync.tick_updates,

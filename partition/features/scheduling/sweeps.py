@@ -18,12 +18,15 @@ from msgspec.structs import replace
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
+from connserver.errors import ClientError
 from connserver.protocol.ids import PARTITIONS, format_oid, object_id, partition_of
+from partition.callbacks import policies
 from partition.callbacks.effects import Caller, EachObject
+from partition.callbacks.invocation import stored_call
 from partition.features.worlds.records import Locator, locator_id
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.calls import Calls
-from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.suspects import key_of
 from partition.kernel.system_objects import Fields, StoredRecord, SystemObjects
@@ -81,7 +84,7 @@ class Sweeps:
         """The prefetched ids of each sweep."""
         outcomes.handle(EachObject, lambda effect, caller, request: self._begin(effect, caller))
         router.handle(Sweep, self._on_sweep)
-        calls.on_other_result = self._on_result
+        calls.other_result.connect(self._on_result)
 
     def load(self) -> None:
         """Continue after a failover."""
@@ -175,26 +178,37 @@ class Sweeps:
             is_here = image.kind == sweep.kind and not _has_other_home(image)
         if is_here or is_away:
             key = key_of("each", format_oid(target), method.name, method.plugin, method.version)
-            if not guard.allows(key, method.name, method.plugin, method.version):
-                sweep = _counted(sweep, has_failed=True)
-            else:
-                guard.enter(key)
-                sweep = self._visit(oid, sweep, target, is_away=is_away)
+            error = guarded(guard, key, method.name, method.plugin, method.version)
+            sweep = self._visit(oid, sweep, target, error, is_away=is_away)
         self._save(oid, replace(sweep, after=target))
         self._router.deliver_local()  # while the crash guard still has its key
         self._turn.end_if_large()
 
-    def _visit(self, oid: int, sweep: StoredSweep, target: int, *, is_away: bool) -> StoredSweep:
-        """Run the method now, or as a call if the object is away or lent. Returns the new progress."""
-        if not is_away:
-            outcome = self._outcomes.dispatcher.internal(
-                sweep.method, sweep.arguments, me=target, caller=sweep.caller, now=self._turn.now
-            )
-            if not outcome.waits_for:
-                self._outcomes.apply(outcome, sweep.caller)
-                return _counted(sweep, has_failed=outcome.error is not None)
-        call = CallObject(target, sweep.method, sweep.arguments, sweep.caller, oid)
-        self._router.send(target, CallEntity(call, kind=sweep.kind) if sweep.by_home else call)
+    def _visit(
+        self, oid: int, sweep: StoredSweep, target: int, error: ClientError | None, *, is_away: bool
+    ) -> StoredSweep:
+        """Run the method, or call it if the object is away. Returns the new progress."""
+        call, is_heard = (
+            CallObject(target, sweep.method, sweep.arguments, sweep.caller, oid),
+            bool(sweep.continuation),
+        )
+        if is_away and error is None:
+            self._router.send(target, CallEntity(call, kind=sweep.kind, is_unheard=not is_heard))
+            return replace(sweep, pending=sweep.pending + 1)
+        policy, plugins = policies.AWAITED_EACH if is_heard else policies.EACH, self._outcomes.plugins
+        invocation = stored_call(plugins, policy, sweep.method, target, sweep.caller, sweep.arguments)
+        invocation.error = error
+        if not is_heard:
+            self._outcomes.run(invocation, replace(call, continuation=0, is_quiet=True, missing_ok=True))
+            return sweep
+        outcome = self._outcomes.executor.execute(
+            invocation, CallEntity(call, kind=sweep.kind) if sweep.by_home else call
+        )
+        if outcome is not None and not outcome.is_restarted:
+            self._outcomes.apply(outcome, sweep.caller)
+            return _counted(sweep, has_failed=outcome.error is not None)
+        if outcome is not None:
+            self._calls.finish(call, outcome)
         return replace(sweep, pending=sweep.pending + 1)
 
     def _on_result(self, result: Return) -> None:

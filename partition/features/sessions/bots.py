@@ -11,13 +11,15 @@ from connserver.errors import ClientError
 from connserver.limits import BOT_ROLE
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message
+from partition.callbacks import policies
 from partition.callbacks.effects import SYSTEM_CALLER, BotAct, BotUpdate, Caller
+from partition.callbacks.invocation import stored_call
 from partition.features.sessions.memberships import Memberships
 from partition.features.sessions.session import Session, caller_of_session
 from partition.features.sessions.session_registry import SessionRegistry
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.outcomes import Outcomes
-from partition.messages.operations import ActAsBot, Hear, Send, Update, UpdateAsBot
+from partition.messages.operations import ActAsBot, CallObject, Hear, Send, Update, UpdateAsBot
 from partition.messages.pending_requests import PendingRequest
 
 JOIN, LEAVE, SEND, REMOVE = "join", "leave", "send", "remove"
@@ -95,18 +97,17 @@ class Bots:
         if session is None or not session.bot:
             return
         method = session.hears.get(heard.room, "")
-        if method not in self._outcomes.plugins.internals or self._router.quarantined is not None:
+        if method not in self._outcomes.plugins.internals:
             return
         arguments: Message = {
             "room": heard.room, "sender": heard.sender, "seq": heard.seq, "fields": heard.fields,
         }  # fmt: skip
         caller = caller_of_session(session)
-        outcome = self._outcomes.dispatcher.internal(
-            method, arguments, me=session.user, caller=caller, now=self._outcomes.now
+        invocation = stored_call(
+            self._outcomes.plugins, policies.BOT_MESSAGE, method, session.user, caller, arguments
         )
-        self._outcomes.apply(outcome, caller)
-        if outcome.waits_for:
-            self._outcomes.loans.wait(outcome.waits_for, heard)
+        invocation.error = self._router.quarantined
+        self._outcomes.run(invocation, CallObject(session.user, method, arguments, caller, 0, is_quiet=True))
 
     def _find(self, name: str, plugin: str) -> Session | None:
         """The bot of this name and plugin."""

@@ -30,6 +30,7 @@ from connserver.protocol.model import RESERVED, Message, Value, pack
 from connserver.protocol.names import BENCH_ROOM_PREFIX, DRILL_ROOM_PREFIX, composed
 from partition.callbacks.arguments import Parameter, argument, describe_arguments
 from partition.callbacks.plugin_table import PLAIN
+from partition.features.sessions.access import veto_of
 from partition.features.sessions.session import Session, caller_of_session
 from partition.messages.operations import Send, Update, Who
 from partition.messages.pending_requests import PendingRequest
@@ -227,7 +228,7 @@ def room_send(group: Group, session: Session, request: PendingRequest, fields: M
     for name in own:
         if name in RESERVED:
             raise ClientError("bad_argument", f"{name}: this field name is reserved: choose another")
-    if (veto := group.dispatcher.veto("speech", caller_of_session(session), group.now)) is not None:
+    if (veto := veto_of(group.executor, "speech", caller_of_session(session))) is not None:
         raise veto
     _ask(group, Send(room, session.name, own, question=request))
     return None

@@ -12,13 +12,15 @@ from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.model import Message, Value, unpack_trusted
+from partition.features.sessions.access import call_user_method
 from partition.features.sessions.builtins import BUILTINS, ROOM_METHOD
 from partition.features.sessions.reply_cache import CACHE_BYTES
 from partition.features.sessions.session import Session, caller_of_session
+from partition.kernel.executor import RequestMustWait
+from partition.kernel.work import Repeat
 from partition.messages.operations import Binding, TransactionEnded
 from partition.messages.pending_requests import PendingRequest, pack_reply, request_key
 from partition.objects.memory import MemoryLimitReached
-from partition.objects.transaction import ObjectLent
 
 if TYPE_CHECKING:
     from partition.group import Group
@@ -97,11 +99,12 @@ class ClientCalls:
         try:
             self._run(session, request, message)
         except ClientError as error:
-            if isinstance(error, ObjectLent) and not group.loans.is_stalled(error.oid):
-                group.held.hold((gateway, connection), sequence, body)
-                self._retry_held((gateway, connection), error.oid)
-            else:
-                group.reply_sender.reply(request, {}, error, durable=False)
+            group.reply_sender.reply(request, {}, error, durable=False)
+        except RequestMustWait as blocked:
+            if msg == "login":
+                raise  # `waiting_logins` keeps the result of its background work
+            group.held.hold((gateway, connection), sequence, body)
+            group.executor.wait(blocked.obstacle, self._held((gateway, connection)))
 
     def _awaits_transaction(self, session: Session) -> bool:
         assert session.transaction is not None
@@ -117,10 +120,10 @@ class ClientCalls:
         if session is not None and session.transaction and session.transaction[0] == ended.key:
             session.transaction = None
             if session.binding in self._group.held.calls:
-                self._retry_held(session.binding, 0)
+                self._group.executor.soon(self._held(session.binding))
 
-    def _retry_held(self, binding: Binding, lent: int) -> None:
-        self._group.loans.retry(lent, binding, lambda guard: self._group.held.retry(binding))
+    def _held(self, binding: Binding) -> Repeat:
+        return Repeat(binding, self._group.held.retry, (binding,))
 
     def _run(self, session: Session, request: PendingRequest, message: Message) -> None:
         group = self._group
@@ -130,16 +133,12 @@ class ClientCalls:
             builtin = ROOM_METHOD if method is not None and method.room else None
             if method is not None and method.signature.borrows:
                 session.transaction = request.key, group.turn.world_time
-            elif method is not None and builtin is None and session.user in group.store.lent:
-                raise ObjectLent(session.user)  # before the call counts against its rate limit
+            elif method is not None and builtin is None and method.rate_hz:
+                group.executor.hold_if_lent(session.user)  # before the call counts against its rate limit
         if builtin is None:
             arguments = {name: value for name, value in message.items() if name not in ("msg", "id")}
             caller = caller_of_session(session)
-            outcome = group.dispatcher.call(
-                request.msg, arguments, me=session.user, caller=caller, now=group.turn.now
-            )
-            if type(outcome.error) is ObjectLent:
-                raise outcome.error
+            outcome = call_user_method(group.executor, request.msg, arguments, caller, group.turn.now)
             group.outcomes.apply(outcome, caller, request)
             return
         fields = builtin.run(group, session, request, message)

@@ -27,22 +27,25 @@ from connserver.errors import ClientError
 from connserver.protocol.ids import PARTITIONS, format_oid, named_id, object_id, partition_of
 from connserver.protocol.records import field, replace
 from connserver.util.backoff import Backoff
+from partition.callbacks import policies
 from partition.callbacks.causes import new_action
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Erase, operator
+from partition.callbacks.invocation import about_user
 from partition.features.http.answers import HttpAnswers
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.sessions.presence import NO_GUARD
 from partition.features.sessions.roles import UserRoles
 from partition.features.sessions.termination import SessionTerminator
 from partition.kernel.call_routing import CallRouter
-from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.crash_guard import CrashGuard, guarded
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.suspects import key_of
 from partition.kernel.system_objects import StoredRecord, SystemObjects
+from partition.kernel.work import Work
 from partition.messages.operations import EraseEvents, EraseUser, EventsErased
 from partition.objects.erased_user import ErasedUser
 from partition.objects.kinds import USER
-from partition.objects.transaction import ObjectLent
+from partition.objects.transaction import Blocked
 
 CAUSE: Final = "user.erase"
 """What the history shows as the cause of the deletion."""
@@ -66,6 +69,13 @@ class Erasure(StoredRecord):
     operator: str = ""
     phase: ErasurePhaseName = "rooms"
     handlers: list[str] = field(default_factory=list)
+
+
+class _Continue(Work):
+    run: Callable[[CrashGuard], None]
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        self.run(guard)
 
 
 class Erasures:
@@ -95,9 +105,8 @@ class Erasures:
         self._roles = roles
         self._http_answers = http_answers
         self._records: dict[int, Erasure] = {}
-        self._locked_out: dict[int, int] = {}
-        """The users who cannot log in, with their erasures."""
-        outcomes.loans.withheld = self._locked_out
+        self._locked_out = outcomes.executor.loans.withheld
+        """The users who can neither log in nor be borrowed, with their erasures."""
         self._due: dict[int, float] = {}
         """When to continue each erasure that is not waiting for another group, a loan or the archive."""
         self._attempts: Counter[int] = Counter()
@@ -150,6 +159,7 @@ class Erasures:
         following = self._rooms.erase_events(user, operation.first)
         if following is None:
             self.cancel_jobs(user.user)
+            self._outcomes.executor.user_erased(user.user)
             _, last = self._router.groups.partitions(self._router.groups.of(operation.first))
             following = object_id(last + 1, 0) if last + 1 < PARTITIONS else None
         self._router.send(operation.record, EventsErased(operation.record, following))
@@ -189,16 +199,20 @@ class Erasures:
         record = self._records[oid]
         cause = operator(record.operator) if record.operator else SYSTEM_CALLER
         caller = replace(cause, action=record.action)
-        error = self._delete_user_object(record.name, caller)
-        if isinstance(error, ObjectLent):
-            self._await_loan(oid, error.oid)
+        user, again = (
+            named_id(USER, record.name),
+            _Continue((Erasure, oid), partial(self._erase_objects, oid)),
+        )
+        if self._outcomes.executor.wait_if_lent(user, again):
+            self._await_loan(oid, user)
             return
+        error = self._delete_user_object(record.name, caller)
         if error is not None:
             self._postpone(oid, f"the user object cannot be deleted: {error.reason}")
             return
         self.cancel_jobs(named_id(USER, record.name))  # those that have been started since phase 1
         self._http_answers.erase(self._erased_user(oid))
-        remaining, lent = self._run_handlers(record, replace(caller, depth=1), guard)
+        remaining, lent = self._run_handlers(record, replace(caller, depth=1), guard, again)
         if remaining:
             self._store(oid, replace(record, handlers=remaining))
             if lent:
@@ -218,7 +232,6 @@ class Erasures:
     def _await_loan(self, oid: int, lent: int) -> None:
         self._due.pop(oid, None)
         self._problems[oid] = f"a transaction has borrowed object {format_oid(lent)}; see `cs-cluster status`"
-        self._outcomes.loans.retry(lent, (Erasure, oid), partial(self._erase_objects, oid))
 
     def _delete_user_object(self, name: str, caller: Caller) -> ClientError | None:
         user, dispatcher = named_id(USER, name), self._outcomes.dispatcher
@@ -230,7 +243,9 @@ class Erasures:
         self._outcomes.apply(outcome, caller)
         return outcome.error
 
-    def _run_handlers(self, record: Erasure, caller: Caller, guard: CrashGuard) -> tuple[list[str], int]:
+    def _run_handlers(
+        self, record: Erasure, caller: Caller, guard: CrashGuard, again: Work
+    ) -> tuple[list[str], int]:
         """Run the remaining `on_delete` handlers.
 
         Returns the names of those that must run again, and a lent object that one of them needs, or 0.
@@ -241,19 +256,17 @@ class Erasures:
                 continue
             user = format_oid(named_id(USER, record.name))
             key = key_of("on_delete", user, method.name, method.plugin, method.version)
-            if not guard.allows(key, method.name, method.plugin, method.version):
+            if lent:  # the erasure waits in only one place
                 failed.append(method.name)
                 continue
-            guard.enter(key)
-            outcome = self._outcomes.dispatcher.about_user(
-                method, record.name, self._outcomes.now, caller, temporary=False
-            )
-            self._outcomes.apply(outcome, caller)
+            invocation = about_user(policies.ERASURE, method, record.name, caller, temporary=False)
+            invocation.error = guarded(guard, key, method.name, method.plugin, method.version)
+            outcome = self._outcomes.run(invocation, again)
             if guard is not NO_GUARD:
                 self._router.deliver_local()  # while the crash guard still has its key
-            if outcome.failed or outcome.waits_for:
+            if outcome is None or outcome.failed:
                 failed.append(method.name)
-                lent = lent or outcome.waits_for
+                lent = invocation.error.oid if isinstance(invocation.error, Blocked) else 0
         return failed, lent
 
     # --- phase 3: the history ---

@@ -10,11 +10,14 @@ from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
 from connserver.limits import NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
 from connserver.plugin.results import Result
-from connserver.protocol.ids import named_id
+from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.model import Message, Value
 from connserver.protocol.records import convert, replace
 from connserver.runtime.rate_limits import AddressLimit
-from partition.callbacks.effects import SYSTEM_CALLER, Background
+from partition.callbacks import policies
+from partition.callbacks.effects import SYSTEM_CALLER, Background, Outcome
+from partition.callbacks.invocation import Invocation, about_user
+from partition.callbacks.login_handlers import bind_continuation
 from partition.features.sessions.erasures import Erasures
 from partition.features.sessions.presence import Presence
 from partition.features.sessions.session import Session
@@ -98,7 +101,7 @@ class Logins:
             turn.message(gateway, connection, OutputKind.OTHER_NAME, {}, sequence)
             return
         if session is None:
-            self._outcomes.loans.hold_request(user)
+            self._outcomes.executor.hold_if_lent(user)
         grant, error = self.authenticate(user, name, login) if session is None else (LoginGrant(), None)
         if session is None and error is None:
             error = self._admit(user, name)
@@ -132,7 +135,7 @@ class Logins:
             reason = f"this connection is already logged in as {session.name}: use a new connection"
             raise ClientError("conflict", reason)
         login = convert(body, LoginRequest)
-        self._outcomes.loans.hold_request(session.user)
+        self._outcomes.executor.hold_if_lent(session.user)
         # Rate-limited, or a client could use its session to guess passwords.
         too_often, now = self._outcomes.dispatcher.too_often, self._outcomes.now
         if (
@@ -174,9 +177,7 @@ class Logins:
         error: ClientError | None = None
         if self._by_plugin and login.proof is not None:
             fields = {**login.proof, "user": name}
-            outcome = self._outcomes.dispatcher.login(
-                user, fields, self._outcomes.now, self._result_for(login)
-            )
+            outcome = self._run_login_handler(user, fields, self._result_for(login))
             if outcome.deferred:
                 (work,) = outcome.effects
                 assert isinstance(work, Background)
@@ -185,6 +186,35 @@ class Logins:
             self._outcomes.apply(outcome, SYSTEM_CALLER)
             grant, error = _grant_in(outcome.result), outcome.error
         return grant, error or self._refusal(name)
+
+    def _run_login_handler(
+        self, user: int, fields: Message, finished: tuple[Background, Result] | None
+    ) -> Outcome:
+        """Run `@plugin.login` or, after the work for which it has waited, that work's `then`."""
+        plugins = self._outcomes.plugins
+        if plugins.login is None:
+            reason = "no attached plugin has a @plugin.login callback, which this server requires"
+            return Outcome(error=ClientError("unauthorized", reason))
+        run = Invocation(policies.LOGIN, plugins.login, None, SYSTEM_CALLER, partition=partition_of(user))
+        if finished is None:
+            run.arguments = fields
+        else:
+            try:
+                run.method, run.positional, run.keywords = bind_continuation(
+                    plugins, fields["user"], *finished
+                )
+            except ClientError as error:
+                return Outcome(error=error)
+        return self._decide(run)
+
+    def _decide(self, invocation: Invocation) -> Outcome:
+        """Run a handler that can refuse a login, and turn its refusal into the client's error."""
+        outcome = self._outcomes.executor.execute_now(invocation)
+        if (refusal := outcome.error) is not None and refusal.error == "refused":
+            outcome.error = ClientError(
+                "unauthorized", refusal.reason, code=refusal.code, retry_after_ms=refusal.retry_after_ms
+            )
+        return outcome
 
     def _result_for(self, login: LoginRequest) -> tuple[Background, Result] | None:
         """A request can release other held requests, which must not be authenticated by its result."""
@@ -195,7 +225,7 @@ class Logins:
         if (error := self._erasures.refusal(name)) is not None:
             return error
         for method in self._outcomes.plugins.admissions:
-            outcome = self._outcomes.dispatcher.admit(method, name, self._outcomes.now)
+            outcome = self._decide(about_user(policies.CHECK, method, name, SYSTEM_CALLER))
             self._outcomes.apply(outcome, SYSTEM_CALLER)
             if outcome.error is not None:
                 return outcome.error

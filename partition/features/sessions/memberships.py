@@ -23,6 +23,7 @@ from partition.features.rooms.members import REMOVED
 from partition.features.rooms.resumes import SINCE_JOIN
 from partition.features.rooms.room import NOT_CONNECTED
 from partition.features.rooms.search import continue_search, search_id
+from partition.features.sessions.access import refusal_of
 from partition.features.sessions.profiles import Profiles
 from partition.features.sessions.session import PendingSearch, Session, caller_of_session
 from partition.features.sessions.session_registry import SessionRegistry
@@ -187,6 +188,12 @@ class Memberships:
             self._outcomes.replies.keep(
                 joined.question, joined.body, is_sent=not joined.searched, later=joined.later
             )
+        if joined.inside and joined.has_waited and (session is None or room not in session.rooms):
+            # The session's leave has overtaken the join.
+            self._router.send(
+                named_id("room", room), Leave(room, joined.session, joined.number, removed=True)
+            )
+            return
         if session is None:
             return
         if not joined.inside:
@@ -195,7 +202,7 @@ class Memberships:
             error = error_of(joined.error)
             if error is not None and joined.question is None:
                 self._report_unheard(session, error)
-        elif search is not None:
+        elif search is not None or joined.has_waited:
             self._sync_binding(session, room, joined)
         elif not joined.number:  # a join sent by an earlier release
             session.rooms.setdefault(room, 0)
@@ -341,7 +348,7 @@ class Memberships:
     ) -> None:
         """Call a room method. A fast method is acknowledged immediately, without waiting for its result."""
         caller = caller_of_session(session)
-        refusal = self._outcomes.dispatcher.refusal(method, caller, self._outcomes.now)
+        refusal = refusal_of(self._outcomes.executor, method, caller, self._outcomes.now)
         if refusal is not None:
             raise refusal
         arguments = {name: value for name, value in message.items() if name not in ("msg", "id", "room")}

@@ -16,8 +16,9 @@ from connserver.protocol.ids import format_oid
 from partition.features.sessions.memberships import Memberships
 from partition.features.sessions.session import Session, caller_of_session
 from partition.features.sessions.session_registry import SessionRegistry
+from partition.features.sessions.user_hooks import UserHooks
 from partition.kernel.call_routing import CallRouter
-from partition.kernel.crash_guard import CrashGuard, NoCrashGuard
+from partition.kernel.crash_guard import CrashGuard, NoCrashGuard, guarded
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.suspects import key_of
 from partition.kernel.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
@@ -38,7 +39,9 @@ class Presence:
         outcomes: Outcomes,
         router: CallRouter,
         turn: TurnBuilder,
+        hooks: UserHooks,
     ) -> None:
+        self._hooks = hooks
         self._sessions = sessions
         self._memberships = memberships
         self._outcomes = outcomes
@@ -60,11 +63,10 @@ class Presence:
         self._sessions.leaving = session if hook == "on_leave" else None
         for method in self._outcomes.plugins.hooks.get(hook, ()):
             key = key_of(hook, format_oid(session.oid), method.name, method.plugin, method.version)
-            if guard.allows(key, method.name, method.plugin, method.version):
-                guard.enter(key)
-                self._outcomes.run_hook(method, session.user, caller_of_session(session))
-                if guard is not NO_GUARD:
-                    self._router.deliver_local()  # while the crash guard still has its key
+            error = guarded(guard, key, method.name, method.plugin, method.version)
+            self._hooks.run(method, session.user, caller_of_session(session), error)
+            if guard is not NO_GUARD:
+                self._router.deliver_local()  # while the crash guard still has its key
         self._sessions.leaving = None
 
     # --- connections ---

@@ -5,9 +5,12 @@ from __future__ import annotations
 from connserver.limits import CLAIMS_BYTES
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message, pack
+from partition.callbacks import policies
 from partition.callbacks.effects import Caller, UpdateProfile
+from partition.callbacks.invocation import Invocation
 from partition.features.sessions.session import Session, caller_of_session
 from partition.features.sessions.session_registry import SessionRegistry
+from partition.features.sessions.user_hooks import UserHooks
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.outcomes import Outcomes
 from partition.messages.operations import ProfileChanged, ShowProfile
@@ -16,7 +19,10 @@ from partition.messages.operations import ProfileChanged, ShowProfile
 class Profiles:
     """The profiles of a group's users. Rooms store their own copies."""
 
-    def __init__(self, sessions: SessionRegistry, outcomes: Outcomes, router: CallRouter) -> None:
+    def __init__(
+        self, sessions: SessionRegistry, outcomes: Outcomes, router: CallRouter, hooks: UserHooks
+    ) -> None:
+        self._hooks = hooks
         self._sessions = sessions
         self._outcomes = outcomes
         self._router = router
@@ -33,13 +39,9 @@ class Profiles:
     def _collect(self, caller: Caller) -> Message:
         profile: Message = {}
         for method in self._outcomes.plugins.profiles:
-            outcome = self._outcomes.dispatcher.hook(
-                method, caller.user, caller, self._outcomes.now, stale_reads=True
-            )
-            self._outcomes.apply(outcome, caller)
-            if outcome.waits_for:
-                self._outcomes.loans.wait(outcome.waits_for, ProfileChanged(caller.user))
-            if isinstance(outcome.result, dict):
+            invocation = Invocation(policies.PROFILE, method, caller.user, caller, {})
+            outcome = self._outcomes.run(invocation, ProfileChanged(caller.user))
+            if outcome is not None and isinstance(outcome.result, dict):
                 profile |= outcome.result
         if len(pack(profile)) > CLAIMS_BYTES:
             self._outcomes.dispatcher.report(
@@ -49,8 +51,7 @@ class Profiles:
         return profile
 
     def _on_changed(self, changed: ProfileChanged) -> None:
-        if changed.user in self._outcomes.dispatcher.store.lent:
-            self._outcomes.loans.wait(changed.user, changed)
+        if self._outcomes.executor.wait_if_lent(changed.user, changed):
             return
         kind_of = self._outcomes.plugins.room_kind
         for session in self._sessions.of_user(changed.user):
@@ -71,4 +72,4 @@ class Profiles:
         caller = next(map(caller_of_session, sessions), offline)
         profile = self._collect(caller)
         for method in self._outcomes.plugins.profile_changes:
-            self._outcomes.run_hook(method, user, caller, profile=profile)
+            self._hooks.run(method, user, caller, profile=profile)

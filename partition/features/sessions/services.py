@@ -29,9 +29,9 @@ class SessionServices:
         sessions, outcomes, router, turn = core.sessions, core.outcomes, core.router, core.turn
         self.missed_outputs = MissedOutputs(core.objects, core.first_partition)
         self.roles = UserRoles(core.objects, sessions)
-        profiles = Profiles(sessions, outcomes, router)
+        profiles = Profiles(sessions, outcomes, router, core.user_hooks)
         memberships = self.memberships = Memberships(sessions, profiles, outcomes, router)
-        self.presence = Presence(sessions, memberships, outcomes, router, turn)
+        self.presence = Presence(sessions, memberships, outcomes, router, turn, core.user_hooks)
         self.terminator = SessionTerminator(
             sessions, memberships, self.presence, outcomes, self.roles, core.router
         )

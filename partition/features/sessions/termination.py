@@ -93,12 +93,9 @@ class SessionTerminator:
             self._delete_guest(DeleteGuest(session.user))
 
     def _delete_guest(self, guest: DeleteGuest) -> None:
-        if self._sessions.of_user(guest.user):
+        if self._sessions.of_user(guest.user) or self._outcomes.executor.wait_if_lent(guest.user, guest):
             return
         gone = self._outcomes.dispatcher.admin_delete(guest.user, SYSTEM_CALLER, "logout")
-        if gone.waits_for:
-            self._outcomes.loans.wait(gone.waits_for, guest)
-            return
         gone.is_temporary_user = True
         self._outcomes.apply(gone, SYSTEM_CALLER)
         self._roles.forget(guest.user)

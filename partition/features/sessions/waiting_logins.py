@@ -26,7 +26,9 @@ from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller
 from partition.features.sessions.logins import LoginMustWait
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.suspects import key_of
+from partition.kernel.work import Repeat
 from partition.messages.operations import Binding
+from partition.objects.transaction import Blocked
 
 if TYPE_CHECKING:
     from partition.group import Group
@@ -80,12 +82,12 @@ class WaitingLogins:
         else:
             self._submit(replace(work, question=wait, is_login=True), SYSTEM_CALLER)
 
-    def await_loan(self, binding: Binding, kind: int, sequence: int, body: bytes, lent: int) -> None:
-        """Hold a request until the loan of an object ends or stalls."""
+    def hold(self, binding: Binding, kind: int, sequence: int, body: bytes, obstacle: Blocked) -> None:
+        """Hold a request until its obstacle is gone or has stalled."""
         group, finished = self._group, self._group.session_services.logins.finished
         wait = _Wait(binding, group.now + STALLED_LOAN_S, {sequence: (kind, body)}, finished)
         self.waits[binding] = wait
-        group.loans.retry(lent, ("request", binding), lambda guard: self._continue(wait))
+        group.executor.wait(obstacle, Repeat(("request", binding), self._continue, (wait,)))
 
     def holds(self, binding: Binding, kind: int, sequence: int, body: bytes) -> bool:
         """Hold a request if it is behind a waiting login, and return whether it is."""

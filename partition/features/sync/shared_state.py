@@ -70,7 +70,7 @@ class SharedState:
         self._outdated: dict[int, None] = {}
         """The objects of rooms and users whose clients still have the state that older plugins shared."""
         self._send_all = self._send  # `postpone` requires the same function each time
-        outcomes.on_shared_change(self._changed)
+        outcomes.shared_changed.connect(self._changed)
 
     # --- buffering until the next output ---
 

@@ -15,30 +15,36 @@ from connserver.protocol.objects import Object
 from connserver.protocol.records import replace
 from connserver.world import Entity
 from connserver.world.stored_chunk import chunk_kind
+from partition.callbacks import policies
 from partition.callbacks.arguments import NAME_ARGUMENT
-from partition.callbacks.borrowing import wanted_objects
+from partition.callbacks.blocked import MustBorrow
+from partition.callbacks.borrowing import Borrowed, wanted_objects
 from partition.callbacks.effects import Call, Outcome
+from partition.callbacks.environment import People
 from partition.callbacks.plugin_table import Method, is_client_call
-from partition.callbacks.tile_access import ChunksNeeded
 from partition.features.core import Core
 from partition.features.transactions.addresses import Addresses
 from partition.features.transactions.chunk_loans import ChunkLoans, with_chunks
 from partition.features.transactions.lending import Lending, owner_of
 from partition.features.transactions.recall import Recall
 from partition.features.worlds.terrain.replicas import Replicas
+from partition.kernel.timers import Timer
 from partition.messages.operations import (
     Address,
     Borrow,
     CallObject,
+    Refusal,
     ReleaseRoom,
     Ticket,
     TransactionEnded,
     WriteBack,
+    error_of,
 )
 from partition.messages.pending_requests import PendingRequest
 from partition.objects.copies import Copy
 from partition.objects.kinds import USER, Kind
 from partition.objects.stored_form import DamagedObject
+from partition.objects.transaction import ObjectLent
 
 
 class _Unreadable(Exception):
@@ -51,7 +57,10 @@ class _Unreadable(Exception):
 class Borrowers:
     """Starts transactions, and advances those that arrive. `here` maps IDs to those of local bodies."""
 
-    def __init__(self, core: Core, recall: Recall, replicas: Replicas) -> None:
+    def __init__(self, core: Core, recall: Recall, replicas: Replicas, people: People) -> None:
+        self._people = people
+        self._executor = core.executor
+        self._timer_runs = core.timer_runs
         self._chunks = ChunkLoans(core, replicas)
         self._recall = recall
         self._addresses = Addresses(core)
@@ -69,7 +78,7 @@ class Borrowers:
         self._latest: tuple[Method, Ticket] | None = None
         """The last transaction that began here. Within one group it runs next, with the same parameters."""
         core.router.handle(Borrow, self._advance)
-        core.calls.begin_transaction = self._begin
+        core.calls.borrowing.connect(self._begin)
 
     def _begin(self, method: Method, call: CallObject, effect: Call, question: PendingRequest | None) -> None:
         ticket = self._turn.now, self._dispatcher.random.getrandbits(62)
@@ -77,13 +86,19 @@ class Borrowers:
         is_awaited = bool(has_client and effect.deferred and (call.continuation or question))
         borrow = Borrow(ticket, call, Address(call.target), effect.origin, is_awaited, question=question)
         if effect.rerun is not None:
-            borrow = replace(borrow, rerun=effect.rerun, is_awaited=effect.rerun.may_fail)
+            borrow = replace(
+                borrow,
+                rerun=effect.rerun,
+                is_awaited=effect.rerun.may_fail,
+                timer=effect.timer,
+                failures=effect.failures,
+            )
         try:
             if self._dispatcher.level < FeatureLevel.CLUSTER_TIME:
                 raise Refused("upgrading", "transactions are available once the server's upgrade is finished")
             borrow = replace(borrow, wanted=self._wanted(method, borrow))
         except ClientError as error:
-            self._end(borrow, Outcome(error=error))
+            self._refuse(borrow, error)
             return
         self._latest = method, borrow.ticket
         if question is not None or effect.rerun is not None:  # these start at `me`
@@ -126,6 +141,9 @@ class Borrowers:
         if borrow.to.oid not in here:
             self._pass_on(borrow, borrow.to)
             return
+        if borrow.error is not None:
+            self._end_at_target(borrow, here[me], error_of(borrow.error))
+            return
         held = {copy.oid for copy in borrow.copies}
         needed = {oid: body for oid, body in here.items() if oid not in held}
         try:
@@ -135,7 +153,7 @@ class Borrowers:
             self._postpone(borrow, unreadable.body, reason)
             return
         if error is not None:
-            self._end(borrow, Outcome(error=error))
+            self._refuse(borrow, error)
             return
         absent = [oid for oid in borrow.wanted if oid not in here and oid not in held]
         if absent or me not in here:
@@ -233,10 +251,14 @@ class Borrowers:
 
     def _pass_on(self, borrow: Borrow, address: Address) -> None:
         following = self._addresses.following(address)
-        if following is None:
-            self._end(borrow, Outcome(error=_not_found(borrow, address.oid)))
-        else:
+        if following is not None:
             self._send(borrow, following)
+        elif address.oid != borrow.call.target:
+            self._refuse(borrow, _not_found(borrow, address.oid))
+        elif borrow.call.missing_ok or borrow.timer:
+            self._end(borrow, Outcome())
+        else:
+            self._end(borrow, Outcome(error=_not_found(borrow, address.oid)))
 
     def _is_unreachable(self, address: Address) -> bool:
         oid = address.stored_id
@@ -280,7 +302,7 @@ class Borrowers:
             is_known = self._latest == (method, borrow.ticket)
             wanted = borrow.wanted if method is None or is_known else self._wanted(method, borrow)
         except ClientError as error:
-            self._end(borrow, Outcome(error=error, failed=True))
+            self._end_at_target(borrow, at_me.body, error, has_failed=True)
             return
         if wanted.keys() != borrow.wanted.keys() or not all(self._is_usable(body, borrow) for body in own):
             self._send(replace(self._release(borrow), wanted=wanted), at_me)  # start over after a reload
@@ -290,31 +312,76 @@ class Borrowers:
             return
         if method is not None and method.room:
             self._turn.send_postponed()  # a newcomer must get the room's state from before this call
-        result = Result(**borrow.rerun.result) if borrow.rerun and borrow.rerun.result else None
-        with self._store.unlocked(own), self._chunks.attempt(borrow) if borrow.rerun else nullcontext():
-            outcome = self._dispatcher.internal(
-                call.method,
-                call.arguments,
-                me=at_me.body,
-                caller=call.caller,
-                now=self._turn.now,
-                result=result,
-                borrowed={**here, **copies},
-            )
-        if outcome.waits_for:
-            self._wait(borrow, at_me, outcome.waits_for)
-            return
-        if isinstance(outcome.error, ChunksNeeded) and outcome.error.chunks and method is not None:
+        with self._store.unlocked(own), self._chunks.attempt(borrow) if borrow.chunks else nullcontext():
+            outcome = self._execute(borrow, at_me.body, {**here, **copies})
+        if outcome is None:
+            self._release(borrow)
+        elif isinstance(outcome.error, ObjectLent):
+            self._wait(borrow, at_me, outcome.error.oid)
+        elif isinstance(outcome.error, MustBorrow) and method is not None:
             borrow = with_chunks(self._release(borrow), outcome.error.chunks)
             self._send(replace(borrow, wanted=self._wanted(method, borrow)), at_me)
-            return
-        if result is not None and outcome.failed and outcome.error is not None:
-            self._release(borrow)
-            self._calls.park_rerun(at_me.body, call, result, outcome.error)
-            return
-        self._chunks.show(borrow, outcome.edits or {})
-        for body in (at_me.body, *here.values()):
-            self._outcomes.save_transients(body)
+        else:
+            self._chunks.show(borrow, outcome.edits or {})
+            for body in (at_me.body, *here.values()):
+                self._outcomes.save_transients(body)
+            self._end(borrow, outcome)
+
+    def _execute(
+        self, borrow: Borrow, body: int, borrowed: Borrowed, error: ClientError | None = None
+    ) -> Outcome | None:
+        """Run the handler as the call, timer or `then` that it is. Returns None if the executor keeps it."""
+        call = borrow.call
+        result = Result(**borrow.rerun.result) if borrow.rerun and borrow.rerun.result else None
+        invocation = self._calls.invocation(call, body, result)
+        invocation.borrowed, invocation.error = borrowed, error or invocation.error
+        if invocation.policy.from_client and invocation.method.room in self._dispatcher.plugins.rooms:
+            if (member := self._people.member_at(body, call.caller.session)) is None:
+                reason = f"{invocation.method.name}: no longer a member of the room"
+                return Outcome(error=ClientError("forbidden", reason))
+            invocation.positional = (member,)
+        if borrow.timer is not None:
+            timer = self._timer_of(borrow, body)
+            return (
+                Outcome() if timer is None else self._timer_runs.attempt(timer, invocation, borrow.failures)
+            )
+        if result is None:
+            again = replace(borrow, copies=[], to=Address(call.target, body), error=None)
+            return self._executor.execute(invocation, again)
+        invocation.policy = policies.ONCE
+        outcome = self._executor.execute_now(invocation)
+        if not (outcome.failed and outcome.error):
+            return outcome
+        self._calls.fail_restarted(body, call, result, outcome.error, borrow.failures)
+        return None
+
+    def _timer_of(self, borrow: Borrow, body: int) -> Timer | None:
+        """Return a transaction's timer, unless it has changed, or a failover has run it already."""
+        assert borrow.timer is not None
+        name, due = borrow.timer
+        timer, call = self._timer_runs.timers.find(body, name), borrow.call
+        is_same = timer and (timer.due, timer.method, timer.arguments) == (due, call.method, call.arguments)
+        return timer if is_same else None
+
+    def _refuse(self, borrow: Borrow, error: ClientError) -> None:
+        """End a transaction that cannot run. That happens at its target if it has a timer, or gets parked."""
+        is_parked = error.error == "quarantined" and self._dispatcher.level >= FeatureLevel.RETRIES
+        if borrow.timer is None and not is_parked:
+            self._end(borrow, Outcome(error=error))
+        else:
+            self._send(replace(self._release(borrow), error=Refusal.of(error)), Address(borrow.call.target))
+
+    def _end_at_target(
+        self, borrow: Borrow, body: int, error: ClientError | None, *, has_failed: bool = False
+    ) -> None:
+        borrow, outcome = self._release(borrow), Outcome(error=error)
+        if has_failed or (error is not None and error.error == "quarantined"):
+            if self._execute(borrow, body, {}, error) is None:
+                return
+        elif (timer := self._timer_of(borrow, body)) is None:
+            outcome.error = None
+        else:
+            self._timer_runs.timers.consume(timer, self._turn.now)
         self._end(borrow, outcome)
 
     def _fits(self, copy: Copy) -> bool:
@@ -333,7 +400,11 @@ class Borrowers:
             return
         at = borrow.to.stored_id
         partition = partition_of(at) if self._router.is_local(at) else self._first_partition
-        self._loans.postpone(self._release(borrow), obstacle, partition)
+        image = self._store.image(obstacle) or next(
+            (copy.image for copy in borrow.copies if copy.image.oid == obstacle), None
+        )
+        cause = self._router.groups.of(obstacle), image and (image.kind, image.schema)
+        self._executor.postpone(self._release(borrow), cause, obstacle, partition)
 
     def _give_up(self, borrow: Borrow, reason: str) -> None:
         # `overloaded` lets a client repeat its request, which is wrong once a calling handler has committed.

@@ -12,8 +12,8 @@ from connserver.limits import HANDLER_CHUNKS
 from connserver.protocol.model import pack
 from connserver.protocol.records import replace
 from connserver.world.stored_chunk import chunk_kind
+from partition.callbacks.blocked import Chunks, Rerun
 from partition.callbacks.effects import SYSTEM_CALLER, Outcome
-from partition.callbacks.tile_access import Chunks, Rerun
 from partition.features.core import Core
 from partition.features.transactions.lending import Edits
 from partition.features.worlds.terrain.replicas import ChunkData, Replicas

@@ -13,7 +13,6 @@ from connserver.cluster.messages import Image
 from connserver.errors import ClientError, PluginLoadError
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.objects import Object
-from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import replace
 from connserver.world import Avatar, Entity
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
@@ -21,7 +20,7 @@ from partition.features.core import Core
 from partition.features.transactions.addresses import Addresses
 from partition.features.transactions.recall import Recall
 from partition.messages.operations import Borrow, Loan, Unconverted, WriteBack
-from partition.objects.conversion import Conversion, TransientValues, convert
+from partition.objects.conversion import TransientValues, convert
 from partition.objects.copies import Copy, pack_transients
 from partition.objects.edits import Edit, edited_image, unpack
 from partition.objects.kinds import MISFIT_ERRORS, Kind
@@ -30,8 +29,6 @@ from partition.objects.stored_form import DamagedObject, is_whole
 from partition.objects.transaction import Transaction
 
 Edits: TypeAlias = Mapping[str, Edit] | None
-
-_pack = reusable_packer()
 
 
 class Lending:
@@ -46,7 +43,6 @@ class Lending:
         self._outcomes = core.outcomes
         self._router = core.router
         self._transients = core.transients
-        core.transients.defer_image = self._defer_image
         core.router.handle(WriteBack, self._on_write_back)
 
     def size_of(self, live: Object, kind: Kind) -> int:
@@ -144,14 +140,6 @@ class Lending:
         if kind is not None and kind.shared:
             self._store.shared_changes.append(SharedChange(image, former))
         return [image]
-
-    def _defer_image(self, body: int, conversion: Conversion) -> bool:
-        loan, former = self._loans.loan_of(body), conversion.former
-        if loan is not None and loan.unconverted is None:
-            removed = sorted(former.values.keys() - conversion.values.keys())
-            unconverted = Unconverted(_pack(dict(former.values)), former.schema, removed)
-            self._loans.amend(body, replace(loan, unconverted=unconverted))
-        return loan is not None
 
     def _commit(self, images: list[Image], caller: Caller, called: str) -> None:
         self._outcomes.apply(self._dispatcher.record_cause(Outcome(images=images), caller, called), caller)

@@ -11,9 +11,11 @@ from connserver.cluster.messages.nodes import WaitRecord
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import format_oid
 from partition.group import Group
-from partition.kernel.loans import Postponed, StoredLoan, Waiter
+from partition.kernel.loans import StoredLoan
+from partition.kernel.postponed import Delay
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.turn import TurnBuilder
+from partition.kernel.work import Waiter
 from partition.messages.decoding import read_operation
 from partition.messages.operations import Borrow, CallObject
 from partition.messages.world_operations import CallEntity
@@ -55,9 +57,9 @@ def _stalled_loans(group: Group) -> Iterator[WaitRecord]:
 
 
 def _postponed(group: Group) -> Iterator[WaitRecord]:
-    similar: defaultdict[tuple[str, int], list[Postponed]] = defaultdict(list)
-    for each in group.loans.postponed:
-        if each.method and group.now - each.since > STALLED_LOAN_S:
+    similar: defaultdict[tuple[str, int], list[Delay]] = defaultdict(list)
+    for each in group.executor.postponed.delays():
+        if group.now - each.since > STALLED_LOAN_S:
             similar[each.method, group.router.groups.of(each.obstacle)].append(each)
     for (method, number), calls in similar.items():
         oldest = min(calls, key=lambda each: each.since)

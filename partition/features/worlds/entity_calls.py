@@ -12,11 +12,13 @@ from __future__ import annotations
 from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid
 from connserver.protocol.records import replace
+from partition.callbacks import policies
 from partition.callbacks.effects import Outcome
+from partition.callbacks.invocation import Invocation
 from partition.features.core import Core
 from partition.features.worlds.records import Locator, locator_id
 from partition.features.worlds.zones import ZoneRegistry
-from partition.messages.operations import CallObject, Return
+from partition.messages.operations import Return
 from partition.messages.world_operations import NOT_VISITED, CallEntity
 
 
@@ -32,14 +34,6 @@ class EntityCalls:
         self._router = core.router
         self._store = core.dispatcher.store
         core.router.handle(CallEntity, self._on_call)
-        core.calls.forward = self._forward
-
-    def _forward(self, call: CallObject) -> bool:
-        """Take a call whose target is not stored here, if that is an entity away from home."""
-        if locator_id(call.target) not in self._store:
-            return False
-        self._on_call(CallEntity(call))
-        return True
 
     def _on_call(self, routed: CallEntity) -> None:
         entity = routed.call.target
@@ -68,25 +62,24 @@ class EntityCalls:
         if routed.result is not None:
             self._calls.resume(body, call, routed.result, routed.question)
         elif routed.world:
-            outcome = self._run_request(routed, body)
-            if outcome.waits_for and not self._outcomes.loans.is_stalled(outcome.waits_for):
-                self._outcomes.loans.wait(outcome.waits_for, routed)
-            else:
-                self._outcomes.apply(outcome, call.caller, routed.question)
+            self._run_request(routed, body)
         elif routed.kind and ((image := self._store.image(body)) is None or image.kind != routed.kind):
             self._router.send(call.continuation, Return(call.continuation, None, NOT_VISITED))
         else:
-            self._calls.run(call, body)
+            if routed.is_unheard:
+                self._router.send(call.continuation, Return(call.continuation, None))
+                call = replace(call, continuation=0, is_quiet=True, missing_ok=True)
+            self._calls.run(call, body, self._router.quarantined)
 
-    def _run_request(self, routed: CallEntity, body: int) -> Outcome:
+    def _run_request(self, routed: CallEntity, body: int) -> None:
         call, world = routed.call, self._dispatcher.plugins.worlds.get(routed.world)
         method = world.methods.get(call.method) if world is not None else None
-        if self._router.quarantined is not None:
-            return Outcome(error=self._router.quarantined)
         if method is None:
-            return Outcome(error=ClientError("unknown_method", f"{routed.world} has no method {call.method}"))
-        outcome = self._dispatcher.in_room(
-            method, body, None, call.arguments, caller=call.caller, now=self._outcomes.now
+            error = ClientError("unknown_method", f"{routed.world} has no method {call.method}")
+            self._outcomes.apply(Outcome(error=error), call.caller, routed.question)
+            return
+        policy = policies.FAST_AVATAR_METHOD if method.fast else policies.AVATAR_METHOD
+        invocation = Invocation(
+            policy, method, body, call.caller, call.arguments, error=self._router.quarantined
         )
-        outcome.has_stored_cause = True  # the request is marked as running, so it will not be repeated
-        return outcome
+        self._outcomes.run(invocation, routed, routed.question)

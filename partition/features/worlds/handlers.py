@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from math import inf
 from typing import Final
@@ -12,16 +11,21 @@ from connserver.protocol.model import Message
 from connserver.world.intents import INTENT, WALK
 from connserver.world.places import Point
 from partition.callbacks.effects import SYSTEM_CALLER, Call, Caller, Outcome
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import Method
+from partition.callbacks.policies import HOOK, ROUTE_HOOK, THINK
 from partition.features.core import Core
+from partition.features.worlds.deferred import Deferred
 from partition.features.worlds.entries import Entry
 from partition.features.worlds.homes import Homes
 from partition.features.worlds.messages import Messages
 from partition.features.worlds.zone import Zone
 from partition.features.worlds.zones import ZoneRegistry
-from partition.kernel.crash_guard import CrashGuard, NoCrashGuard
+from partition.kernel.crash_guard import CrashGuard, NoCrashGuard, quarantine_error
 from partition.kernel.suspects import key_of
-from partition.messages.world_operations import EntityMessage
+from partition.kernel.work import Repeat
+from partition.messages.operations import CallObject
+from partition.messages.world_operations import CallEntity, EntityMessage
 
 FAILED_THINK_S: Final = 5.0
 """The pause after `think` has failed."""
@@ -41,7 +45,7 @@ class TickHandlers:
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._calls = core.calls
-        self._loans = core.loans
+        self._executor = core.executor
         self._outcomes = core.outcomes
         self._router = core.router
         self._turn = core.turn
@@ -76,22 +80,19 @@ class TickHandlers:
                 return
             # If the entity has gone on since, the handler runs in the past, where it can still stop it.
             time = until if until < crossing.end else crossing.time
-            run_hook = partial(self._run_route_hook, zone, entry, "areas", in_request, time)
-            self._cross(zone, entry, crossing.point, run_hook)
+            self._cross(zone, entry, crossing.point, time, in_request)
 
     def _arrive(self, zone: Zone, entry: Entry, in_request: bool) -> None:
         body, entity = entry.body, self._zones.read(entry.body)
         if entity is None or entity.cs_intent != WALK:
             return
         self._store.set_transient(body, INTENT, "")  # first, so that it is saved with the handler's changes
-        outcome = self._run_route_hook(zone, entry, "arrival", in_request)
-        if outcome is not None and (outcome.waits_for or outcome.needs_chunks):
-            self._defer(outcome, body, entry.kind.hooks["arrival"], {}, self._caller_of(zone, entry))
+        method, caller = entry.kind.hooks["arrival"], self._caller_of(zone, entry)
+        later = Deferred(body, self._dispatcher, method, caller, {}, may_fail=False)
+        if self._run_route_hook(zone, Invocation(ROUTE_HOOK, method, body, caller), later, in_request):
             self._outcomes.save_transients(body)  # or it would arrive again after a failover
 
-    def _cross(
-        self, zone: Zone, entry: Entry, point: Point, run_hook: Callable[[str], Outcome | None]
-    ) -> None:
+    def _cross(self, zone: Zone, entry: Entry, point: Point, time: float, in_request: bool) -> None:
         """Leave and enter areas, each in its own transaction, so that a failing handler disables no other."""
         entity = self._zones.read(entry.body)
         assert entity is not None
@@ -101,17 +102,11 @@ class TickHandlers:
         inside = before
         self._store.set_transient(body, "area_ids", keys.pack(inside))  # the map may have been edited
         for area in [area for area in (*before, *after) if (area in before) != (area in after)]:
-            outcome = run_hook(key := keys.pack([area]))
-            if outcome is not None and (outcome.waits_for or outcome.needs_chunks):
-                crossed: Message = {
-                    "map": entity.map,
-                    "key": key,
-                    "at": [*point],
-                    "has_entered": area in after,
-                }
-                self._defer(
-                    outcome, body, entry.kind.hooks["earlier areas"], crossed, self._caller_of(zone, entry)
-                )
+            key, hooks, caller = keys.pack([area]), entry.kind.hooks, self._caller_of(zone, entry)
+            crossed: Message = {"map": entity.map, "key": key, "at": [*point], "has_entered": area in after}
+            invocation = Invocation(ROUTE_HOOK, hooks["areas"], body, caller, None, (time, key))
+            later = Deferred(body, self._dispatcher, hooks["earlier areas"], caller, crossed, may_fail=False)
+            if self._run_route_hook(zone, invocation, later, in_request):
                 inside = [*inside, area] if area in after else [each for each in inside if each is not area]
                 self._store.set_transient(body, "area_ids", keys.pack(inside))
                 self._outcomes.save_transients(body)  # or it would cross again after a failover
@@ -124,34 +119,54 @@ class TickHandlers:
             self._store.set_transient(body, "area_ids", keys.pack(inside))
         self._store.set_transient(body, "area_ids", keys.pack(area for area in after if area in inside))
 
-    def _defer(self, outcome: Outcome, body: int, method: Method, arguments: Message, caller: Caller) -> None:
-        """Turn a handler into a call, because its entity is lent or it needs chunks."""
-        if outcome.waits_for:
-            self._loans.defer(body, method, arguments, caller)
-        else:
-            self._outcomes.apply(
-                self._dispatcher.rerun(outcome, method, body, arguments, may_fail=False), caller
-            )
-
-    def _run_route_hook(
-        self, zone: Zone, entry: Entry, hook: str, in_request: bool, *arguments: object
-    ) -> Outcome | None:
-        method, caller = entry.kind.hooks[hook], self._caller_of(zone, entry)
+    def _run_route_hook(self, zone: Zone, invocation: Invocation, later: Deferred, in_request: bool) -> bool:
+        """Run a handler, and return whether it has become a call. A request keeps the blame for a crash."""
+        if not (self._allowed_key if in_request else self._enter)(invocation.method.name, zone.name):
+            return False
+        outcome = self._outcomes.run(invocation, later)
+        is_deferred = outcome is None or outcome.is_restarted or outcome.is_skipped
         if not in_request:
-            return self._run_hook(zone, entry, method, caller, arguments)
-        if not self._allowed_key(method.name, zone.name):
-            return None
-        # The request keeps the blame for a crash.
-        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
-        self._outcomes.apply(outcome, caller)
-        return outcome
+            if not is_deferred:
+                self._router.deliver_local()  # while the crash guard still has its key
+            self.guard.enter(0)
+        return is_deferred
 
     def think(self, zone: Zone, entry: Entry) -> None:
         """Run an AI update that is due, and schedule the next."""
         if zone.sleep_if_unseen(entry):
             return
         entry.think_at = inf
-        self._think_again(zone, entry, self._run_hook(zone, entry, entry.kind.hooks["think"], SYSTEM_CALLER))
+        method = entry.kind.hooks["think"]
+        if not self._enter(method.name, zone.name):
+            zone.schedule_think(entry, self._turn.world_time + FAILED_THINK_S)
+            return
+        outcome = self._executor.execute(
+            Invocation(THINK, method, entry.body, SYSTEM_CALLER),
+            Repeat(entry.id, self._think_if_here, (zone, entry)),
+        )
+        if outcome is not None and (outcome.images or outcome.effects or self._store.changed_entities):
+            if outcome.is_restarted:
+                self._think_as_transaction(zone, entry, outcome)
+                return
+            self._outcomes.apply(outcome, SYSTEM_CALLER)  # most updates change nothing
+            self._router.deliver_local()  # while the crash guard still has its key
+        self.guard.enter(0)
+        self._think_again(zone, entry, outcome)
+
+    def _think_if_here(self, zone: Zone, entry: Entry) -> None:
+        """Repeat an update as soon as a loan ends. By the next tick, another may have begun."""
+        if entry.body and self._zones.loaded.get(zone.name) is zone:
+            self.think(zone, entry)
+
+    def _think_as_transaction(self, zone: Zone, entry: Entry, restart: Outcome) -> None:
+        def on_result(result: Result, _: object) -> None:
+            self._think_again(zone, entry, Outcome(result=result.value, error=result.failure()))
+
+        (call,) = restart.effects
+        assert isinstance(call, Call)
+        self._calls.send_from_memory(call, SYSTEM_CALLER, on_result)
+        self._router.deliver_local()
+        self.guard.enter(0)
 
     def _think_again(self, zone: Zone, entry: Entry, outcome: Outcome | None) -> None:
         if not entry.body or entry.think_at != inf:
@@ -165,48 +180,10 @@ class TickHandlers:
                 self._dispatcher.report(
                     f"{entry.kind.hooks['think'].name} must return a number of seconds or None"
                 )
-        elif outcome is not None and outcome.waits_for:
+        elif outcome is None or outcome.is_skipped:
             zone.schedule_think(entry, self._turn.world_time)
-            self._retry(outcome.waits_for, "think", zone, entry, partial(self.think, zone, entry))
-        elif outcome is not None and outcome.needs_chunks:
-            self._think_with_chunks(zone, entry, outcome)
         else:
             zone.schedule_think(entry, self._turn.world_time + FAILED_THINK_S)
-
-    def _think_with_chunks(self, zone: Zone, entry: Entry, outcome: Outcome) -> None:
-        """Repeat an AI update as a transaction, or at the next tick if it only reads tiles."""
-
-        def on_result(result: Result, _: object) -> None:
-            self._think_again(zone, entry, Outcome(result=result.value, error=result.failure()))
-
-        match self._dispatcher.rerun(outcome, entry.kind.hooks["think"], entry.body, {}).effects:
-            case [Call() as call]:
-                self._calls.send_from_memory(call, SYSTEM_CALLER, on_result)
-                self._router.deliver_local()
-            case _:
-                zone.schedule_think(entry, self._turn.world_time)
-
-    def _retry(self, lent: int, name: str, zone: Zone, entry: Entry, work: Callable[[], None]) -> None:
-        """Repeat work on an entity as soon as a loan ends. By the next tick, another may have begun."""
-
-        def retry(guard: CrashGuard) -> None:
-            if entry.body and self._zones.loaded.get(zone.name) is zone:
-                work()
-
-        self._loans.retry(lent, (name, entry.id), retry)
-
-    def _run_hook(
-        self, zone: Zone, entry: Entry, method: Method, caller: Caller, arguments: tuple[object, ...] = ()
-    ) -> Outcome | None:
-        """Run a handler under the crash guard, or return None if it has crashed workers in this zone."""
-        if not self._enter(method.name, zone.name):
-            return None
-        outcome = self._dispatcher.on_entity(method, entry.body, caller, self._turn.now, arguments)
-        if outcome.images or outcome.effects or self._store.changed_entities:  # most change nothing
-            self._outcomes.apply(outcome, caller)
-            self._router.deliver_local()  # while the crash guard still has its key
-        self.guard.enter(0)
-        return outcome
 
     def _enter(self, name: str, zone: str) -> bool:
         if key := self._allowed_key(name, zone):
@@ -236,13 +213,12 @@ class TickHandlers:
             body, on_leave = player.entry.body, avatar.hooks.get("on_leave")
             if not body:
                 continue
-            caller, outcome = player.caller or SYSTEM_CALLER, Outcome()
-            if on_leave is not None and self._enter(on_leave.name, zone.name):
-                outcome = self._dispatcher.hook(on_leave, body, caller, self._turn.now)
-            if outcome.waits_for:
-                self._retry(outcome.waits_for, "park", zone, player.entry, partial(self.park_lingering, zone))
-                self.guard.enter(0)
+            if on_leave is not None and self._executor.wait_if_lent(
+                body, Repeat(zone.name, self._park_if_loaded, (zone,))
+            ):
                 continue
+            caller = player.caller or SYSTEM_CALLER
+            outcome = (on_leave and self._leave(zone, on_leave, body, caller)) or Outcome()
             # It is parked wherever `on_leave` has teleported it, and must not be handed over first.
             if body in self._store:
                 self._store.changed_entities.pop(body, None)
@@ -251,3 +227,17 @@ class TickHandlers:
                 self._homes.park(entity)
             self._router.deliver_local()
             self.guard.enter(0)
+
+    def _park_if_loaded(self, zone: Zone) -> None:
+        if self._zones.loaded.get(zone.name) is zone:
+            self.park_lingering(zone)
+
+    def _leave(self, zone: Zone, on_leave: Method, body: int, caller: Caller) -> Outcome | None:
+        """Run `on_leave`. If it cannot finish, the avatar leaves anyway, and it follows as a call."""
+        invocation = Invocation(HOOK, on_leave, body, caller, {})
+        if not self._enter(on_leave.name, zone.name):
+            invocation.error = quarantine_error(on_leave.name)
+        call = CallObject(
+            self._dispatcher.public_id(body), on_leave.name, {}, caller, 0, is_quiet=True, is_hook=True
+        )
+        return self._executor.execute(invocation, CallEntity(call, body))

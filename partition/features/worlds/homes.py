@@ -17,8 +17,9 @@ from typing import Any
 
 import msgpack
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
-from connserver.protocol.ids import partition_of
+from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import replace
 from connserver.protocol.routes import pack_route, read_route
@@ -34,6 +35,7 @@ from partition.features.worlds.population import Spawner
 from partition.features.worlds.records import HANDOVER, Locator, StoredPlayer, body_id, locator_id, player_id
 from partition.features.worlds.zone import Zone
 from partition.features.worlds.zones import ZoneRegistry
+from partition.messages.operations import ObjectDeleted
 from partition.messages.world_operations import Controller, Handover, TimerInTransit
 from partition.objects.conversion import TransientValues
 
@@ -61,8 +63,7 @@ class Homes:
         self._transients = core.transients
         self._turn = core.turn
         core.router.handle(Handover, self._on_handover)
-        core.outcomes.on_entities_changed(self.settle)
-        zones.terrains.replicas.on_received = self.settle
+        core.outcomes.settling.connect(self.settle)
 
     def settle(self) -> None:
         """Index the entities that have changed, hand over those that have left, and repair routes."""
@@ -134,7 +135,10 @@ class Homes:
             data=image.data,
             transients=_pack(state[1] | changes),
             transient_schema=self._store.schema_of(entity),
-            timers=[TimerInTransit(t.name, t.method, t.due, t.arguments) for t in self._timers.take(body)],
+            timers=[
+                TimerInTransit(t.name, t.method, t.due, t.arguments, t.every_s)
+                for t in self._timers.take(body)
+            ],
         )
         if (known := self._zones.own_entry(entity.zone, entity.entity_id)) is not None:
             if (player := known[0].players.get(entity.entity_id)) is not None and player.tracked:
@@ -208,6 +212,10 @@ class Homes:
             self._arrive(onward)
         elif handover.spawn_point:
             self._spawner.vacate(handover.spawn_point)
+        if handover.user and handover.data is None and self._dispatcher.level >= FeatureLevel.RETRIES:
+            # The user's next avatar has the same ID, and must not inherit the work left in former zones.
+            for first in self._router.groups.firsts:
+                self._router.send(to := object_id(first, 0), ObjectDeleted(to, entity))
         if handover.user and not handover.zone:
             self.on_avatar_home(handover.world, handover.user, handover.data is None)
 
@@ -229,7 +237,12 @@ class Homes:
         for timer in handover.timers:
             self._timers.apply(
                 SetTimer(
-                    oid=body, name=timer.name, method=timer.method, due=timer.due, arguments=timer.arguments
+                    oid=body,
+                    name=timer.name,
+                    method=timer.method,
+                    due=timer.due,
+                    arguments=timer.arguments,
+                    every_s=timer.every_s,
                 )
             )
         if handover.zone:

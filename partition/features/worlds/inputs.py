@@ -14,17 +14,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from math import inf
 
 from connserver.cluster.messages.inputs import InputFrame
 from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import Limits
+from connserver.protocol.model import Message
 from connserver.world.avatar import MOVES
 from partition.callbacks.input_arguments import InputArguments
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import Method
+from partition.callbacks.policies import AVATAR_INPUT
 from partition.features.core import Core
 from partition.features.inputs.budgets import EXPENSIVE_S
 from partition.features.inputs.runs import InputRuns
+from partition.features.worlds.deferred import Deferred
 from partition.features.worlds.entries import Player
 from partition.features.worlds.input_backlog import InputBacklog
 from partition.features.worlds.zone import Zone
@@ -151,15 +156,15 @@ class AvatarInputs:
         if budgets is not None and budgets.is_exhausted(caller.user, began):
             return False
         body = player.entry.body
-        outcome = dispatcher.on_entity(method, body, caller, now, positional, keywords, frame.render_time)
-        if outcome.error is not None and (outcome.waits_for or outcome.needs_chunks):
-            fields = method.signature.unbind(*arguments.decode(frame.arguments, is_json))
-            # Without its acknowledgement, it would run twice after a failover.
-            self._outcomes.save_transients(body)
-            if outcome.waits_for:
-                return self._outcomes.loans.defer(body, method, fields, caller)
-            if (outcome := dispatcher.rerun(outcome, method, body, fields)).needs_chunks:
-                return False
+        outcome = self._outcomes.executor.execute(
+            Invocation(AVATAR_INPUT, method, body, caller, None, positional, keywords, frame.render_time),
+            Deferred(body, dispatcher, method, caller, partial(_fields, method, arguments, frame, is_json)),
+        )
+        if outcome is None:
+            self._outcomes.save_transients(body)  # without its acknowledgement, a failover would repeat it
+            return True
+        if outcome.error is not None and outcome.is_skipped:
+            return False
         self._outcomes.apply(outcome, caller)
         if player.entry.crossings:  # a backdated step has already reached some
             self._zones.cross_areas(zone, player.entry, 0.0)
@@ -169,3 +174,8 @@ class AvatarInputs:
         if budgets is not None and ended - began > EXPENSIVE_S:
             budgets.charge(caller.user, ended - began, ended)
         return True
+
+
+def _fields(method: Method, arguments: InputArguments, frame: InputFrame, is_json: bool) -> Message:
+    """Decode an input again, because its handler may have changed the arguments."""
+    return method.signature.unbind(*arguments.decode(frame.arguments, is_json))

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from connserver.errors import ClientError
+from connserver.protocol.ids import partition_of
 from connserver.protocol.records import replace
 from connserver.world.projectile import hit_wall, hit_wall_by_call
-from partition.callbacks.borrowing import cannot_borrow
+from partition.callbacks import policies
 from partition.callbacks.effects import (
     CallEffect,
     Caller,
@@ -18,7 +18,9 @@ from partition.callbacks.effects import (
     SendToEntity,
     WakeEntity,
 )
+from partition.callbacks.invocation import Invocation
 from partition.features.core import Core
+from partition.features.worlds.deferred import Deferred
 from partition.features.worlds.ghosts import GhostExchange
 from partition.features.worlds.layout import zone_address
 from partition.features.worlds.zones import ZoneRegistry
@@ -89,30 +91,21 @@ class Messages:
     def _run(self, message: EntityMessage, body: int) -> None:
         dispatcher, caller = self._dispatcher, message.caller
         method = dispatcher.plugins.internals[message.method]
-        try:
-            if method.signature.borrows:  # since a reload
-                raise ClientError("bad_argument", cannot_borrow(method))
-            positional, keywords = method.signature.bind_internal(message.arguments, None)
-        except ClientError as error:
-            dispatcher.report_unheard(message.method, body, caller, error)
-            return
-        outcome = dispatcher.on_entity(method, body, caller, self._turn.now, positional, keywords, begun=True)
-        if outcome.waits_for:
-            self._outcomes.loans.defer(body, method, message.arguments, caller)
-            return
-        if outcome.error is not None:
-            outcome = dispatcher.rerun(outcome, method, body, message.arguments)
-        self._apply(message, outcome, body)
+        outcome = self._outcomes.executor.execute(
+            Invocation(policies.ENTITY_MESSAGE, method, body, caller, message.arguments),
+            Deferred(body, dispatcher, method, caller, message.arguments),
+        )
+        if outcome is not None and not (outcome.error and outcome.is_skipped):
+            self._apply(message, outcome, body)
 
     def _hit_wall(self, message: EntityMessage) -> None:
         if (zone := self._zones.get_if_local(message.zone)) is None:
             return
         method, address = self._dispatcher.plugins.internals[message.method], zone.region.address
         for function in (hit_wall, hit_wall_by_call):
-            outcome = self._dispatcher.on_zone(
-                method, function, address, message.caller, self._turn.now, message.arguments
-            )
-            if not (outcome.needs_chunks or outcome.waits_for):
+            hit = Invocation(policies.WALL_HIT, replace(method, function=function), None, message.caller)
+            hit.keywords, hit.partition = message.arguments, partition_of(address)
+            if not (outcome := self._outcomes.executor.execute_now(hit)).is_skipped:
                 break
         self._apply(message, outcome, address)
 

@@ -11,23 +11,27 @@ session has expired. A rejoin presents the number of its `Claim` as a fencing to
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 
 from msgspec.structs import replace
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import ClientError, Refused
+from connserver.errors import Refused
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.references import Ref
 from connserver.world.entity import create_entity
 from connserver.world.world import avatar_id
+from partition.callbacks import policies
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import Caller, Track
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import Method
 from partition.callbacks.world_table import WorldKind
 from partition.features.core import Core
 from partition.features.rooms.members import REMOVED
+from partition.features.sessions.access import refusal_of
 from partition.features.sessions.session import Session, caller_of_session
 from partition.features.worlds.homes import Homes
 from partition.features.worlds.layout import world_of
@@ -41,6 +45,7 @@ from partition.features.worlds.records import (
     player_id,
     tracking_id,
 )
+from partition.features.worlds.server_runs import world_method
 from partition.features.worlds.zones import ZoneRegistry
 from partition.messages.operations import CallObject
 from partition.messages.pending_requests import PendingRequest
@@ -51,7 +56,6 @@ from partition.messages.world_operations import (
     SetTracked,
     SyncAvatar,
 )
-from partition.objects.transaction import ObjectLent
 
 REPLACED = "replaced"
 """The `reason` in `room.left` when another session of the user has joined the world."""
@@ -142,8 +146,12 @@ class Players:
             self._outcomes.replies.reply(request, reply, durable=True)
             self._sessions.send(session, {"msg": "room.left", "room": world.name, "reason": REPLACED})
             return
-        if (error := self._prepare(world, caller_of_session(session))) is not None:
-            raise error
+        for invocation in self._preparations(policies.AVATAR_JOIN, world, caller_of_session(session)):
+            self._outcomes.apply(
+                outcome := self._outcomes.executor.execute_now(invocation), invocation.caller
+            )
+            if outcome.error is not None:
+                raise outcome.error
         for other in self._sessions.of_user(session.user):
             if other is not session and world.name in other.rooms:
                 self._end_membership(other, world.name, REPLACED)
@@ -158,7 +166,7 @@ class Players:
     def call(self, session: Session, method: Method, request: PendingRequest, message: Message) -> None:
         """Run a method of a session's avatar, wherever it is. Raises ClientError if it is refused here."""
         caller = caller_of_session(session)
-        if (refusal := self._dispatcher.refusal(method, caller, self._turn.now)) is not None:
+        if (refusal := refusal_of(self._outcomes.executor, method, caller, self._turn.now)) is not None:
             raise refusal
         arguments = {name: value for name, value in message.items() if name not in ("msg", "id", "room")}
         method.signature.bind(arguments)
@@ -247,10 +255,13 @@ class Players:
         if session is not None and self._is_outdated(session, sync.world):
             self._end_membership(session, sync.world, OUTDATED)
         elif session is not None and session.binding is not None:
-            error = self._router.quarantined or self._prepare(world, caller_of_session(session))
-            if isinstance(error, ObjectLent):
-                self._outcomes.loans.wait(error.oid, sync)
-                return
+            error = self._router.quarantined
+            for invocation in self._preparations(policies.AVATAR_RETURN, world, caller_of_session(session)):
+                if error is not None:
+                    break
+                if (outcome := self._outcomes.run(invocation, sync)) is None:
+                    return
+                error = outcome.error
             if error is not None and sync.world in session.rooms:
                 self._end_membership(session, sync.world, REMOVED)
         self._connect(world, sync.user)
@@ -259,22 +270,18 @@ class Players:
         self._sessions.leave_room(session, world)
         self._sessions.send(session, {"msg": "room.left", "room": world, "reason": reason})
 
-    def _prepare(self, world: WorldKind, caller: Caller) -> ClientError | None:
-        """Create the avatar if there is none, and run `on_join` if it is parked. Returns any refusal."""
+    def _preparations(
+        self, policy: policies.Policy, world: WorldKind, caller: Caller
+    ) -> Iterator[Invocation]:
+        """Yield the creation of the avatar if there is none, and then its `on_join` if it is parked."""
         oid, hooks = avatar_id(world.name, caller.user), world.avatar.hooks
-        now = self._turn.now
         if not self._zones.avatar_of(world.name, caller.user):
             create = partial(_create_avatar, world, oid, caller.user)
-            outcome = self._dispatcher.run_for_world(world, "join", create, partition_of(oid), caller, now)
-            self._outcomes.apply(outcome, caller)
-            if outcome.error is not None:
-                return outcome.error
+            method = world_method(self._dispatcher.plugins, world, "join", create)
+            yield Invocation(policy, method, None, caller, partition=partition_of(oid))
         avatar = self._zones.read(oid)
-        if avatar is None or avatar.zone or "on_join" not in hooks:
-            return None
-        outcome = self._dispatcher.hook(hooks["on_join"], oid, caller, now)
-        self._outcomes.apply(outcome, caller)
-        return outcome.error
+        if avatar is not None and not avatar.zone and "on_join" in hooks:
+            yield Invocation(policy, hooks["on_join"], oid, caller, {})
 
     def _connect(self, world: WorldKind, user: int) -> None:
         """Tell the avatar's zone who controls it, or send a parked avatar into the world."""

@@ -26,16 +26,20 @@ from connserver.world.declarations import VIEW_CELLS
 from connserver.world.entity import create_entity
 from connserver.world.maps.chunks import ChunkKey, Spawn
 from connserver.world.places import split_place
+from partition.callbacks import policies
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, ClearInstance
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.spawn_points import chunk_of_point, generated_points
 from partition.callbacks.world_table import EntityKind, SpawnPoint
 from partition.features.core import Core
 from partition.features.worlds.layout import is_instance, region_named, world_of, zone_address
 from partition.features.worlds.records import Locator, StoredInstance, Vacancy, record_id
+from partition.features.worlds.server_runs import world_method
 from partition.features.worlds.terrain.terrain import Terrain
 from partition.features.worlds.zone import COLUMN, Zone
 from partition.features.worlds.zones import ZoneRegistry
+from partition.kernel.postponed import PROBE_S
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.operations import CallObject
 from partition.messages.pending_requests import PendingRequest
@@ -187,12 +191,13 @@ class Spawner:
             return
         spawn = partial(_spawn, zone, [(name, population.points[name]) for name in names])
         partition = partition_of(zone.region.address)
-        outcome = self._dispatcher.run_for_world(
-            zone.world, "spawn", spawn, partition, SYSTEM_CALLER, self._turn.now
+        method = world_method(self._dispatcher.plugins, zone.world, "spawn", spawn)
+        outcome = self._outcomes.executor.execute_now(
+            Invocation(policies.SETUP, method, None, SYSTEM_CALLER, partition=partition)
         )
         for name in names:
             if outcome.error is not None:
-                heappush(population.due, (now + RETRY_S, name))
+                heappush(population.due, (now + (PROBE_S if outcome.is_skipped else RETRY_S), name))
             elif (vacancy := _vacancy_id(name)) in self._store:
                 self._objects.delete(vacancy, Vacancy.KIND)
         self._outcomes.apply(outcome, SYSTEM_CALLER)
@@ -337,7 +342,7 @@ class Spawner:
         for entry in [entry for entry in zone.entries.values() if entry.body and not entry.kind.is_avatar]:
             outcome = self._dispatcher.admin_delete(entry.body, SYSTEM_CALLER, "instance end")
             self._outcomes.apply(outcome, SYSTEM_CALLER)
-            if outcome.waits_for:
+            if outcome.is_skipped:
                 self._remove(parse_oid(entry.id), entry.kind)
         for oid, _ in self._vacancies(name):
             self._objects.delete(oid, Vacancy.KIND)

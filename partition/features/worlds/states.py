@@ -20,7 +20,9 @@ from connserver.protocol.ids import PARTITIONS, object_id
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import replace
 from connserver.world import WorldState
+from partition.callbacks import policies
 from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.world_table import StateKind
 from partition.features.core import Core
 from partition.features.worlds.zone import Zone
@@ -140,8 +142,8 @@ class WorldStates:
         if self._router.quarantined is not None:
             return
         self._timers.take(state.oid)  # those of a deleted predecessor
-        outcome = self._dispatcher.in_room(
-            state.on_start, state.oid, None, {}, caller=SYSTEM_CALLER, now=self._turn.now, create=state.world
+        outcome = self._outcomes.executor.execute_now(
+            Invocation(policies.SETUP, state.on_start, state.oid, SYSTEM_CALLER, {}, named=state.world)
         )
         self._outcomes.apply(outcome, SYSTEM_CALLER)
         if outcome.error is not None:

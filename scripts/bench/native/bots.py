@@ -17,9 +17,11 @@ from pathlib import Path
 from connserver.native.build import build_plugin
 from connserver.protocol.ids import format_oid, named_id, partition_of
 from connserver.protocol.model import Message
+from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.invocation import Invocation, stored_call
 from partition.callbacks.loader import load_plugin
 from partition.objects.store import Store
 
@@ -45,8 +47,17 @@ class Yard:
 
     def call(self, method: str, arguments: Message) -> str:
         """Call an internal method of the arena; returns its error, or ""."""
-        outcome = self.dispatcher.internal(
-            f"bots.{method}", arguments, me=self.oid, caller=SYSTEM_CALLER, now=1.0, result=None
+        outcome = self.dispatcher.attempt(
+            stored_call(
+                self.dispatcher.plugins,
+                policies.CALL,
+                f"bots.{method}",
+                self.oid,
+                SYSTEM_CALLER,
+                arguments,
+                result=None,
+            ),
+            1.0,
         )
         return outcome.error.code or outcome.error.reason if outcome.error else ""
 
@@ -62,7 +73,17 @@ class Yard:
     def tick(self) -> float:
         """Run one tick; returns its CPU seconds."""
         begun = time.process_time()
-        outcome = self.dispatcher.every("bots.think", partition_of(self.oid), 1 / HZ, 1.0)
+        outcome = self.dispatcher.attempt(
+            Invocation(
+                policies.PERIODIC_TASK,
+                self.dispatcher.plugins.periodic_tasks["bots.think"].method,
+                None,
+                SYSTEM_CALLER,
+                dt=1 / HZ,
+                partition=partition_of(self.oid),
+            ),
+            1.0,
+        )
         took = time.process_time() - begun
         assert outcome.error is None, outcome.error
         return took

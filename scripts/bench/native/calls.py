@@ -17,9 +17,11 @@ from pathlib import Path
 from connserver import Context, Object, Plugin
 from connserver.native.build import build_plugin
 from connserver.protocol.ids import named_id
+from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Caller
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.loader import load_plugin
 from partition.objects.store import Store
 
@@ -75,7 +77,9 @@ def caller_of(plugin: Plugin) -> Callable[[str], float]:
         fields = FIELDS.get(method, {})
         begun = time.perf_counter()
         for _ in range(CALLS):
-            outcome = dispatcher.call(method, fields, me=oid, caller=caller, now=1.0)
+            outcome = dispatcher.attempt(
+                Invocation(policies.USER_METHOD, dispatcher.plugins.methods[method], oid, caller, fields), 1.0
+            )
         took = time.perf_counter() - begun
         assert outcome.error is None, outcome.error
         return took / CALLS * 1e6

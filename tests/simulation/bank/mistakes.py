@@ -7,7 +7,9 @@ from connserver.protocol.records import replace
 from partition.callbacks.dispatch import Dispatcher
 from partition.features.administration.split import Splitter
 from partition.features.transactions.borrowers import Borrowers
+from partition.kernel.executor import Executor
 from partition.kernel.loans import Loans, Lock, StoredLoan
+from partition.kernel.work import Waiters
 from partition.sql_views import in_flight
 
 MISTAKES = {}
@@ -24,10 +26,10 @@ def mistake(owner, name):
     return register
 
 
-@mistake(Dispatcher, "_run")
-def ordinary_handlers_ignore_loans(run, dispatcher, *arguments, borrowed=None, **options):
-    with dispatcher.store.unlocked([*dispatcher.store.lent] if borrowed is None else []):
-        return run(dispatcher, *arguments, borrowed=borrowed, **options)
+@mistake(Dispatcher, "attempt")
+def ordinary_handlers_ignore_loans(run, dispatcher, invocation, now):
+    with dispatcher.store.unlocked([*dispatcher.store.lent] if invocation.borrowed is None else []):
+        return run(dispatcher, invocation, now)
 
 
 @mistake(Borrowers, "_wait")
@@ -41,12 +43,13 @@ def a_refusal_keeps_its_loans(end, borrowers, borrow, outcome):
     end(borrowers, replace(borrow, copies=[]) if outcome.error else borrow, outcome)
 
 
-@mistake(Loans, "run")
-def loans_time_out(run, loans, *arguments):
+@mistake(Executor, "run")
+def loans_time_out(run, executor, *arguments):
+    loans = executor.loans
     for body, lock in [*loans.locks.items()]:
         if lock.record and loans._turn.world_time - lock.since > 0.2:
             loans.end(body)
-    run(loans, *arguments)
+    run(executor, *arguments)
 
 
 def _delete_loans(objects, is_lost):
@@ -74,11 +77,11 @@ def a_handover_drops_the_loan(hand_over, loans, body, send):
 
 @mistake(Loans, "hand_over")
 def a_handover_drops_waiters(hand_over, loans, *arguments):
-    with patch.object(Loans, "_resend", Loans._take):
+    with patch.object(Waiters, "resend", Waiters._take):
         hand_over(loans, *arguments)
 
 
-@mistake(Loans, "_resume_next")
+@mistake(Loans, "_resume_at")
 def only_one_waiter_wakes(resume_next, loans, body, guard):
     resume_next(loans, body, guard)
     loans._returned.pop(body, None)

@@ -83,8 +83,8 @@ class FailingAllocation:
 def _may_fail(frame: FrameType | None) -> bool:
     """Return whether a failure here ends the process, or refuses a call that clients retry."""
     while frame is not None:
-        if frame.f_code is Dispatcher._run.__code__:
-            method, transaction = frame.f_locals["method"], frame.f_locals.get("transaction")
+        if frame.f_code is Dispatcher.attempt.__code__:
+            method, transaction = frame.f_locals["invocation"].method, frame.f_locals.get("transaction")
             return transaction is None or transaction.is_applied or method.name in REPEATED
         frame = frame.f_back
     return True

@@ -212,7 +212,7 @@ def _() -> list[Patch]:
     def park(self: Any, continuation: Any, result: Any, error: Any) -> None:
         self._objects.delete(result.continuation, Continuation.KIND)
 
-    return [(Calls, "_park", park)]
+    return [(Calls, "keep", park)]
 
 
 # --- timers and rooms ---
@@ -220,7 +220,7 @@ def _() -> list[Patch]:
 
 @mutation("timer_not_deleted", "a timer that fired is still there after a failover", WHOLE)
 def _() -> list[Patch]:
-    return forgetting(Timers, "_remove", "cs.timer")
+    return forgetting(Timers, "remove", "cs.timer")
 
 
 @mutation("timer_not_logged", "a timer is in memory only", WHOLE)

@@ -52,7 +52,7 @@ def _probes(count: Counter[str]) -> list[tuple[type, str, Probe]]:
     def timers_loaded(result: Any, timers: Any) -> None:
         loaded.update(oid for _, oid in timers._queue)
 
-    def fired(result: Any, timers: Any, now: float, may_run: object) -> None:
+    def fired(result: Any, timers: Any, now: float) -> None:
         count["timers_fired"] += 1
         count["timers_after_failover"] += result.oid in loaded
 

@@ -7,10 +7,14 @@ from typing import Any
 
 from connserver.cluster.messages import Image
 from connserver.plugin import Plugin, Result
-from connserver.protocol.ids import named_id, object_id, partition_of
+from connserver.protocol.ids import Groups, named_id, object_id, partition_of
+from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
-from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.dispatch import Dispatcher, Observer
 from partition.callbacks.effects import Caller, Outcome
+from partition.callbacks.invocation import stored_call
+from partition.features.core import Core
+from partition.features.sessions.access import call_user_method
 from partition.objects.store import Store
 
 ANN = named_id("user", "ann")
@@ -38,9 +42,14 @@ class Stage:
             random=random.Random(1),
             on_incident=lambda number, text: self.incidents.append(text),
             clock=clock,
-            on_slow=lambda method, milliseconds: self.slow.append((method.name, milliseconds)),
-            on_log=lambda *line: self.logged.append(line),
+            observer=Observer(
+                on_slow=lambda method, milliseconds: self.slow.append((method.name, milliseconds)),
+                on_log=lambda *line: self.logged.append(line),
+            ),
             memory=memory,
+        )
+        self._core = Core(
+            0, Groups((0,)), self.store, self.run, resume_window_s=60, session_max_age_s=60, history=None
         )
         opened = self.run.open_user(ANN, "ann")
         assert opened.error is None, opened
@@ -49,13 +58,18 @@ class Stage:
         self, method: str, fields: dict[str, Any] | None = None, now: float = 1.0, **more: Any
     ) -> Outcome:
         """A client's call on ann."""
-        outcome = self.run.call(method, fields or {}, me=ANN, caller=more.get("caller") or caller(), now=now)
+        self._core.turn.now = now
+        outcome = call_user_method(
+            self._core.executor, method, fields or {}, more.get("caller") or caller(), now
+        )
         self.store.check_invariants()
         return outcome
 
     def internal(self, method: str, me: int = ANN, result: Result | None = None, **arguments: Any) -> Outcome:
         """A plugin's call."""
-        outcome = self.run.internal(method, arguments, me=me, caller=caller(), now=1.0, result=result)
+        outcome = self.run.attempt(
+            stored_call(self.run.plugins, policies.CALL, method, me, caller(), arguments, result=result), 1.0
+        )
         self.store.check_invariants()
         return outcome
 

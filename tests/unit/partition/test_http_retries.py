@@ -143,8 +143,8 @@ class Shop:
 
     def parked(self) -> list[int]:
         groups = self.world._cluster.groups
-        calls = [parse_oid(row.call) for group in groups for row in group.calls.describe_parked()]
-        assert len(calls) == sum(group.calls.parked for group in groups)
+        calls = [parse_oid(row.call) for group in groups for row in group.retries.describe()]
+        assert len(calls) == sum(group.retries.parked for group in groups)
         return calls
 
     def retry_as_operator(self) -> None:

@@ -147,7 +147,7 @@ class Chain:
 
     def retry_parked(self) -> None:
         for group in self.world._cluster.groups:
-            for parked in group.calls.describe_parked():
+            for parked in group.retries.describe():
                 group.retry_call(int(parked.call, 16))
         self.world._cluster.settle()
 

@@ -19,8 +19,8 @@ from connserver.world import Entity
 from connserver.world.maps.chunks import CHUNK_TILES, Blocker, ChunkKey, pack_blockers, read_blockers
 from connserver.world.places import split_place
 from connserver.world.stored_chunk import chunk_kind
+from partition.callbacks.blocked import ChunkName
 from partition.callbacks.effects import SYSTEM_CALLER, Outcome
-from partition.callbacks.tile_access import ChunkName
 from partition.callbacks.world_table import WorldKind
 from partition.features.core import Core
 from partition.features.worlds.terrain.terrain import locate
@@ -117,8 +117,7 @@ class BlockerReports:
 
     def _store_blockers(self, message: SetBlockers) -> None:
         """Write the image directly, because neither a memory limit nor a reload may refuse the change."""
-        if message.chunk in self._store.lent:
-            self._outcomes.loans.wait(message.chunk, message)
+        if self._outcomes.executor.wait_if_lent(message.chunk, message):
             return
         data = self._terrains.replicas.read(message.chunk)
         if data is None or self._store.is_damaged(message.chunk):

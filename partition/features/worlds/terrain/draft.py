@@ -28,11 +28,12 @@ from connserver.world.maps.chunks import (
     read_changes,
 )
 from connserver.world.stored_chunk import StoredChunk, chunk_kind
+from partition.callbacks.blocked import ChunkName, DataMissing, MustBorrow
 from partition.callbacks.context import RunContext
-from partition.callbacks.tile_access import ChunkName, Chunks, ChunksNeeded
 from partition.features.core import Core
 from partition.features.worlds.terrain.blockers import footprint
 from partition.features.worlds.terrain.terrain import Terrain, locate, tile_of
+from partition.objects.transaction import Blocked
 
 if TYPE_CHECKING:
     from partition.features.worlds.terrain.terrains import Terrains
@@ -44,7 +45,7 @@ class TileDraft(Struct, eq=False):
     _terrains: Terrains
     _core: Core
     _context: RunContext
-    needed: ChunksNeeded | None = None
+    needed: Blocked | None = None
     opened: list[Terrain] = field(default_factory=list)
     used: dict[tuple[Terrain, ChunkKey], None] = field(default_factory=dict)
     """The chunks of the single tiles that the handler has read or set."""
@@ -62,12 +63,13 @@ class TileDraft(Struct, eq=False):
             return chunk
         context, method = self._context, self._context.method
         if (method.attribute == "think" or method.name in MOVES) and not context.transaction.borrowed:
-            self._restart({})  # the next tick repeats these, which is cheaper than a transaction
+            self._block(DataMissing())  # the next tick repeats these, which is cheaper than a transaction
         if (chunk := terrain.chunk_at(key, wait=True)) is not None:
             return chunk
+        oid, name = self._name(terrain, key)
         if context.can_restart:
-            self._restart(dict([self._name(terrain, key)]))
-        return self._terrains.unchanged(terrain, key, wait=True) or self._restart({})
+            self._block(MustBorrow({oid: name}))
+        return self._block(DataMissing(oid, is_overdue=self._terrains.replicas.is_overdue(oid)))
 
     def tile(self, terrain: Terrain, key: ChunkKey, layer: int, index: int) -> int:
         """Return the ID of a tile."""
@@ -140,7 +142,7 @@ class TileDraft(Struct, eq=False):
         self._check_size()
         names = {used: self._name(*used) for used in self.used}
         if not all(self._is_current(oid) for oid, _ in names.values()):
-            self._restart(dict(names.values()))
+            self._block(MustBorrow(dict(names.values())))
         for (terrain, key), changes in self._changes.items():
             loaded, packed = terrain.loaded[key], pack_changes(changes)
             blockers = pack_blockers(self._blockers[terrain, key])
@@ -153,7 +155,7 @@ class TileDraft(Struct, eq=False):
 
     def close(self) -> None:
         """See `TileUse`."""
-        self._context.tiles = None
+        self._context.participant = None
         for terrain in self.opened:
             terrain.draft = None
         for terrain, column, row in self._painted:
@@ -180,6 +182,6 @@ class TileDraft(Struct, eq=False):
         kind = self._context.plugins.kinds.by_name[chunk_kind(name.world)]
         return cast(StoredChunk, self._context.transaction.include(oid, kind, name.fields))
 
-    def _restart(self, chunks: Chunks) -> NoReturn:
-        self.needed = ChunksNeeded(chunks)
-        raise self.needed
+    def _block(self, obstacle: Blocked) -> NoReturn:
+        self.needed = obstacle
+        raise obstacle

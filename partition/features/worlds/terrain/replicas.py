@@ -12,6 +12,7 @@ from typing import Final
 from zlib import crc32
 
 from connserver.cluster.messages import Image
+from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import object_id
 from partition.features.core import Core
 from partition.kernel.system_objects import StoredRecord
@@ -40,8 +41,8 @@ class Replicas:
     """Both sides of the subscriptions. `on_change` gets the ID of each chunk that may have changed."""
 
     def __init__(self, core: Core, on_change: Callable[[int], None]) -> None:
-        self.on_received: Callable[[], None] = lambda: None
-        """Called after each message with replicas."""
+        self._postponed = core.executor.postponed
+        self._settling = core.outcomes.settling
         self._on_change = on_change
         self._address = object_id(core.first_partition, 0)
         self._objects = core.objects
@@ -51,6 +52,7 @@ class Replicas:
         self._replicas: dict[int, ChunkData | None] = {}
         self._missing: set[int] = set()
         """The chunks that were needed since the last request, and have not arrived."""
+        self._awaited_since: dict[int, float] = {}
         self._subscribers: dict[int, dict[int, float]] = {}
         """For each chunk of this group, the addresses of other groups, and until when they want it."""
         core.router.handle(ChunksWanted, self._on_wanted)
@@ -78,6 +80,13 @@ class Replicas:
         self._replicas[oid] = data
         self._missing.discard(oid)
         self._on_change(oid)
+        self._awaited_since.pop(oid, None)
+        self._postponed.wake(oid)
+
+    def is_overdue(self, oid: int) -> bool:
+        """Note that a handler needs a missing replica, and return whether others have waited long for it."""
+        now = self._turn.world_time
+        return now - self._awaited_since.setdefault(oid, now) > STALLED_LOAN_S
 
     def request_missing(self) -> None:
         """Ask for the chunks that `read` could not return."""
@@ -94,6 +103,7 @@ class Replicas:
     def keep_only(self, oids: Iterable[int]) -> None:
         """Drop all other replicas."""
         self._replicas = {oid: self._replicas[oid] for oid in oids if oid in self._replicas}
+        self._awaited_since = {oid: at for oid, at in self._awaited_since.items() if oid in self._replicas}
 
     def _request(self, oids: Iterable[int]) -> None:
         by_group: dict[int, list[tuple[int, int]]] = {}
@@ -110,7 +120,7 @@ class Replicas:
         for oid, ground, changes, blockers in message.chunks:
             if oid in self._replicas:
                 self.update(oid, ChunkData(ground, changes, blockers))
-        self.on_received()
+        self._settling.emit()
 
     # --- the owner ---
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable
-from functools import partial
 from itertools import compress, count
 from typing import Final
 
@@ -13,9 +12,9 @@ from msgspec import DecodeError
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.world.maps.chunks import CHUNK_TILES, ChunkKey, ChunkTiles, read_changes, read_ground
 from connserver.world.stored_chunk import StoredChunk, chunk_kind
+from partition.callbacks.blocked import ChunkName
 from partition.callbacks.context import RunContext
 from partition.callbacks.effects import SYSTEM_CALLER
-from partition.callbacks.tile_access import ChunkName
 from partition.callbacks.world_table import WorldKind
 from partition.features.core import Core
 from partition.features.worlds.layout import region_at
@@ -27,6 +26,7 @@ from partition.features.worlds.terrain.replicas import Replicas
 from partition.features.worlds.terrain.stand_ins import StandIns
 from partition.features.worlds.terrain.terrain import LoadedChunk, Terrain, tile_of
 from partition.features.worlds.zone import Zone
+from partition.kernel.work import Repeat
 
 UNLOAD_INTERVAL_S: Final = 30.0
 KEPT_TILES: Final = 48
@@ -71,8 +71,8 @@ class Terrains:
         """Return a terrain for a handler, which can then change it."""
         terrain = self.loaded.get((world, place)) or self.get(self._dispatcher.plugins.worlds[world], place)
         if terrain.draft is None and not context.closed:
-            if not isinstance(draft := context.tiles, TileDraft):
-                draft = context.tiles = TileDraft(self, self._core, context)
+            if not isinstance(draft := context.participant, TileDraft):
+                draft = context.participant = TileDraft(self, self._core, context)
             draft.opened.append(terrain)
             terrain.draft = draft
         return terrain
@@ -151,9 +151,10 @@ class Terrains:
         self.loaded = {key: terrain for key, terrain in self.loaded.items() if terrain in needed}
         for terrain, keys in needed.items():
             terrain.keep_only(keys)
+        # Replicas last one interval longer, so that a room which keeps reading a chunk never waits again.
+        self.replicas.keep_only(self._chunks)
         self._chunks = {oid: at for oid, at in self._chunks.items() if at[1] in needed.get(at[0], ())}
         self.generation.keep_only(needed)
-        self.replicas.keep_only(self._chunks)
 
     def reset(self, instance: Zone) -> None:
         """Delete the stored chunks of an instance."""
@@ -163,8 +164,7 @@ class Terrains:
             if isinstance(chunk, StoredChunk) and chunk.place == instance.region.place:
                 self._delete(oid)
 
-    def _delete(self, oid: int, guard: object = None) -> None:
-        outcome = self._dispatcher.admin_delete(oid, SYSTEM_CALLER, "instance end")
-        self._core.outcomes.apply(outcome, SYSTEM_CALLER)
-        if outcome.waits_for:
-            self._core.loans.retry(oid, "reset", partial(self._delete, oid))
+    def _delete(self, oid: int) -> None:
+        if not self._core.executor.wait_if_lent(oid, Repeat("reset", self._delete, (oid,))):
+            outcome = self._dispatcher.admin_delete(oid, SYSTEM_CALLER, "instance end")
+            self._core.outcomes.apply(outcome, SYSTEM_CALLER)

@@ -119,9 +119,9 @@ def test_a_failed_delivery_succeeds_once_on_retry(game: dict[str, Any]) -> None:
     assert [redeem(ann), redeem(world.login("bob"))] == ["plugin_error", "receipt_taken"]
     game["COINS"] = coins
     assert redeem(ann)["id"] == "t1"
-    calls = world._cluster.groups[ann.group].calls
-    (parked,) = calls.describe_parked()
-    calls.retry(int(parked.call, 16))
+    group = world._cluster.groups[ann.group]
+    (parked,) = group.retries.describe()
+    group.retry_call(int(parked.call, 16))
     assert world.fields(ann)["coins"] == 100
 
 

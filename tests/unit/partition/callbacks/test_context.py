@@ -8,7 +8,9 @@ import pytest
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
 from connserver.protocol.ids import format_oid, named_id
+from partition.callbacks import policies
 from partition.callbacks.effects import (
+    SYSTEM_CALLER,
     Background,
     Call,
     RoomJoin,
@@ -17,6 +19,7 @@ from partition.callbacks.effects import (
     SetTimer,
     Tell,
 )
+from partition.callbacks.invocation import Invocation
 from tests.unit.partition.stages import ANN, ELSEWHERE, HERE, Stage
 
 plugin = Plugin("stage", version="1")
@@ -232,7 +235,17 @@ def test_a_context_cannot_be_used_after_its_callback(stage: Stage) -> None:
 def test_ticks_have_no_me(stage: Stage) -> None:
     def run(act: Any) -> Any:
         acts.append(act)
-        return stage.run.every("stage.tick", HERE, 0.5, 9.0)
+        return stage.run.attempt(
+            Invocation(
+                policies.PERIODIC_TASK,
+                stage.run.plugins.periodic_tasks["stage.tick"].method,
+                None,
+                SYSTEM_CALLER,
+                dt=0.5,
+                partition=HERE,
+            ),
+            9.0,
+        )
 
     seen: list[Any] = []
     run(lambda ctx, me: seen.append((ctx.partition, ctx.dt, ctx.now, ctx.user, ctx.user_name, ctx.session)))

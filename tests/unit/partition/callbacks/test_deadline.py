@@ -14,9 +14,11 @@ import pytest
 from connserver.config import load_cluster
 from connserver.plugin import Context, Object, Plugin
 from connserver.runtime.process import RESTART_STATUS
+from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import Deadline, TimeLimits, Watchdog
 from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.invocation import Invocation
 from partition.callbacks.thread_usage import ThreadUsage
 from partition.objects.store import Store
 from partition.versions.version_manager import new_version_manager
@@ -56,8 +58,14 @@ def test_a_callback_is_interrupted_at_the_limit_of_its_plugin() -> None:
     time_limits = TimeLimits({"quick": 0.03, "slow": 5.0}, 0.25)
     deadline: Deadline = Deadline(time_limits.shortest, lambda: run.is_overdue(time_limits, deadline.charge))
     with deadline:
-        long = run.call("slow.work", {"ms": 150}, me=ANN, caller=caller(), now=1.0)
-        ended = run.call("quick.work", {"ms": 5_000}, me=ANN, caller=caller(), now=1.0)
+        long = run.attempt(
+            Invocation(policies.USER_METHOD, run.plugins.methods["slow.work"], ANN, caller(), {"ms": 150}),
+            1.0,
+        )
+        ended = run.attempt(
+            Invocation(policies.USER_METHOD, run.plugins.methods["quick.work"], ANN, caller(), {"ms": 5_000}),
+            1.0,
+        )
     assert long.error is None
     assert ended.error is not None and ended.error.error == "timeout"
 

@@ -12,8 +12,11 @@ from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import ID_RANGE
 from connserver.protocol.ids import format_oid, named_id, object_id, partition_of
+from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
+from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.invocation import Invocation, stored_call
 from partition.objects.store import Store
 from partition.testing import TestWorld
 from tests.unit.partition.stages import ANN, HERE, Stage, caller
@@ -302,7 +305,9 @@ def test_the_first_call_on_a_named_object_creates_it(stage: Stage) -> None:
 
     def touched(oid: int = oid, **named: str) -> Any:
         arguments: dict[str, Any] = {f"cs.{key}": value for key, value in named.items()}
-        return stage.run.internal("stage.touch", arguments, me=oid, caller=caller(), now=1.0)
+        return stage.run.attempt(
+            stored_call(stage.run.plugins, policies.CALL, "stage.touch", oid, caller(), arguments), 1.0
+        )
 
     assert error_of(touched())[0] == "not_found"
     assert error_of(touched(name="bulb"))[0] == "not_found"
@@ -338,7 +343,17 @@ def test_every_runs_where_there_are_objects_and_skips_missed_runs(stage: Stage) 
     assert due(2.0) == {"stage.tick": ([3, 5, 9], 0.79), "stage.seldom": ([3, 5], 1.0)}
     assert due(2.05) == {}, "missed runs are not repeated"
     assert due(2.1)["stage.tick"][1] == 0.1
-    outcome: Any = stage.run.every("stage.tick", 3, 0.25, 2.5)
+    outcome: Any = stage.run.attempt(
+        Invocation(
+            policies.PERIODIC_TASK,
+            stage.run.plugins.periodic_tasks["stage.tick"].method,
+            None,
+            SYSTEM_CALLER,
+            dt=0.25,
+            partition=3,
+        ),
+        2.5,
+    )
     assert [effect.fields for effect in outcome.effects] == [
         {"dt": 0.25, "at": 2.5, "oid": format_oid(object_id(3, 1 << 21))}
     ]

@@ -87,4 +87,4 @@ def test_a_parked_call_lacks_the_secret_of_the_called_method(world: TestWorld) -
     ann, bob = two_players(world)
     assert ann.call("game.deposit", user=bob.user, secret="sesame")["error"] == "plugin_error"
     assert [event["length"] for event in bob.events()] == [6]
-    assert world._cluster.groups[ann.group].calls.parked == 1 and not is_stored(world, b"sesame")
+    assert world._cluster.groups[ann.group].retries.parked == 1 and not is_stored(world, b"sesame")

@@ -22,6 +22,8 @@ from connserver import Context, Object, Plugin, Ref, Refused, transient
 from connserver.plugin import shared
 from connserver.protocol.objects import copied
 from connserver.protocol.shared_changes import apply
+from partition.callbacks import policies
+from partition.callbacks.invocation import Invocation
 from partition.objects import large_lists, large_maps, small_values, stored_entries, storing
 from partition.objects.large_lists import BLOCK_ITEMS
 from partition.objects.shared_change import SharedChange, combined, shared_state
@@ -531,7 +533,12 @@ def test_a_callback_that_runs_out_of_memory_changes_nothing() -> None:
             before = repr(run.stage.fields()), run.stage.store.image(ANN)
             acts["now"] = lambda ctx, me, line=line: change(me) or sys.settrace(fail_at(line))
             try:
-                outcome = run.stage.run.call("stage.do", {}, me=ANN, caller=caller(), now=1.0)
+                outcome = run.stage.run.attempt(
+                    Invocation(
+                        policies.USER_METHOD, run.stage.run.plugins.methods["stage.do"], ANN, caller(), {}
+                    ),
+                    1.0,
+                )
             except MemoryError:
                 break  # the store has changed in part: the process ends
             finally:

@@ -15,6 +15,8 @@ import pytest
 from connserver import Context, Object, Plugin, Ref, Refused
 from connserver.cluster.messages import Image
 from connserver.plugin.context import Objects
+from partition.callbacks import policies
+from partition.callbacks.invocation import Invocation
 from partition.objects import indexes, orders
 from partition.objects.indexes import KindIndex
 from partition.objects.store import Store
@@ -57,7 +59,9 @@ def browse(ctx: Context, me: Object, after: tuple[int, Ref[Lot]] | None = None) 
 def play(stage: Stage, action: Callable[[Objects], object]) -> Any:
     results = []
     actions.append(lambda objects: results.append(action(objects)))
-    stage.run.call("auction.act", {}, me=ANN, caller=caller(), now=1)
+    stage.run.attempt(
+        Invocation(policies.USER_METHOD, stage.run.plugins.methods["auction.act"], ANN, caller(), {}), 1
+    )
     assert not stage.incidents, stage.incidents[0]
     return results[0] if results else None
 

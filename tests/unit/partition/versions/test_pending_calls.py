@@ -96,7 +96,7 @@ def use(shards: Shards, *plugins: Plugin) -> None:
 
 
 def parked(shards: Shards) -> list[Any]:
-    return [row for group in shards.members for row in group.calls.describe_parked()]
+    return [row for group in shards.members for row in group.retries.describe()]
 
 
 def ask(shards: Shards) -> None:
@@ -158,14 +158,14 @@ def test_a_timer_without_its_method_waits_for_it_also_after_a_restart() -> None:
     assert shards.call(1, "game.alarm")["status"] == 0
     use(shards, game("2.0", bell=False), bank())
     shards.advance(10)
-    assert [timer.method for timer in shards.members[0].timers.held] == ["game.ring"]
+    assert [timer.method for timer in shards.members[0].retries.describe()] == ["game.ring"]
     assert shards.call(1, "game.gold")["rung"] == 0
     shards.reload(0)
     shards.advance(1)
-    assert len(shards.members[0].timers.held) == 1
+    assert shards.members[0].timer_runs.held == 1
     use(shards, game("2.1"), bank())
     shards.advance(1)
-    assert shards.call(1, "game.gold")["rung"] == 1 and shards.members[0].timers.held == []
+    assert shards.call(1, "game.gold")["rung"] == 1 and shards.members[0].timer_runs.held == 0
     shards.advance(10)
     assert shards.call(1, "game.gold")["rung"] == 1
 

@@ -244,6 +244,6 @@ def test_a_failed_continuation_parks_no_hash_and_can_be_retried() -> None:
         assert outcome(ask(world, ann, "change", old=PASSWORD, new=NEW)) == "plugin_error"
     assert old_hash not in stored_bytes(world) and stored_bytes(world).count(stored_name(world)["proof"]) == 1
     group = world._cluster.groups[ann.group]
-    (parked,) = group.calls.describe_parked()
+    (parked,) = group.retries.describe()
     group.retry_call(int(parked.call, 16))
     assert not can_open(world, "thief", ann.user) and can_open(world, "ann", player_of(key("ann")))

@@ -9,6 +9,7 @@ from connserver import Context, Object, Plugin
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import named_id, partition_of
 from connserver.testing import TestWorld
+from partition.kernel.executor import Executor
 from partition.kernel.loans import Loans
 from tests.unit.partition.features.transactions import market
 from tests.unit.partition.features.transactions.market import (
@@ -62,7 +63,7 @@ def test_calls_that_use_two_returned_objects_do_not_wait_for_each_other(waits):
     world, ann, bob, eve = neighbors()
     king = login_in(world, 1, "king", ["king"])
     # No waiter runs in this block, as in a worker that gets both write-backs in one batch.
-    with patch.object(Loans, "run"), world.hold(king.group):
+    with patch.object(Executor, "run"), world.hold(king.group):
         king.start("market.tax", subjects=[ann, bob])
         for target, neighbor in [(ann, bob), (bob, ann)] * 3:
             call_peek(eve, target, neighbor)

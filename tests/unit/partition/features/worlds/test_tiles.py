@@ -177,7 +177,7 @@ def test_a_then_that_fails_when_it_is_repeated_is_parked():
     game.scripts["finish"] = lambda me, ctx: me.tiles.set_tile("ground", 60, 60, WALL) or 1 / 0
     game.scripts["script"] = CAUSES["then"]
     assert ann.call("quarry.script")["error"] == "plugin_error"
-    assert sum(group.calls.parked for group in world._cluster.groups) == 1
+    assert sum(group.retries.parked for group in world._cluster.groups) == 1
 
 
 def test_a_handler_that_catches_every_error_still_reads_the_right_tile():

@@ -1,0 +1,74 @@
+"""How a handler says that it needs data of another group, such as the tiles of a world."""
+
+from __future__ import annotations
+
+from typing import Any, Protocol, TypeAlias
+
+from connserver.protocol.model import Message
+from connserver.protocol.records import Row
+from partition.objects.transaction import Blocked
+
+
+class ChunkName(Row):
+    """Identifies a chunk, which may not be stored yet."""
+
+    world: str
+    place: str
+    x: int
+    y: int
+
+    @property
+    def fields(self) -> Message:
+        """The fields with which its `StoredChunk` is created."""
+        return {"place": self.place, "x": self.x, "y": self.y}
+
+
+Chunks: TypeAlias = dict[int, ChunkName]
+"""By the IDs of their objects."""
+
+
+class Rerun(Row):
+    """Makes a call a transaction that borrows `chunks`, for a handler that has raised MustBorrow.
+
+    `may_fail`: it is dropped or refused if their group is down. `result`: if it is a `then`, the fields of
+    its `Result`.
+    """
+
+    chunks: Chunks
+    may_fail: bool
+    result: dict[str, Any] | None = None
+
+
+NOT_LOADED = "this part of the map has not loaded yet"
+
+
+class MustBorrow(Blocked):
+    """The handler must run as a transaction that borrows its parameters, and these chunks."""
+
+    def __init__(self, chunks: Chunks) -> None:
+        super().__init__(0, NOT_LOADED, 100)
+        self.chunks = chunks
+
+
+class DataMissing(Blocked):
+    """A replica of the object has yet to arrive. With 0, the handler's next regular run takes its place.
+
+    `is_overdue`: it has been missing for so long that clients should not wait for it.
+    """
+
+    def __init__(self, oid: int = 0, *, is_overdue: bool = False) -> None:
+        super().__init__(oid, NOT_LOADED, 100)
+        self.is_overdue = is_overdue
+
+
+class Participant(Protocol):
+    """State outside the store that a running handler has used, and that commits with its transaction."""
+
+    needed: Blocked | None
+    """The error that was raised in the handler, which may have caught it."""
+
+    def write(self) -> None:
+        """Add its changes to the handler's transaction, or raise Blocked."""
+
+    def close(self) -> None:
+        """End the handler's view of it, after the commit or rollback."""

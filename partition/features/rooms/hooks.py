@@ -1,0 +1,131 @@
+"""Runs the hooks of rooms for events that they cannot refuse, such as `on_leave`.
+
+A hook that has to wait or has failed is stored, and counts among its room's `transactions`, which keeps the
+room from ending. The room itself goes on.
+
+Invariant: a failed hook never runs after a later one about the same member. A late `on_leave` would otherwise
+unseat a player who has joined again. It gets a last attempt before the later hook, and is then discarded.
+"""
+
+from __future__ import annotations
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClientError
+from connserver.plugin.rooms import Member
+from connserver.protocol.references import Ref
+from partition.callbacks.effects import Caller
+from partition.callbacks.invocation import Invocation, missing_method
+from partition.callbacks.policies import BEST_EFFORT, ROOM_HOOK
+from partition.features.rooms.room import Room
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.rooms.seats import Seats
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.crash_guard import NoCrashGuard, quarantine_error
+from partition.kernel.outcomes import Outcomes
+from partition.kernel.retries import Entry
+from partition.messages.operations import ReleaseRoom, RoomHook, StoredMember
+from partition.objects.transaction import Blocked
+
+
+class RoomHooks:
+    """The hooks of a group's rooms. `user` is 0 for those without a member."""
+
+    def __init__(self, rooms: RoomRegistry, seats: Seats, outcomes: Outcomes, router: CallRouter) -> None:
+        self._rooms = rooms
+        self._seats = seats
+        self._outcomes = outcomes
+        self._executor = outcomes.executor
+        self._router = router
+        router.handle(RoomHook, self._resume)
+
+    def run(self, room: Room, hook: str, user: int = 0, member: Member | None = None) -> None:
+        """Run a hook on the room's object, if its class defines one."""
+        kind = self._seats.kind_of(room)
+        is_defined = kind is not None and hook in kind.hooks
+        if is_defined and user and member is None:
+            member = room.member(user)
+        if room.transactions and hook != "on_profile":
+            self.retry_now(room, user)
+            self.supersede(room, user)
+        if is_defined:
+            stored = None if member is None else _stored(member)
+            self._attempt(room, RoomHook(room.name, hook, user, stored), self._router.without_hooks)
+
+    def _resume(self, hook: RoomHook) -> None:
+        if (room := self._rooms.get(hook.room)) is None:
+            return
+        if hook.name.startswith("on_leave") and hook.user in room.users:
+            self._outcomes.dispatcher.report(
+                f"on_leave of {room.name} will not run, because its member is back"
+            )
+        else:
+            self._attempt(room, hook, self._router.quarantined is not None)
+        self._router.send(room.oid, ReleaseRoom(room.name))
+
+    def _attempt(self, room: Room, hook: RoomHook, is_quarantined: bool) -> None:
+        kind, can_store = self._seats.kind_of(room), self._outcomes.dispatcher.level >= FeatureLevel.RETRIES
+        if kind is not None and hook.name not in kind.hooks:
+            return
+        method = missing_method(f"{room.kind}.{hook.name}") if kind is None else kind.hooks[hook.name]
+        members = () if hook.member is None else (_member(hook.member, hook.user),)
+        caller = Caller(user=hook.user, session=0, name=members[0].name if members else "", roles=frozenset())
+        invocation = Invocation(
+            ROOM_HOOK if can_store else BEST_EFFORT, method, room.object, caller, {}, members
+        )
+        if kind is None:
+            invocation.error = ClientError("unknown_method", f"no attached plugin has the room {room.kind}")
+        elif is_quarantined:
+            invocation.error = quarantine_error(method.name)
+        outcome = self._executor.execute(invocation, hook)
+        self._outcomes.save_transients(room.object)
+        if outcome is None:
+            room.transactions += 1
+            self._rooms.write(room)
+        else:
+            self._outcomes.apply(outcome, caller)
+        fallback = None if kind is None or is_quarantined else kind.hooks.get(f"{hook.name} failed")
+        if fallback is None or invocation.error is None:
+            return
+        if outcome is not None:
+            self._attempt(room, RoomHook(room.name, f"{hook.name} failed", hook.user, hook.member), False)
+        elif not isinstance(invocation.error, Blocked):  # the hook's next attempt includes it
+            self._outcomes.run(Invocation(BEST_EFFORT, fallback, room.object, caller, {}, members), hook)
+
+    def retry_now(self, room: Room, user: int) -> None:
+        """Give the failed hooks about a user their last attempt. The current event takes the blame for it."""
+        for entry in self._failed(room, user):
+            if not (
+                self._router.without_hooks or entry.work.needs_operator(entry.failure)
+            ) and entry in self._failed(room, user):
+                self._executor.retries.resume(entry, NoCrashGuard())
+
+    def supersede(self, room: Room, user: int) -> None:
+        """Discard the failed hooks about a user."""
+        for entry in self._failed(room, user):
+            self._executor.discard(entry, f"a later event in {room.name} has superseded it")
+
+    def _failed(self, room: Room, user: int) -> list[Entry]:
+        kind = self._seats.kind_of(room)
+        names = {method.name for method in kind.hooks.values()} if kind is not None else set()
+        entries = self._executor.retries.of_target(room.object)
+        return [entry for entry in entries if entry.failure.user == user and entry.failure.method in names]
+
+    def free_name(self, room: Room) -> bool:
+        """Discard the parked work that keeps an empty room from ending. Returns whether there was any."""
+        parked = [each for each in self._executor.retries.of_target(room.object) if each.failure.is_parked]
+        for entry in parked:
+            self._executor.discard(entry, f"a new room needs the name {room.name}")
+        return bool(parked)
+
+
+def _stored(member: Member) -> StoredMember:
+    return StoredMember(
+        member.name, member.key, member.online, member.is_bot, member.roles, dict(member.profile)
+    )
+
+
+def _member(stored: StoredMember, user: int) -> Member:
+    name = stored.name
+    return Member(
+        name, stored.key, Ref(user, name), stored.online, stored.is_bot, stored.roles, stored.profile
+    )

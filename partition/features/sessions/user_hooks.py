@@ -1,0 +1,74 @@
+"""Runs the plugins' hooks for what happens to users, such as payments and deletions."""
+
+from __future__ import annotations
+
+from connserver.errors import ClientError
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Value
+from connserver.protocol.records import replace
+from partition.callbacks.causes import new_payment
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
+from partition.callbacks.invocation import about_user
+from partition.callbacks.plugin_table import Method
+from partition.callbacks.policies import ON_DELETE
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.calls import Calls
+from partition.kernel.outcomes import Outcomes
+from partition.messages.operations import CallObject, UserDeleted
+from partition.objects.kinds import USER
+
+
+class UserHooks:
+    """A hook on a user object is a call, which runs at once if the user is in this group."""
+
+    def __init__(self, outcomes: Outcomes, calls: Calls, router: CallRouter) -> None:
+        self._outcomes = outcomes
+        self._dispatcher = outcomes.dispatcher
+        self._calls = calls
+        self._router = router
+        router.handle(UserDeleted, self._resume_on_delete)
+        outcomes.paid.connect(self._on_payment)
+        outcomes.users_deleted.connect(self._on_users_deleted)
+
+    def run(
+        self, method: Method, user: int, caller: Caller, error: ClientError | None = None, **offered: Value
+    ) -> None:
+        """Run a hook with those `offered` arguments that it declares, or park it because of an `error`."""
+        name = self._dispatcher.plugins.call_name(method)
+        call = CallObject(user, name, offered, caller, 0, is_quiet=True, is_hook=True)
+        if self._router.is_local(user):
+            self._calls.run(call, user, error)
+        else:
+            self._router.send(user, call)
+
+    def _on_payment(self, user: int) -> None:
+        for method in self._dispatcher.plugins.hooks.get("on_payment", ()):
+            action = new_payment(self._outcomes.now, self._dispatcher.random, is_silent=True)
+            self.run(method, user, replace(SYSTEM_CALLER, action=action))
+
+    def _on_users_deleted(self, outcome: Outcome) -> None:
+        """Run the `on_delete` handlers, so that plugins can remove their other data about deleted users.
+
+        Their changes continue the action of the deletion, so that an erasure finds them in the history.
+        """
+        cause, store = outcome.caller, self._dispatcher.store
+        caller = replace(SYSTEM_CALLER, action=cause.action, depth=cause.depth) if cause else SYSTEM_CALLER
+        names, store.deleted_users = store.deleted_users, []
+        for name in names:
+            for method in self._dispatcher.plugins.deletions:
+                self._on_delete(method, UserDeleted(name, method.name, caller, outcome.is_temporary_user))
+
+    def _resume_on_delete(self, deleted: UserDeleted) -> None:
+        if named_id(USER, deleted.name) in self._dispatcher.store:
+            self._dispatcher.report(
+                f"{deleted.method} will not run for a deleted user, because a new user has the same name"
+            )
+            return
+        for method in self._dispatcher.plugins.deletions:
+            if method.name == deleted.method:
+                self._on_delete(method, deleted, self._router.quarantined)
+
+    def _on_delete(self, method: Method, deleted: UserDeleted, error: ClientError | None = None) -> None:
+        invocation = about_user(ON_DELETE, method, deleted.name, deleted.caller, temporary=deleted.temporary)
+        invocation.error = error
+        self._outcomes.run(invocation, deleted)

@@ -1,0 +1,306 @@
+"""Runs every handler of a group, and decides what becomes of one that cannot finish.
+
+A caller passes an `Invocation`, which names its policy, and says how to come back to the work. It receives a
+final outcome to apply, or None if the executor has kept the work for a later attempt.
+
+Invariant: stored work ends in one visible way. It commits, the game refuses it, its error reaches whatever
+awaits it, or it is parked. Work that has to be discarded is an incident.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from dataclasses import asdict
+from functools import partial
+from math import inf
+from typing import Final, TypeAlias
+
+from connserver.errors import ClientError
+from connserver.limits import DEFERRED_HANDLERS, HANDLER_RETRIES
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.records import pack_record, replace
+from connserver.telemetry.lines import scrub
+from connserver.util.backoff import Backoff
+from partition.callbacks.blocked import DataMissing, MustBorrow, Rerun
+from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.effects import Call, Outcome
+from partition.callbacks.invocation import Invocation
+from partition.callbacks.policies import OnFailure, WhenBlocked
+from partition.kernel.backlog import ENTRY_BYTES
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.crash_guard import CrashGuard
+from partition.kernel.loans import Loans
+from partition.kernel.postponed import Delay, Postponed
+from partition.kernel.retries import Entry, Retries
+from partition.kernel.system_objects import SystemObjects
+from partition.kernel.work import Failure, StoredOperation, Waiter, Waiters, Work
+from partition.messages.operations import Borrow, Operation, Refusal
+from partition.objects.memory import MemoryLimitReached
+from partition.objects.transaction import Blocked, ObjectLent
+
+RETRY_S: Final = Backoff(0.25, 2.0)
+MAX_REASON_CHARS: Final = 300
+
+Again: TypeAlias = Operation | Work
+"""How to come back to a handler; see `partition.kernel.work`."""
+
+
+class RequestMustWait(Exception):
+    """A request is blocked before it has had an effect. Its connection holds it, and then repeats it."""
+
+    def __init__(self, obstacle: Blocked) -> None:
+        super().__init__(obstacle.reason)
+        self.obstacle = obstacle
+
+
+class Executor:
+    """The only caller of `Dispatcher.attempt`. Kept work resumes as timed work, under a crash guard."""
+
+    def __init__(self, dispatcher: Dispatcher, objects: SystemObjects, router: CallRouter) -> None:
+        self.dispatcher = dispatcher
+        self._objects = objects
+        self._router = router
+        self._turn = objects.turn
+        self._waiters = Waiters(objects, router)
+        self.loans = Loans(self._waiters, dispatcher.store)
+        self.postponed = Postponed(objects.turn)
+        self.retries = Retries(objects.turn)
+        self._full_owners = self.retries.backlog.full
+
+    def load(self) -> None:
+        """Load the loans and the stored operations. IDs ascend in the order of their arrival."""
+        self.loans.load()
+        for record, waiter in self._objects.all(Waiter):
+            work = StoredOperation(record, self._waiters, len(waiter.operation))
+            if waiter.body:
+                self.loans.restore(record, waiter)
+            elif waiter.failure is not None:
+                self.retries.restore(work, waiter.failure)
+            else:
+                self.postponed.add(None, work)
+        self.postponed.wake_all()
+
+    def plugins_changed(self) -> None:
+        """Try everything that new code may let through."""
+        self.retries.release()
+        self.postponed.wake_all()
+
+    # --- running a handler ---
+
+    def execute(self, invocation: Invocation, again: Again) -> Outcome | None:
+        """Run a handler. Returns None if it will be repeated through `again`."""
+        if self._full_owners:
+            self._apply_backpressure(invocation)
+        outcome = self.dispatcher.attempt(invocation, self._turn.now)
+        if (error := outcome.error) is None:
+            return outcome
+        if isinstance(error, MustBorrow):
+            return self._restart(invocation, error, again) or outcome
+        if isinstance(error, Blocked):
+            is_kept = self._block(invocation, error, again)
+        else:
+            is_kept = outcome.failed and invocation.policy.retries and self._fail(invocation, error, again)
+        invocation.error = error
+        return None if is_kept else outcome
+
+    def execute_now(self, invocation: Invocation) -> Outcome:
+        """Run a handler whose policy keeps nothing. Raises RequestMustWait if it says HOLD."""
+        if self._full_owners:
+            self._apply_backpressure(invocation)
+        outcome = self.dispatcher.attempt(invocation, self._turn.now)
+        if (error := outcome.error) is None:
+            return outcome
+        assert not invocation.policy.retries
+        if isinstance(error, MustBorrow):
+            return self._restart(invocation, error, None) or outcome
+        if isinstance(error, Blocked) and invocation.policy.when_blocked is WhenBlocked.HOLD:
+            self._hold(error)
+        return outcome
+
+    def _apply_backpressure(self, invocation: Invocation) -> None:
+        if invocation.caller.user and not (invocation.policy.retries or invocation.policy.is_begun):
+            invocation.barred = self.retries.backlog.barred(invocation.caller.user, invocation.me or 0)
+
+    def _restart(self, invocation: Invocation, needed: MustBorrow, again: Again | None) -> Outcome | None:
+        """Return the outcome that repeats a handler as a transaction, whose result then becomes its own."""
+        policy, me, result = invocation.policy, invocation.me, invocation.result
+        if me is None or invocation.borrowed is not None:
+            return None
+        may_fail = policy.from_client or policy.on_failure is OnFailure.DROP
+        call = Call(
+            target=self.dispatcher.public_id(me),
+            origin=me,
+            method=self.dispatcher.plugins.call_name(invocation.method),
+            arguments=invocation.arguments or {},
+            then="",
+            deferred=True,
+            rerun=Rerun(needed.chunks, may_fail, None if result is None else asdict(result))
+            if needed.chunks
+            else None,
+            runs_once=not policy.retries,
+        )
+        if isinstance(again, Work):
+            call = again.restarted(replace(call, failures=again.failures))
+        return Outcome(
+            [call], partition_of(me), deferred=True, is_restarted=True, has_stored_cause=policy.is_stored
+        )
+
+    # --- waiting ---
+
+    def _block(self, invocation: Invocation, obstacle: Blocked, again: Again) -> bool:
+        """Let a blocked handler wait if its policy allows that, and return whether it does."""
+        rule = invocation.policy.when_blocked
+        # A transaction holds loans, so its own protocol decides how it can wait without a deadlock.
+        if rule is WhenBlocked.SKIP or invocation.borrowed is not None or not obstacle.oid:
+            return False
+        if rule is WhenBlocked.HOLD and self._is_stalled(obstacle):
+            return False
+        if rule is WhenBlocked.DEFER and self.loans.queued(obstacle.oid) >= DEFERRED_HANDLERS:
+            return False
+        self.wait(obstacle, again, invocation.partition, is_awaited=rule is WhenBlocked.HOLD)
+        return True
+
+    def wait(self, obstacle: Blocked, again: Again, partition: int = 0, *, is_awaited: bool = False) -> None:
+        """Repeat work once an obstacle is gone. An operation that awaits data is stored in `partition`."""
+        if isinstance(again, Work):
+            again = again.operation() or again
+        if not isinstance(obstacle, ObjectLent):
+            self.postponed.add(obstacle.oid, self._as_work(again, partition), is_awaited=is_awaited)
+        elif isinstance(again, Work):
+            self.loans.retry(obstacle.oid, again.key, partial(again.resume, failures=again.failures))
+        else:
+            self.loans.wait(obstacle.oid, again)
+
+    def soon(self, work: Work) -> None:
+        """Resume work after the current event."""
+        self.loans.retry(0, work.key, work.resume)
+
+    def wait_if_lent(self, oid: int, again: Again) -> bool:
+        """Let the server's own change of an object wait for its loan, and return whether there is one."""
+        if oid not in self.dispatcher.store.lent:
+            return False
+        self.wait(ObjectLent(oid), again)
+        return True
+
+    def hold_if_lent(self, oid: int) -> None:
+        """Raise RequestMustWait if an object is lent, unless its loan has stalled."""
+        if oid in self.dispatcher.store.lent:
+            self._hold(ObjectLent(oid))
+
+    def postpone(self, borrow: Borrow, cause: Hashable, obstacle: int, partition: int) -> None:
+        """Store a transaction that has no loans, and start it again once others with this cause succeed."""
+        delay = Delay(borrow.called, borrow.ticket[0], obstacle)
+        work, is_awaited = self._as_work(borrow, partition), borrow.is_awaited
+        self.postponed.add((cause, is_awaited), work, delay, is_awaited=is_awaited)
+
+    def _hold(self, obstacle: Blocked) -> None:
+        if obstacle.oid and not self._is_stalled(obstacle):
+            raise RequestMustWait(obstacle)
+
+    def _is_stalled(self, obstacle: Blocked) -> bool:
+        return (
+            obstacle.is_overdue if isinstance(obstacle, DataMissing) else self.loans.is_stalled(obstacle.oid)
+        )
+
+    def _as_work(self, again: Again, partition: int) -> Work:
+        if isinstance(again, Work):
+            return again
+        return StoredOperation(self._waiters.add(partition, again), self._waiters)
+
+    # --- failures ---
+
+    def _fail(self, invocation: Invocation, error: ClientError, again: Again) -> bool:
+        """Retry or park a failed handler if its policy allows that, and return whether it does."""
+        name, caller, me = invocation.method.name, invocation.caller, invocation.me
+        resumed = self.retries.take_resumed(name)
+        count = 1 + (resumed.failures if resumed else getattr(again, "failures", 0))
+        is_timeout = error.error == "timeout"
+        if is_timeout and (resumed or count > 1):
+            self.retries.pause(name)
+        is_final = count > HANDLER_RETRIES or not (is_timeout or isinstance(error, MemoryLimitReached))
+        if is_final and invocation.policy.on_failure is not OnFailure.PARK:
+            return False
+        refusal = Refusal(
+            error.error, scrub(error.reason)[:MAX_REASON_CHARS], error.code, None, error.incident
+        )
+        target = self.dispatcher.public_id(me) if me else 0
+        failure = Failure(name, target, caller.user, caller.name, refusal, count, is_final)
+        work = again if isinstance(again, Work) else self._unstored(again, invocation.partition, resumed)
+        if work is not again and is_final and not (resumed or error.incident):
+            self.dispatcher.report(f"{name} is parked: {refusal.reason}")
+        return self._keep(work, failure, is_new=resumed is None and count == 1)
+
+    def _unstored(self, operation: Operation, partition: int, resumed: Entry | None) -> Work:
+        """An operation keeps its ID, by which operators and the crash guard know it."""
+        is_known = resumed is not None and isinstance(resumed.work, StoredOperation)
+        record = resumed.work.key if resumed and is_known else self._objects.allocate(partition)
+        packed = pack_record(operation)
+        return StoredOperation(record, self._waiters, len(packed), packed)
+
+    def _keep(self, work: Work, failure: Failure, *, is_new: bool) -> bool:
+        if (
+            is_new
+            and not work.owner
+            and not self.retries.backlog.has_room(failure.user, work.size + ENTRY_BYTES)
+        ):
+            self._report_discarded(failure, "too much work is parked already; see `cs-cluster call list`")
+            return False
+        work.store(failure)
+        self.retries.add(work, failure, work.period_s if failure.is_parked else RETRY_S.delay(failure.count))
+        return True
+
+    def discard(self, entry: Entry, reason: str, error: Refusal | None = None) -> None:
+        """Give up failed work that can no longer run."""
+        self.retries.abandon(entry, error)
+        self._report_discarded(entry.failure, reason)
+
+    def object_deleted(self, oid: int) -> None:
+        """Discard the failed work on an object, which must not run on a successor with the same name."""
+        for entry in self.retries.of_target(oid):
+            error = Refusal("not_found", f"there is no object {format_oid(oid)}")
+            self.discard(entry, "its object was deleted", error)
+
+    def user_erased(self, user: int) -> None:
+        """Discard the failed work that a user has caused, whose arguments may be personal data."""
+        error = Refusal("refused", "the call was cancelled, because its user is being deleted", "erased")
+        for entry in [entry for entry in self.retries.entries.values() if entry.failure.user == user]:
+            self.discard(entry, "its user is being erased", error)
+
+    def _report_discarded(self, failure: Failure, reason: str) -> None:
+        where = f" at {format_oid(failure.target)}" if failure.target else ""
+        self.dispatcher.report(
+            f"{failure.method}{where} will not run again, because {reason}\n"
+            f"Its last error: {failure.error.reason}"
+        )
+
+    # --- timed work ---
+
+    def next_due(self) -> float:
+        """Return when `run` is next needed."""
+        if self.loans.returned or self.loans.ready:
+            return 0.0
+        due = self.retries.due if self.retries.due < self.postponed.due else self.postponed.due
+        return inf if due == inf else max(due - self.dispatcher.world_offset, 0.0)
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Resume kept work until the time slice ends. Its three sources take turns."""
+        loans, turn = self.loans, self._turn
+        loans.end_reservations()
+        while self.next_due() <= turn.now and has_time_left():
+            if loans.returned or loans.ready:
+                self._step(loans.resume_next, guard)
+            for source in (self.postponed, self.retries):
+                if source.due - self.dispatcher.world_offset <= turn.now:
+                    self._step(source.resume_next, guard)
+
+    def _step(self, resume: Callable[[CrashGuard], None], guard: CrashGuard) -> None:
+        resume(guard)
+        self._router.deliver_local()  # while the crash guard still has its key
+        guard.enter(0)
+        self._turn.end_if_large()
+
+    def check_invariants(self) -> None:
+        """Assert that the loans are consistent, and that all parked work is stored."""
+        self.loans.check_invariants()
+        parked = [entry.work.key for entry in self.retries.entries.values() if entry.failure.is_parked]
+        assert len(parked) == self.retries.parked and all(oid in self._objects for oid in parked)

@@ -1,0 +1,53 @@
+"""What the steps of a request or call have committed: its handler, and each `then` that continues it.
+
+A step's *footprint* names what it has changed. If a step changes something in the footprint of earlier steps
+and then fails, the plugin has compensated for them, as a refund does.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import format_oid
+from partition.callbacks.effects import VOLATILE, Call, Outcome
+from partition.callbacks.http_results import is_error_response
+from partition.messages.operations import Return
+from partition.objects.kinds import Kinds
+from partition.objects.stored_form import read_fields
+
+IRREVERSIBLE: Final = "sent"
+"""In a footprint: events, timers and the like, which must not be repeated and show no compensation."""
+
+
+def footprint_of(outcome: Outcome, kinds: Kinds) -> frozenset[str]:
+    """Return what a step has changed: fields of `me`, other objects, and the targets of unawaited calls."""
+    changed = set(map(format_oid, outcome.edits or ()))
+    for image in outcome.images:
+        if outcome.before is not None and image.oid == outcome.before.oid and image.data is not None:
+            changed |= _changed_fields(outcome.before, image, kinds) or {IRREVERSIBLE}
+        elif kinds.of_image(image) is not None:
+            changed.add(format_oid(image.oid))
+    for effect in outcome.effects:
+        if type(effect) not in VOLATILE and not getattr(effect, "deferred", False):
+            changed.add(format_oid(effect.target) if isinstance(effect, Call) else IRREVERSIBLE)
+    return frozenset(changed)
+
+
+def compensates(outcome: Outcome, footprint: frozenset[str], kinds: Kinds) -> bool:
+    """Whether a failing step has changed something in the footprint of the earlier steps."""
+    return not (footprint - {IRREVERSIBLE}).isdisjoint(footprint_of(outcome, kinds))
+
+
+def has_committed(result: Return) -> bool:
+    """Whether a call has made changes that sending it again would repeat."""
+    has_succeeded = result.error is None and not is_error_response(result.value)
+    return result.is_partial or (has_succeeded and not result.unchanged)
+
+
+def _changed_fields(before: Image, after: Image, kinds: Kinds) -> set[str]:
+    kind = kinds.of_image(after)
+    defaults = kind.defaults() if kind is not None else {}
+    old = {**defaults, **(read_fields(before) if before.data is not None else {})}
+    new = {**defaults, **read_fields(after)}
+    return {f"me.{name}" for name, value in new.items() if old.get(name) != value}

@@ -1,0 +1,147 @@
+"""Runs the timers that are due.
+
+Invariant: a timer stays stored until the entry in which its handler commits or refuses. While it waits,
+borrows or is parked, it can therefore still be cancelled or replaced, and the next primary finds it overdue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import ClassVar, Final
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.protocol.ids import format_oid
+from connserver.protocol.model import pack
+from connserver.protocol.records import replace
+from partition.callbacks.blocked import Rerun
+from partition.callbacks.effects import SYSTEM_CALLER, Call, Caller, Outcome, SetTimer
+from partition.callbacks.invocation import Invocation, stored_call
+from partition.callbacks.policies import TIMER
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.crash_guard import CrashGuard, guarded
+from partition.kernel.outcomes import Outcomes
+from partition.kernel.suspects import key_of
+from partition.kernel.timers import Timer, Timers
+from partition.kernel.turn import TurnBuilder
+from partition.kernel.work import Failure, Work
+from partition.messages.operations import Refusal
+from partition.messages.pending_requests import PendingRequest
+
+MIN_PARKED_PERIOD_S: Final = 60.0
+"""A repeating timer goes on while it is parked, but not more often than this."""
+UNAVAILABLE: Final = frozenset({"unknown_method", "bad_argument", "quarantined"})
+
+
+class TimerRuns:
+    """Passes timers to the executor."""
+
+    def __init__(self, timers: Timers, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder) -> None:
+        self.timers = timers
+        self.dispatcher = outcomes.dispatcher
+        self._outcomes = outcomes
+        self._router = router
+        self._turn = turn
+        outcomes.handle(SetTimer, self._set)
+
+    def _set(self, effect: SetTimer, caller: Caller, request: PendingRequest | None) -> None:
+        if effect.oid in self.dispatcher.store:  # unless the same handler has deleted it
+            self.timers.apply(effect)
+
+    def next_due(self) -> float:
+        """When the first timer may be due; infinity if there is none."""
+        return self.timers.next_due
+
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
+        """Run the due timers, until the time slice ends."""
+        if self.timers.next_due > self._turn.now:
+            return
+        for timer in self.timers.due(self._turn.now):
+            self.fire(timer, guard)
+            self._router.deliver_local()  # while the crash guard still has its key
+            self._turn.end_if_large()
+            if not has_time_left():
+                break
+
+    def fire(self, timer: Timer, guard: CrashGuard, failures: int = 0) -> None:
+        """Run a timer, or start its transaction."""
+        dispatcher, name = self.dispatcher, timer.method
+        invocation = stored_call(
+            dispatcher.plugins, TIMER, name, timer.target, SYSTEM_CALLER, timer.arguments
+        )
+        method = invocation.method
+        # The key includes the version, so that a fixed plugin may run the timer again.
+        key = key_of("timer", format_oid(timer.oid), method.plugin, method.version)
+        invocation.error = invocation.error or guarded(guard, key, name, method.plugin, method.version)
+        if (outcome := self.attempt(timer, invocation, failures)) is None:
+            return
+        if outcome.deferred and outcome.caller is None:
+            dispatcher.record_cause(outcome, SYSTEM_CALLER, name)
+        self._outcomes.apply(outcome, SYSTEM_CALLER)
+        if outcome.error is not None and timer.target in dispatcher.store:
+            dispatcher.report_unheard(name, timer.target, SYSTEM_CALLER, outcome.error)
+
+    def attempt(self, timer: Timer, invocation: Invocation, failures: int) -> Outcome | None:
+        """Like `Executor.execute`. The timer is consumed if its handler has come to an end."""
+        work = _DueTimer(timer.oid, self, timer, failures)
+        self.timers.consume(
+            timer, self._turn.now
+        )  # first, because the history shows it as the handler's change
+        outcome = self._outcomes.executor.execute(invocation, work)
+        if outcome is None or outcome.is_skipped or (outcome.is_restarted and self.follows_transactions):
+            self.timers.put_back(timer)
+            (self.dispatcher.store.previous_images or {}).pop(timer.oid, None)
+        return outcome
+
+    @property
+    def follows_transactions(self) -> bool:
+        """Whether a timer outlasts the start of its transaction. The previous release would leave it."""
+        return self.dispatcher.level >= FeatureLevel.RETRIES
+
+    @property
+    def held(self) -> int:
+        """How many timers are parked because their method is missing, has changed or is quarantined."""
+        entries = self._outcomes.executor.retries.entries.values()
+        return sum(
+            type(each.work) is _DueTimer and each.failure.error.error in UNAVAILABLE for each in entries
+        )
+
+
+class _DueTimer(Work):
+    KIND: ClassVar[str] = "timer"
+    runs: TimerRuns
+    timer: Timer
+    count: int
+
+    @property
+    def failures(self) -> int:
+        return self.count
+
+    @property
+    def size(self) -> int:
+        return len(pack(self.timer.arguments))
+
+    @property
+    def owner(self) -> int:
+        return self.timer.target
+
+    @property
+    def period_s(self) -> float:
+        return max(self.timer.every_s or inf, MIN_PARKED_PERIOD_S)
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        if self.runs.timers.is_current(self.timer):
+            self.runs.fire(self.timer, guard, failures)
+
+    def restarted(self, call: Call) -> Call:
+        if not self.runs.follows_transactions:
+            return call
+        return replace(call, timer=(self.timer.name, self.timer.due), rerun=call.rerun or Rerun({}, False))
+
+    def abandon(self, error: Refusal) -> None:
+        self.runs.timers.remove(self.timer)
+        if (causes := self.runs.dispatcher.causes) is not None:
+            causes.add(SYSTEM_CALLER, "call.abandon")
+
+    def needs_operator(self, failure: Failure) -> bool:
+        return False  # its crash guard knows whether the plugin has changed

@@ -1,0 +1,180 @@
+"""The two forms in which a handler waits for its next attempt.
+
+An *operation* is stored in a `Waiter`, and is executed again as if it had just arrived. `Work` stays in
+memory, because its owner stores it in another form, such as a timer, or because it may be lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from math import inf
+from typing import Any, ClassVar
+
+from msgspec import Struct
+
+from connserver.cluster.admin_api.objects import ParkedCall
+from connserver.protocol.ids import format_oid
+from connserver.protocol.records import Record, pack_record, replace
+from partition.callbacks.effects import Call
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.crash_guard import CrashGuard, guarded
+from partition.kernel.suspects import key_of
+from partition.kernel.system_objects import StoredRecord, SystemObjects
+from partition.messages.decoding import read_operation
+from partition.messages.operations import Borrow, Operation, Refusal
+from partition.messages.receivers import notices_of, receiver_of
+
+
+class Failure(Record, omit_defaults=True):
+    """The `count`th failure in a row of `method` on the object `target`, for the user with this `name`."""
+
+    method: str
+    target: int
+    user: int
+    name: str
+    error: Refusal
+    count: int
+    is_parked: bool
+
+
+class Work(Struct, eq=False):
+    """Work that the executor can repeat. Each `key` waits only once; for parked work, it is an object ID."""
+
+    KIND: ClassVar[str] = "call"
+    """What operators see."""
+    key: Any
+
+    @property
+    def failures(self) -> int:
+        """How many attempts in a row have failed."""
+        return 0
+
+    @property
+    def size(self) -> int:
+        """The bytes that it keeps stored."""
+        return 0
+
+    @property
+    def owner(self) -> int:
+        """The object for which its size counts instead of a user, or 0. Such work is always kept."""
+        return 0
+
+    @property
+    def period_s(self) -> float:
+        """After how long it is tried again although it is parked."""
+        return inf
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        """Pass the work to the executor again. Unless it waits as an `operation`, it must define this."""
+        raise AssertionError(f"{type(self).__name__} waits as an operation")
+
+    def operation(self) -> Operation | None:
+        """Return the form in which it waits while it is blocked, or None to wait in memory."""
+        return None
+
+    def restarted(self, call: Call) -> Call:
+        """Amend the call with which the handler starts again as a transaction."""
+        return call
+
+    def store(self, failure: Failure) -> None:
+        """Store what the next primary needs to repeat the work, and tell those who await it."""
+
+    def abandon(self, error: Refusal) -> None:
+        """Delete the work, and pass the error to those who await it."""
+
+    def needs_operator(self, failure: Failure) -> bool:
+        """Whether it is too risky to repeat the parked work after each deployment."""
+        return failure.error.error == "quarantined"
+
+    def describe(self, row: ParkedCall) -> ParkedCall:
+        """Add its own details to its row in the list of parked calls."""
+        return row
+
+
+class Repeat(Work):
+    """Calls `function(*arguments)`. For policies that never retry a failure."""
+
+    key: Hashable
+    function: Callable[..., object]
+    arguments: tuple[Any, ...] = ()
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        """See `Work`."""
+        self.function(*self.arguments)
+
+
+class Waiter(StoredRecord):
+    """A packed operation that waits for the object `body`, in its partition.
+
+    With 0, it is postponed or has had a `failure`. The previous release resumes both when it loads them.
+    """
+
+    KIND: ClassVar[str] = "cs.waiting"
+    body: int
+    operation: bytes
+    failure: Failure | None = None
+
+
+class Waiters:
+    """Stores operations, and executes them later."""
+
+    def __init__(self, objects: SystemObjects, router: CallRouter) -> None:
+        self.objects = objects
+        self._router = router
+
+    def add(self, partition: int, operation: Operation, body: int = 0) -> int:
+        """Store an operation, and return the ID of its record."""
+        record = self.objects.allocate(partition)
+        self.objects.put(record, Waiter(body, pack_record(operation)))
+        return record
+
+    def resume(self, record: int, guard: CrashGuard, failures: int = 0) -> None:
+        """Execute a stored operation."""
+        operation = self._take(record)
+        if failures and isinstance(operation, Borrow):  # it visits other groups before it fails again
+            operation = replace(operation, failures=failures)
+        self._router.execute(
+            operation, guarded(guard, key_of("waiter", format_oid(record)), operation.called)
+        )
+
+    def resend(self, record: int) -> None:
+        """Send a stored operation to its receiver again."""
+        operation = self._take(record)
+        self._router.send(receiver_of(operation) or record, operation)
+
+    def abandon(self, record: int, error: Refusal) -> None:
+        """Delete a stored operation, and tell those who await it."""
+        for notice in notices_of(self._take(record), error):
+            self._router.send(receiver_of(notice) or record, notice)
+
+    def _take(self, record: int) -> Operation:
+        waiter = self.objects.get(record, Waiter)
+        assert waiter is not None
+        self.objects.delete(record, Waiter.KIND)
+        return read_operation(waiter.operation)
+
+
+class StoredOperation(Work):
+    """The operation in the record `key`. It is `packed` only until it has been stored."""
+
+    waiters: Waiters
+    length: int = 0
+    packed: bytes = b""
+
+    @property
+    def size(self) -> int:
+        """See `Work`."""
+        return self.length
+
+    def resume(self, guard: CrashGuard, failures: int = 0) -> None:
+        """See `Work`."""
+        self.waiters.resume(self.key, guard, failures)
+
+    def store(self, failure: Failure) -> None:
+        """See `Work`."""
+        self.waiters.objects.put(self.key, Waiter(0, self.packed, failure))
+        self.packed = b""
+
+    def abandon(self, error: Refusal) -> None:
+        """See `Work`."""
+        self.waiters.abandon(self.key, error)
