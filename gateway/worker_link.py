@@ -196,7 +196,7 @@ class WorkerLink:
             if self._overflowed or (is_silent and not self._may_pause):
                 self._close(now)
                 self._open(now)
-            else:
+            elif not self._to_rebind:  # a probe tells the worker that everything has been resent
                 # at multiples of the interval, so that all links and gateways of a machine do it together
                 heartbeat = now // interval_s > self._heartbeat_at // interval_s
                 if heartbeat:

@@ -11,6 +11,7 @@ Outputs reach gateways exactly once:
 * Every replica retains the outputs of committed entries until their gateway has acknowledged them
   (`retained_outputs`). A gateway opens its stream with the op of the last outputs that it received, and gets
   exactly the later ones, even from a new primary.
+* A resent request does not run if its reply is already on its way (`resent_requests`).
 * Retention is bounded. If a gateway falls too far behind, its clients are told to resume their sessions
   (`gateway_outputs`).
 * Outputs of different groups are not ordered relative to each other.

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from connserver.cluster.messages import GAP, OVERLOADED, Refused
+from connserver.cluster.messages import GAP, OVERLOADED, OutputBatch, Refused
 from connserver.runtime.metrics import Histogram
 from partition.kernel.turn import Turn
 
@@ -175,6 +175,10 @@ class CommitQueue:
             released.append((held.op, held.turn))
             self._held.popleft()
         return released
+
+    def outputs_for(self, gateway: int) -> list[OutputBatch]:
+        """The outputs for this gateway in the turns that are held back."""
+        return [batch for held in self._held for batch in held.turn.outputs if batch.gateway == gateway]
 
     def drop_outputs(self, gateway: int) -> None:
         """Remove the outputs for this gateway from all turns that are held back."""

@@ -8,15 +8,16 @@ outputs.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Iterable, Set
 from math import inf
 
 from connserver import telemetry
-from connserver.cluster.messages import Entry
+from connserver.cluster.messages import Entry, OutputBatch
 from connserver.protocol.records import replace
 from partition.group import Group
 from partition.serving.commit_queue import CommitQueue
-from partition.serving.inbound_streams import InboundStreams
+from partition.serving.inbound_streams import InboundStream, InboundStreams
+from partition.serving.resent_requests import ResentRequests
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
 
 OPEN_TIMEOUT_S = 10.0
@@ -24,6 +25,11 @@ OPEN_TIMEOUT_S = 10.0
 
 RECEIPT_INTERVAL_S = 1.0
 """If no entry has carried the receipts for this long, they get an entry of their own."""
+
+MIN_RESEND_S = 1.0
+"""A gateway resends all its requests before it sends a probe. Those of release d01fa02a can probe in between,
+so a probe counts only this long after the stream was opened.
+"""
 
 log = telemetry.get_logger(__name__)
 
@@ -86,15 +92,23 @@ class GatewayOutputs:
         self._end_turn = end_turn
         self._missing = MissingGateways(now)
         self._receipts_at = now
+        self.resending: dict[int, ResentRequests] = {}
+        """The gateways that may still be resending requests on a new stream, by boot."""
 
-    def stream_opened(self, boot: int, received: int, now: float) -> None:
+    def stream_opened(self, stream: InboundStream, received: int, now: float) -> None:
         """Resend what a newly connected gateway lacks. It has received all outputs through op `received`."""
+        boot = stream.boot
+        if stream.attempt > 1:
+            self.resending[boot] = ResentRequests(boot, self._group.turn, now)
         self._group.gateway_connected(boot)
+        self._group.held.drop_gateway(boot)
         if received <= self._queue.commit and not self._group.session_services.missed_outputs.has_missed(
             boot, received
         ):
             for op, batch in self._retained.after(boot, received):
                 self._streams.outputs(batch, self._view, op, now)
+                self.track_replies([batch])
+            self.track_replies(self._queue.outputs_for(boot))
             self._receipts.received(boot, received)
             return
         log.warning("outputs.lost", boot=f"{boot:016x}", received=received, commit=self._queue.commit)
@@ -102,6 +116,19 @@ class GatewayOutputs:
         self._queue.drop_outputs(boot)
         self._receipts.drop(boot, self._queue.head)
         self._group.gateway_missed_outputs(boot, self._clock())
+
+    def track_replies(self, batches: Iterable[OutputBatch]) -> None:
+        """Record outputs that are certain to be sent, for the gateways that are `resending`."""
+        for batch in batches:
+            if (resent := self.resending.get(batch.gateway)) is not None:
+                resent.add_replies(batch)
+
+    def end_resending(self) -> None:
+        """Stop tracking the gateways that have resent everything. No input may be waiting for its slice."""
+        for boot, resent in list(self.resending.items()):
+            stream = self._streams.of_gateway(boot)
+            if stream is None or stream.caught_up_at >= resent.opened_at + MIN_RESEND_S:
+                del self.resending[boot]
 
     def tick(self, now: float) -> set[int]:
         """Returns the gateways that have failed: their stream has timed out, or was not opened in time."""

@@ -72,6 +72,8 @@ class InboundStream(Struct):
     """
     unacknowledged: deque[tuple[int, int]] = field(default_factory=deque)
     """(number, op) of outputs that the gateway has not acknowledged."""
+    caught_up_at: float = -inf
+    """When a probe last showed that everything the peer had sent has arrived."""
 
     def acknowledged(self, number: int) -> int:
         """The op of the last outputs that this number acknowledges; 0 if it acknowledges nothing new."""
@@ -124,6 +126,8 @@ class InboundStreams:
             stream.duplex.handle_control(message, now)
             if isinstance(message, StreamAck):
                 self._acknowledged(stream, message.acked)
+            elif isinstance(message, StreamProbe) and message.last == stream.duplex.receiver.received:
+                stream.caught_up_at = now
         return None
 
     def hears(self, identity: bytes, now: float) -> None:
@@ -258,6 +262,10 @@ class InboundStreams:
     def boots(self) -> frozenset[int]:
         """The gateways that have a stream."""
         return frozenset(self._by_boot)
+
+    def of_gateway(self, boot: int) -> InboundStream | None:
+        """The gateway's open stream."""
+        return self._by_boot.get(boot)
 
     def close(self, stream: InboundStream) -> None:
         """Stop serving this stream; its peer opens another one and sends everything unacknowledged again."""

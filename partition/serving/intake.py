@@ -24,6 +24,7 @@ from partition.group import Group
 from partition.kernel.turn import TURN_BYTES
 from partition.messages.decoding import read_operation
 from partition.messages.pending_requests import pack_reply
+from partition.serving.resent_requests import RequestRow, ResentRequests
 from partition.serving.slice_queue import SlicedInput
 
 T = TypeVar("T")
@@ -35,6 +36,12 @@ OVERLOADED = ClientError(
     "overloaded",
     "the server is overloaded: its log accepts no entries now. The request was not executed; send it again "
     "later",
+    retry_after_ms=1000,
+)
+OVERLOADED_AFTER_RESEND = ClientError(
+    "unavailable",
+    "the server is overloaded: its log accepts no entries now. The request may have run: send it again with "
+    "the same integer id",
     retry_after_ms=1000,
 )
 
@@ -73,14 +80,13 @@ class Intake:
         group.scheduler.ticks.crash_guard = quarantine
         group.scheduler.ticks.clock = group.sync.publishing.clock = stopwatch
 
-    def requests(self, boot: int, items: Requests, turn_full: Callable[[], None]) -> SlicedInput:
+    def requests(
+        self, boot: int, items: Requests, turn_full: Callable[[], None], resent: ResentRequests | None = None
+    ) -> SlicedInput:
         """Return a function that executes a gateway's requests in order, one time slice per call."""
-        rows = zip(items.connections, items.kinds, items.sequences, items.bodies, strict=False)
-        return partial(self._requests, boot, rows, turn_full)
+        return partial(self._requests, boot, _rows(items, resent), turn_full)
 
-    def _requests(
-        self, boot: int, rows: Iterator[tuple[int, int, int, bytes]], turn_full: Callable[[], None]
-    ) -> bool:
+    def _requests(self, boot: int, rows: Iterator[RequestRow], turn_full: Callable[[], None]) -> bool:
         group, note, quarantine = self._group, self._note, self._quarantine
         check_quarantine = quarantine.any
         now = self.clock()
@@ -124,21 +130,23 @@ class Intake:
                 self._budgets.charge_arrivals(began, stopwatch())
         return is_finished
 
-    def refuse(self, boot: int, items: Requests) -> tuple[OutputBatch, Requests]:
+    def refuse(
+        self, boot: int, items: Requests, resent: ResentRequests | None
+    ) -> tuple[OutputBatch, Requests]:
         """Refuse the requests of clients, because the log is overloaded.
 
         Returns the refusals, and what must be executed nevertheless: repeated requests and lost connections.
         """
         refusals = OutputBatch(boot, [], [], [], [])
         rest = Requests(items.grant, items.number, items.acked, [], [], [], [])
-        for row in zip(items.connections, items.kinds, items.sequences, items.bodies, strict=False):
-            connection, kind, sequence, body = row
+        error = OVERLOADED if resent is None else OVERLOADED_AFTER_RESEND
+        for connection, kind, sequence, body in _rows(items, resent):
             if kind == _INPUT:
                 self._group.inputs.receive(boot, connection, body, OVERLOADED)
                 continue
             # "overloaded" promises that a call has not run, which is false for one that was resent.
             known = kind == _CALL and self._group.client_calls.is_repeated(boot, connection, sequence, body)
-            answer = None if known else _refusal(kind, body)
+            answer = None if known else _refusal(kind, body, error)
             if answer is None:
                 rest.connections.append(connection)
                 rest.kinds.append(kind)
@@ -212,10 +220,15 @@ class Intake:
         return self._quarantine.outbox_message(source, number, lambda: read_operation(body).called)
 
 
-def _refusal(kind: int, body: bytes) -> bytes | None:
+def _rows(items: Requests, resent: ResentRequests | None) -> Iterator[RequestRow]:
+    rows = zip(items.connections, items.kinds, items.sequences, items.bodies, strict=False)
+    return rows if resent is None else resent.unanswered(rows)
+
+
+def _refusal(kind: int, body: bytes, error: ClientError) -> bytes | None:
     """The refusal for a client; None if no client waits for a reply."""
     if kind == _HTTP:
-        return refusal(OVERLOADED)
+        return refusal(error)
     if kind == _CALL:
         message = unpack(body)
     elif kind in (_LOGIN, _RESUME):
@@ -225,4 +238,4 @@ def _refusal(kind: int, body: bytes) -> bytes | None:
         message = login
     else:
         return None
-    return pack_reply(str(message.get("msg", "login")), message.get("id"), {**OVERLOADED.fields()})
+    return pack_reply(str(message.get("msg", "login")), message.get("id"), {**error.fields()})

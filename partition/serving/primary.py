@@ -216,23 +216,25 @@ class Primary:
             self._streams.acknowledged_by(identity, message, now)
             return
         if isinstance(message, OpenStream):
-            stream = self._streams.open(identity, message, now)
-            if stream is not None:
-                self._opened(stream, message, now)
+            # Behind the previous stream's requests, so that none of them starts while its copy is on its way.
+            self._slices.execute(partial(self._open, identity, message))
             return
         work = self._streams.receive(identity, message, now)
         if work is None:
+            if self._gateways.resending and not self._slices:
+                self._gateways.end_resending()
             return
         stream, items = work
         if isinstance(items, OutboxBatch):
             self._outbox_messages(stream, items)
         else:
+            resent = self._gateways.resending.get(stream.boot)
             if self.queue.overloaded:
-                refusals, items = self._intake.refuse(stream.boot, items)
+                refusals, items = self._intake.refuse(stream.boot, items, resent)
                 # refusals do not depend on executed entries, so they are sent at once
                 self._streams.outputs(refusals, self._view, self.queue.commit, now)
             runs, size = self.group.dispatcher.runs, self.group.turn.size
-            self._slices.execute(self._intake.requests(stream.boot, items, self._end_turn))
+            self._slices.execute(self._intake.requests(stream.boot, items, self._end_turn, resent))
             if not (self._busy_since < inf and self._were_only_queued(items, runs, size)):
                 self._flush.mark()
 
@@ -263,6 +265,12 @@ class Primary:
                 log.warning("parcels.forgotten", source=items.source, count=forgotten)
         self._execute(self._intake.outbox_messages(items, self._end_turn))
 
+    def _open(self, identity: bytes, message: OpenStream) -> bool:
+        now = self._loop.time()
+        if (stream := self._streams.open(identity, message, now)) is not None:
+            self._opened(stream, message, now)
+        return True
+
     def _opened(self, stream: InboundStream, message: OpenStream, now: float) -> None:
         source = source_of(message.sender)
         if source is not None:
@@ -270,7 +278,7 @@ class Primary:
             cursor = self.group.outbox.cursor(source)
             self.queue.submit(Turn(confirmations=[(source, cursor)], opened=[stream.serial]))
         else:
-            self._gateways.stream_opened(stream.boot, message.received, now)
+            self._gateways.stream_opened(stream, message.received, now)
         self._flush.mark()
 
     def when_active(self, action: Callable[[], None]) -> None:
@@ -410,6 +418,8 @@ class Primary:
             # was running counts as suspect.
             log.error("entry.too_large", bytes=len(payload), most=ENTRY_BYTES)
             os.abort()
+        if self._gateways.resending:
+            self._gateways.track_replies(turn.outputs)
         self.queue.submit(turn, payload)
 
     def _end_loop_turn(self) -> None:

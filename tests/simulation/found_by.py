@@ -51,6 +51,7 @@ TRACES: dict[str, str] = {
     "nonce_ignored": "both_peers_record_the_generation",
     "old_era_archives": "the_archive_rejects_writes_from_older_eras",
     "one_vote_leaves": "recovery_needs_normal_peers",
+    "answered_runs_again": "a_refused_call_stays_refused",
     "outputs_not_retained": "what_was_sent_and_did_not_arrive_is_sent_again",
     "outputs_received_when_sent": "what_was_sent_and_did_not_arrive_is_sent_again",
     "own_log": "the_old_tail_stays_until_replaced",

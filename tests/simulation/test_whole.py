@@ -26,7 +26,7 @@ DETECTION_SEEDS = 24
 DIRECTED = (
     "stale_binding_accepted", "cursor_ignored", "reads_leave_at_once", "resume_replays_twice",
     "outputs_not_retained", "outputs_received_when_sent", "given_up_unnoticed",
-    "heard_before_its_resume", "primaries_stay_apart",
+    "heard_before_its_resume", "primaries_stay_apart", "answered_runs_again",
 )  # fmt: skip
 """Bugs that random seeds rarely detect."""
 

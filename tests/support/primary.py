@@ -187,6 +187,7 @@ class PrimaryHarness:
             dispatcher=dispatcher,
             secret=lambda: "secret",
             resume_window_s=120.0,
+            login_by_plugin=True,
             background=lambda work, caller: None,
         )
         self.group.set_time(1000.0)
@@ -227,10 +228,10 @@ class PrimaryHarness:
 
     # --- what a gateway does ---
 
-    def open(self, boot: int = 70, received: int = 0, identity: bytes = b"gw") -> None:
+    def open(self, boot: int = 70, received: int = 0, identity: bytes = b"gw", attempt: int = 0) -> None:
         """Open a stream."""
         self._numbers[identity] = 0
-        self.worker.receive(identity, OpenStream("gw-n1-0", boot, GRANT, received))
+        self.worker.receive(identity, OpenStream("gw-n1-0", boot, GRANT, received, attempt=attempt))
         self.loop.run()
 
     def send(

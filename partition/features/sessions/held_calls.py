@@ -48,6 +48,11 @@ class HeldCalls:
         """Discard a closed connection's calls. The client resends them when it resumes."""
         self.calls.pop(binding, None)
 
+    def drop_gateway(self, gateway: int) -> None:
+        """Discard the calls of a gateway that resends them, or one copy could fail and the other run."""
+        for binding in [binding for binding in self.calls if binding[0] == gateway]:
+            self.drop(binding)
+
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Retry the held calls. A connection's first call may be held again."""
         self._tried_at = self._turn.now

@@ -24,6 +24,8 @@ RECONNECT_DELAY_S = (0.02, 0.25)
 PAUSE_S = (0.0, 0.5)
 MARKS = 0.3
 """The fraction of requests that go to the room with shared state, if there is one."""
+PURCHASES = 0.2
+"""The fraction of the other requests that are purchases, in a world with that room."""
 AGAIN = ("unavailable", "overloaded", "timeout", "rate_limited")
 """Errors after which a request is retried with the same id, because it did not run or its outcome is
 unknown.
@@ -332,6 +334,8 @@ class Bot:
         )
         if self.marks and joined and random.random() < MARKS:
             return {"msg": "board.mark", "room": "board"}
+        if self.marks and random.random() < PURCHASES:
+            return {"msg": "sim.buy"}
         what = random.choices(
             ("add", "get", "give", "say", "bell", "spill", "nothing", "wind"), (8, 3, 6, 6, 2, 0.6, 0.6, 0.3)
         )[0]

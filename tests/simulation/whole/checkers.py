@@ -262,6 +262,7 @@ class WholeCheckers(Checkers):
         for bot in bots:
             if not bot.watches:
                 self._check_purse(bot, purses[named_id("user", bot.user)])
+                self._check_purchases(bot, purses[named_id("user", bot.user)].get("bought", 0))
             self._check_reads(bot, [other for other in bots if other.user == bot.user])
             self._check_replies(bot)
             if bot.marks:
@@ -299,6 +300,13 @@ class WholeCheckers(Checkers):
         rings = [(event["life"], event["item"]) for event in bot.direct if event["msg"] == "sim.rang"]
         if len(set(rings)) != len(rings):
             self.violation(f"{bot.user}: a timer was told of twice: {rings}")
+
+    def _check_purchases(self, bot: Bot, bought: int) -> None:
+        """A request that was answered with a refusal has not taken effect."""
+        asked = [request for request in bot.asked if request.message["msg"] == "sim.buy"]
+        done, unknown = sum(request.done for request in asked), sum(not request.reply for request in asked)
+        if not done <= bought <= done + unknown:
+            self.violation(f"{bot.user}: {bought} purchases, {done} confirmed and {unknown} unknown")
 
     def _check_reads(self, bot: Bot, of_user: list[Bot]) -> None:
         """A read includes every addition that was acknowledged before the read was sent."""

@@ -134,6 +134,22 @@ def what_has_committed_is_sent_by_the_next() -> None:
         Scene(seed).play(acts)
 
 
+def a_refused_call_stays_refused() -> None:
+    """The primary dies after a refusal has committed, together with a change that removes its reason."""
+
+    def acts(scene: Scene, speaker: Trader, listener: Trader) -> None:
+        process = scene.primary()
+        scene.stall(process)
+        for msg in ("sim.add", "sim.add", "sim.buy", "sim.add"):
+            speaker._ask({"msg": msg})
+        scene.world.run_until(scene.world.now + 0.2)
+        assert isinstance(process.node, WholeNode)
+        process.node.seats[0].replace("killed")
+
+    for seed in (4, 5):
+        Scene(seed).play(acts)
+
+
 def what_was_sent_and_did_not_arrive_is_sent_again() -> None:
     """Events are in flight on stalled connections, which end with the primary."""
 
@@ -270,6 +286,7 @@ TRACES = [
     a_read_waits_for_its_barrier,
     what_has_committed_is_sent_by_the_next,
     what_was_sent_and_did_not_arrive_is_sent_again,
+    a_refused_call_stays_refused,
     a_resume_replays_once,
     a_client_cut_off_for_long_is_told_to_resume,
     a_cut_off_client_receives_nothing_before_its_resume,

@@ -24,6 +24,7 @@ from partition.kernel.timers import Timers
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams
 from partition.serving.primary import Primary
+from partition.serving.resent_requests import ResentRequests
 from partition.serving.retained_outputs import RetainedOutputs
 from tests.simulation.mutation_table import Patch, mutation
 
@@ -83,6 +84,11 @@ def _() -> list[Patch]:
         (ReplyCache, "find", lambda self, key, source: None),
         (ReplyCache, "is_expired", lambda self, key: False),
     ]
+
+
+@mutation("answered_runs_again", "a resent request runs although its refusal is on its way", WHOLE)
+def _() -> list[Patch]:
+    return [(ResentRequests, "unanswered", lambda self, rows: rows)]
 
 
 @mutation("reply_not_logged", "a reply is kept in memory only", WHOLE)

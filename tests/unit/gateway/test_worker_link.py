@@ -91,6 +91,17 @@ def test_a_link_opens_a_ready_route_with_its_grant() -> None:
     assert link.receive(StreamOpened(5), 0.0) == [LinkOpened(3)] and not link.opening
 
 
+def test_a_link_probes_only_after_it_has_resent_everything() -> None:
+    link = opened()
+    link.add_binding(binding := Binding(1))
+    call(link, binding)
+    link.set_route(route(2), 0.0)
+    link.receive(StreamOpened(2), 0.0)
+    assert link.tick(HEARTBEAT_S) == []
+    assert items(link.flush(HEARTBEAT_S)) == [(1, CALL, 1)]
+    assert sent(link.tick(HEARTBEAT_S)) == [StreamProbe(2, 1)]
+
+
 def test_the_answer_to_an_earlier_attempt_opens_nothing() -> None:
     """A worker that has waited for its grant sends it on the newest connection, and then opens that anew."""
     link = fresh()

@@ -15,6 +15,7 @@ class Purse(Object):
     value: int = 0
     gold: int = GOLD
     rung: int = 0
+    bought: int = 0
 
 
 @plugin.kind("clock", index=["running"])
@@ -35,6 +36,16 @@ def add(ctx: Context, me: Purse) -> dict[str, object]:
 @plugin.method("sim.get")
 def get(ctx: Context, me: Purse) -> dict[str, object]:
     return {"value": me.value}
+
+
+# --- a refusal that a later addition would turn into a success ---
+
+
+@plugin.method("sim.buy")
+def buy(ctx: Context, me: Purse) -> None:
+    if me.value % 2 == 0:
+        raise Refused("sim.even")
+    me.bought += 1
 
 
 # --- gold, mostly to another group; an odd sum is refused and comes back ---

@@ -1,0 +1,54 @@
+"""Drops a resent request whose reply is already on its way to the gateway.
+
+A gateway resends its unanswered requests on a new stream while replies to them travel the other way: those in
+the log, those that await a commit, and those of requests that were in progress. It delivers the first reply
+that arrives. If the request changed nothing, no cache need hold that reply, so the resent copy would run, and
+could take effect after its client was told that it failed.
+
+Replies are tracked only at the start of a stream, so that later requests cost nothing. No I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from connserver.cluster.messages import OutputBatch, OutputKind, RequestKind
+from connserver.protocol.model import unpack_trusted
+from partition.kernel.turn import TurnBuilder
+
+RequestRow = tuple[int, int, int, bytes]
+"""One item of `Requests`: (connection, kind, sequence, body)."""
+
+_REPLY = int(OutputKind.REPLY)
+_LOGINS = (int(RequestKind.LOGIN), int(RequestKind.RESUME))
+
+
+class ResentRequests:
+    """The replies that the new stream of gateway `boot` carries or will carry, including those in `turn`."""
+
+    def __init__(self, boot: int, turn: TurnBuilder, opened_at: float) -> None:
+        self.opened_at = opened_at
+        self._boot = boot
+        self._turn = turn
+        self._replies: dict[tuple[int, int], bytes] = {}
+        """By connection and sequence."""
+        self._last_batch: OutputBatch | None = None
+        self._last_length = 0
+
+    def add_replies(self, batch: OutputBatch) -> None:
+        """Record the replies in a batch. The current turn's batch is passed again as it grows."""
+        for index in range(self._last_length if batch is self._last_batch else 0, len(batch.kinds)):
+            if batch.kinds[index] == _REPLY:
+                self._replies[batch.targets[index][0], batch.answers[index]] = batch.bodies[index]
+        self._last_batch, self._last_length = batch, len(batch.kinds)
+
+    def unanswered(self, rows: Iterable[RequestRow]) -> Iterator[RequestRow]:
+        """Yield the requests to execute. It is lazy, because executing one can answer a later one."""
+        for row in rows:
+            if (batch := self._turn._outputs.get(self._boot)) is not None:
+                self.add_replies(batch)
+            connection, kind, sequence, _ = row
+            reply = self._replies.get((connection, sequence))
+            # A successful login is recognized by its session, and takes the place of its connection's rebind.
+            if reply is None or (kind in _LOGINS and not unpack_trusted(reply).get("status")):
+                yield row
