@@ -245,7 +245,8 @@ class Poller:
         if 0 < timeout_s < self.PRECISE_S:
             select.select([self._epoll], [], [], timeout_s)
             timeout_s = 0
-        return self._epoll.poll(max(timeout_s, 0))
+        ready: list[tuple[int, int]] = self._epoll.poll(max(timeout_s, 0))
+        return ready
 
 
 # --- processes ----------------------------------------------------------------------------------
@@ -356,6 +357,14 @@ def thread_count() -> int:
         return 1
 
 
+def times_waited() -> int:
+    """How often the calling thread has waited, for a disk for example. Preemption does not count.
+
+    Systems other than Linux count the waits of the whole process.
+    """
+    return resource.getrusage(_RUSAGE_THREAD if LINUX else resource.RUSAGE_SELF).ru_nvcsw
+
+
 def _cgroups(controller: str, root: Path, membership: Path) -> list[Path]:
     """The directories that may limit this process: its cgroups and their ancestors, in cgroup v2 and v1."""
     groups = []
@@ -382,7 +391,11 @@ def usable_cores(root: Path = CGROUP, membership: Path = CGROUP_MEMBERSHIP) -> i
 
 def batch_scheduling_policy() -> int | None:
     """SCHED_BATCH, if this process may use it: it is tried on the calling thread. Otherwise None."""
-    if not hasattr(os, "SCHED_BATCH") or os.sched_getscheduler(0) != os.SCHED_OTHER:
+    if (
+        sys.platform != "linux"
+        or not hasattr(os, "SCHED_BATCH")
+        or os.sched_getscheduler(0) != os.SCHED_OTHER
+    ):
         return None
     try:
         os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))

@@ -11,6 +11,7 @@ import socket
 import sys
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from io import BufferedReader, RawIOBase
@@ -56,7 +57,8 @@ class WebServer(ThreadingHTTPServer):
 
     def close(self) -> None:
         """Stop serving."""
-        self.socket.shutdown(socket.SHUT_RDWR)  # so that the thread notices it at once
+        with suppress(OSError):  # macOS refuses it for a listening socket, and the thread's poll times out
+            self.socket.shutdown(socket.SHUT_RDWR)  # so that the thread notices it at once
         self.shutdown()
         self.server_close()
         self._thread.join()

@@ -20,9 +20,9 @@ import sys
 import time
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
-from resource import RUSAGE_THREAD, getrusage
 from threading import Thread
 
+from connserver.system import times_waited
 from gossip.consensus.protocol import Write
 from gossip.wal.diagnostics import describe_write_failure
 from gossip.wal.files import WalFiles
@@ -43,11 +43,6 @@ FULL_CHECK_S = 1.0
 """How often a full disk is checked for free space."""
 STATUS_FAILED = 74
 """Exit status of a process that cannot write its log (EX_IOERR)."""
-
-
-def times_waited() -> int:
-    """How often the calling thread has waited, for a disk for example. Preemption does not count."""
-    return getrusage(RUSAGE_THREAD).ru_nvcsw
 
 
 class WalThread:

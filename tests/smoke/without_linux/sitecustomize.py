@@ -19,7 +19,7 @@ REMOVED = {
         "O_DIRECT", "splice", "copy_file_range", "getrandom",
     ),
     fcntl: ("F_ADD_SEALS", "F_SETPIPE_SZ"),
-    resource: ("RLIMIT_DATA",),
+    resource: ("RLIMIT_DATA", "RUSAGE_THREAD", "prlimit"),
     socket: ("TCP_USER_TIMEOUT", "TCP_NOTSENT_LOWAT", "TCP_KEEPIDLE", "SOCK_NONBLOCK", "SO_PEERCRED"),
     time: ("CLOCK_BOOTTIME",),
 }  # fmt: skip

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import http.client
 import socket
 import threading
 from collections.abc import Iterator
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -170,6 +172,14 @@ def test_other_paths_and_methods_are_refused(service: Service) -> None:
     assert service.ask("/")[0] == service.ask("/metrics/")[0] == 404
     assert service.ask("/metrics", "POST")[0] == service.ask("/healthz", "DELETE")[0] == 405
     assert service.ask("/healthz", "HEAD") == (200, "")
+
+
+def test_a_server_closes_where_a_listening_socket_cannot_be_shut_down() -> None:
+    server = web_server.WebServer("127.0.0.1", 0, web_server.WebHandler)
+    server.start()
+    with patch.object(socket.socket, "shutdown", side_effect=OSError(errno.ENOTCONN, "as on macOS")):
+        server.close()
+    assert server.socket.fileno() == -1
 
 
 def test_slow_clients_are_disconnected_and_others_served(

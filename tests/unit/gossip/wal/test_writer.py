@@ -15,11 +15,12 @@ from unittest.mock import patch
 import pytest
 
 from connserver.errors import ClusterError
+from connserver.system import times_waited
 from gossip.consensus.protocol import Write
 from gossip.consensus.records import Base
 from gossip.wal import files as wal_files
 from gossip.wal.files import MARKER, WalFiles
-from gossip.wal.writer import IDLE_SYNC_S, SLOW_DISK_COOLDOWN_S, SLOW_WRITE_S, WalThread, times_waited
+from gossip.wal.writer import IDLE_SYNC_S, SLOW_DISK_COOLDOWN_S, SLOW_WRITE_S, WalThread
 from tests.support.wal import START, G, append, reopened
 
 
