@@ -26,6 +26,7 @@ from connserver.config.local import (
 from connserver.config.positions import Positions, Where, read_toml
 from connserver.config.reading import InvalidValue, Problem, Reader, absolute, did_you_mean
 from connserver.config.schema import ClusterConfig, ClusterSection, LocalConfig, SecretFiles
+from connserver.config.service_unit import service_state_dir
 from connserver.errors import ConfigError, Fault
 from connserver.transport.security import read_secrets
 from connserver.util.text_file import decode_text, parse_dsn
@@ -136,7 +137,7 @@ def host_state_dir(path: Path, flags: Overrides) -> Path:
         faults.place(source.name, source.text, source.problems)
     faults.raise_if_any()
     settings = _first_of([source.settings for source in sources], LocalFile())
-    return settings.state_dir or default_state_dir(os.environ)
+    return settings.state_dir or service_state_dir(path) or default_state_dir(os.environ)
 
 
 def host_cluster_dir(path: Path, flags: Overrides) -> Path:
@@ -231,7 +232,7 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
     """Apply the settings of this host to the configuration that all nodes share."""
     settings = _first_of([source.settings for source in sources], LocalFile())
     secrets = _first_of([source.secrets for source in sources], SecretFiles())
-    state_dir = settings.state_dir or default_state_dir(environ)
+    state_dir = settings.state_dir or service_state_dir(config.file) or default_state_dir(environ)
     secrets = replace(secrets, cluster_secret_file=_cluster_secret_file(config, secrets, state_dir))
     certificate_file = secrets.tls_certificate_file or config.gateway.tls_certificate_file
     key_file = secrets.tls_key_file or config.gateway.tls_key_file

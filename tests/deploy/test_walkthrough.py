@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,9 +12,10 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.deploy.server import ACCOUNT, Server, install
+from tests.deploy.server import ACCOUNT, AS_ACCOUNT, Server, install
 from tests.support.certificates import issue
 from tests.support.cluster import PATIENT, wait_for
+from tests.support.docs import DOCS
 from tests.support.network import machines, possible
 from tests.support.postgres import running_server
 from tests.support.shared import public_directory
@@ -136,6 +138,27 @@ def test_backup_reset_and_restore(servers: tuple[Server, Server]) -> None:
     assert f"systemctl start {UNIT}" in server.cs("up --from running.backup")
     server.run("systemctl", "start", UNIT)
     assert_healthy(server)
+
+
+def test_the_nightly_backup_of_the_manual(servers: tuple[Server, Server]) -> None:
+    """Cron gives the service's account neither a home nor the variables with which root installed it."""
+    server, backups = servers[0], servers[0].game.with_name("backups")
+    guide = (DOCS / "backups.md").read_text()
+    for documented, actual in {
+        "/opt/connserver/bin/cs-cluster": f"{server.python} -P -m connserver.cli",
+        "/etc/connserver": str(server.game),
+        "/srv/backups": str(backups),
+        "-o connserver": f"-o {ACCOUNT.pw_name}",
+        r"\%": "%",
+    }.items():
+        guide = guide.replace(documented, actual)
+    (preparation,) = re.findall(r"`sudo (install .*?)`", guide)
+    (job,) = re.findall(r"(?m)^0 4 \* \* \* (.*) \| logger", guide)
+    server.cs(INSTALL)
+    server.run("sh", "-c", preparation)
+    for _ in ("this week", "next week"):
+        server.run(*AS_ACCOUNT, "env", "-iC/", "HOME=/nonexistent", "PATH=/usr/bin:/bin", "sh", "-c", job)
+    server.cs(f"backup check {next(backups.iterdir())}")
 
 
 def test_growth_to_another_machine(servers: tuple[Server, Server], pytestconfig: pytest.Config) -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from connserver.admin.host.secret_access import hand_over_secrets
 from connserver.admin.operations import ignore
 from connserver.admin.output_files import save
+from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX
 from connserver.errors import ClusterError
 from connserver.util.files import Owner
 
@@ -132,7 +133,7 @@ def _back_up_foreign_unit(file: Path, say: Callable[[str], None]) -> None:
 
 def unit_name(config: ClusterConfig) -> str:
     """Return the unit's name without `.service`. Cluster names need no escaping."""
-    return f"connserver-{config.cluster.name}"
+    return f"{UNIT_PREFIX}{config.cluster.name}"
 
 
 def unit(config: ClusterConfig, account: str | None) -> str:
@@ -173,7 +174,7 @@ def quoted(word: str) -> str:
 
 def system_unit(config: ClusterConfig) -> Path:
     """Return the path of the unit of a system service."""
-    return Path("/etc/systemd/system", f"{unit_name(config)}.service")
+    return SYSTEM_UNITS / f"{unit_name(config)}.service"
 
 
 def user_unit(config: ClusterConfig) -> Path:

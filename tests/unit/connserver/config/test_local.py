@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from connserver.config import ClusterConfig, Overrides, load_cluster
+from connserver.admin.host.service import unit, unit_name
+from connserver.config import ClusterConfig, Overrides, load_cluster, service_unit
 from connserver.config.local import default_state_dir
 from connserver.errors import ConfigError
 
@@ -102,6 +103,19 @@ def test_the_default_state_dir(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) 
     assert default_state_dir({"XDG_STATE_HOME": "/x"}) == Path("/x/connserver")
     assert default_state_dir({}) == tmp_path / ".local/state/connserver"
     assert default_state_dir({"XDG_STATE_HOME": "relative"}) == tmp_path / ".local/state/connserver"
+
+
+def test_the_account_of_a_service_finds_its_state(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    state = tmp_path / '100% "of" $tate'
+    config = load(tmp_path, CS_STATE_DIR=str(state))
+    (state / config.cluster.name).mkdir(parents=True)
+    monkeypatch.setattr(service_unit, "SYSTEM_UNITS", tmp_path)
+    (tmp_path / "connserver-0.service").write_text("[Service]\nExecStart=/bin/start-game\n")
+    (tmp_path / f"{unit_name(config)}.service").write_text(unit(config, "games"))
+    assert load(tmp_path).local.state_dir == state
+    assert service_unit.service_state_dir(tmp_path / "copy/cluster.toml") is None
+    monkeypatch.setattr(os, "geteuid", lambda: state.stat().st_uid + 1)
+    assert service_unit.service_state_dir(config.file) is None
 
 
 def test_secret_files_of_the_host_win(tmp_path: Path) -> None:
