@@ -24,7 +24,7 @@ from connserver.storage.programs import find_programs
 from tests.support.commits import CommitMissing, skip_without, unpack
 from tests.support.shared import once
 
-RELEASES = ("8264140", "a1d12c1", "4ef248e", "537f38ed")
+RELEASES = ("8264140", "a1d12c1", "4ef248e", "537f38ed", "d01fa02a")
 """The releases, oldest first. Together they write every stored format that CHANGELOG.md lists."""
 SAMPLES = ("8264140",)
 """The releases whose sample plugins are tested. Add a release if its samples use a feature that no earlier

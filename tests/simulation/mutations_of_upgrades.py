@@ -6,40 +6,35 @@ from types import SimpleNamespace
 from typing import Any
 
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.protocol.records import Row, replace
 from gossip.consensus import learner
-from gossip.consensus.protocol import NOWHERE, CurrentConfig
-from gossip.consensus.replica_state import ReplicaState
-from tests.simulation import planner, upgrades
+from gossip.wal import encoding
+from tests.simulation import upgrades
 from tests.simulation.mutation_table import Patch, mutation
 
 ANY_LEVEL = SimpleNamespace(RECONFIGURATION=FeatureLevel.FIRST)
 
 
-@mutation(
-    "configs_told_early",
-    "peers in a lower view are told the configuration before the level has risen",
-    "upgrade",
-)
+class NextMessage(Row, tag=127):
+    """Stands for a message that the last release lacks."""
+
+
+@mutation("new_message_early", "the last release is sent a message that it does not know", "upgrade")
 def _() -> list[Patch]:
-    def send_higher(self: Any, node: str) -> None:
-        if self.may_answer(node):
-            self.send(node, CurrentConfig(self.group, self.era, self.view, self.placement, NOWHERE, 0))
+    original = upgrades.UpgradeWorld.carry
 
-    return [(ReplicaState, "send_higher", send_higher)]
+    def carry(self: Any, source: Any, target: Any, effect: Any) -> Any:
+        if self.is_older(target) and not self.is_older(source):
+            effect = replace(effect, messages=(*effect.messages, NextMessage()))
+        return original(self, source, target, effect)
+
+    return [(upgrades.UpgradeWorld, "carry", carry)]
 
 
-@mutation(
-    "moves_before_the_finish",
-    "groups move, and reconfiguration entries are written, before the level has risen",
-    "upgrade",
-)
+@mutation("new_format_early", "the log has a new format before the level has risen", "upgrade")
 def _() -> list[Patch]:
-    return [(planner, "FeatureLevel", ANY_LEVEL), (upgrades.UpgradeWorld, "may_move", True)]
-
-
-@mutation("new_format_early", "the log has the newest format before the level has risen", "upgrade")
-def _() -> list[Patch]:
-    return [(upgrades, "at", lambda level, formats: max(formats.values()))]
+    new = encoding.FORMAT + 1
+    return [(upgrades, "at", lambda level, formats: new), (encoding, "READABLE", (*encoding.READABLE, new))]
 
 
 @mutation("level_ignored", "a late question of an earlier era is answered with a configuration at any level")

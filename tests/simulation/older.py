@@ -1,13 +1,13 @@
-"""Loads the replication core of an earlier release beside the current one.
+"""Loads the replication core of the last release beside the current one.
 
 The two exchange only encoded bytes. The rest of the simulator sees one interface: the classes in `SHARED` are
-the current ones, and the earlier `ReplicaSet` is adapted to what callers of `ReplicaHost` expect.
+the current ones.
 """
 
 from __future__ import annotations
 
 import sys
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -18,18 +18,14 @@ from typing import Any
 from connserver import errors
 from connserver.cluster.messages import workers
 from gossip.consensus import protocol
+from tests.compatibility.releases import RELEASES
 from tests.support.commits import unpack
 
-COMMIT = "8b4a15b"
-"""The earlier release."""
-SHARED = ("Status", "Write", "Publish", "SendTo", "SendToWorker", "ReplicaAlert")
-"""The classes that the simulator compares by identity."""
-OLDER_TIMING_FIELDS = {"quiesce_after_ms": "calm_after_ms", "wake_submits": "calm_uses"}
-"""The names that fields of ReplicaTiming have in that release."""
-TODAYS_COUNTERS = {"calmed": "quiesced", "stirred": "woken"}
+SHARED = ("Status", "PARTICIPATING", "Write", "Publish", "SendTo", "SendToWorker", "ReplicaAlert")
+"""The classes that the simulator compares by identity, and the constants made of them."""
 PACKAGES = ("connserver", "gossip")
-SHARED_MODULES = {"connserver.errors": errors, "connserver.messages.workers": workers}
-"""Today's modules under their names in that release. The simulator catches and matches their classes."""
+SHARED_MODULES = (errors, workers)
+"""The modules whose classes the simulator catches and matches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +42,9 @@ class Core:
 
 @cache
 def older_core() -> Core:
-    """Load the core of COMMIT. Raise CommitMissing if this checkout lacks it."""
+    """Load the core of the last release. Raise CommitMissing if this checkout lacks it."""
     with TemporaryDirectory() as folder:
-        unpack(COMMIT, Path(folder), *PACKAGES)
+        unpack(RELEASES[-1], Path(folder), *PACKAGES)
         todays = {name: sys.modules.pop(name) for name in list(sys.modules) if _is_replaced(name)}
         try:
             return _load(Path(folder))
@@ -66,36 +62,10 @@ def _load(folder: Path) -> Core:
     for name in PACKAGES:  # empty packages, so that only the modules of the core are loaded
         package = sys.modules[name] = ModuleType(name)
         package.__path__ = [str(folder / name)]
-    sys.modules.update(SHARED_MODULES)
+    sys.modules.update({module.__name__: module for module in SHARED_MODULES})
     its_protocol = import_module("gossip.consensus.protocol")
     for name in SHARED:  # before the other modules import them
         setattr(its_protocol, name, getattr(protocol, name))
-    replicas = import_module("gossip.consensus.replica_set")
-    timing = import_module("gossip.consensus.replica_state").ReplicaTiming
-    replicas.ReplicaHost = _with_current_interface(replicas.ReplicaSet, timing)
-    import_module("gossip.consensus.replica").Replica.reconfig_entry = None
+    replicas = import_module("gossip.consensus.replica_host")
     wire, encoding = import_module("gossip.consensus.wire"), import_module("gossip.wal.encoding")
-    return Core(import_module("connserver.levels").KNOWN, replicas, wire, encoding)
-
-
-def _with_current_interface(older: Any, older_timing: Any) -> Any:
-    class ReplicaHost(older):  # type: ignore[misc]
-        """Knows no other nodes of a group than the first ones."""
-
-        def __init__(self, node: str, restored: Any, timing: Any, *rest: Any) -> None:
-            fields = {OLDER_TIMING_FIELDS.get(name, name): value for name, value in asdict(timing).items()}
-            super().__init__(node, restored, older_timing(**fields), *rest)
-
-        def count(self, what: str) -> None:
-            super().count(TODAYS_COUNTERS.get(what, what))
-
-        def add_group(self, group: Any, placement: Any, now: float, since: Any = None) -> None:
-            super().add_group(group, placement, now)
-
-        def set_target_config(self, group: Any, nodes: Any, now: float) -> None:
-            """Only today's release can move a group."""
-
-        def take_write(self) -> None:
-            """It writes after it has sent what does not depend on the write."""
-
-    return ReplicaHost
+    return Core(import_module("connserver.cluster.feature_levels").KNOWN, replicas, wire, encoding)

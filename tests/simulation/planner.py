@@ -59,9 +59,6 @@ class Planner:
     def _plan(self) -> None:
         if self._stopped:
             return
-        if not self._world.may_move:
-            self._world.after(self._period, self._plan)
-            return
         self._world.checkers.check_copies()
         group = self._rng.choice(list(self._world.placements))
         count = min(self._rng.choice((1, 3, 3, 3)), len(self._world.nodes) // 3 * 2 + 1)

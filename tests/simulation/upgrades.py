@@ -12,10 +12,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from connserver.cluster.feature_levels import LOG_FORMATS, FeatureLevel, at
-from connserver.cluster.messages import Deliver
 from connserver.errors import WireError
-from connserver.protocol.ids import GroupId
-from gossip.consensus.protocol import RECONFIG_MARKER, Publish, ReplicaEffect, SendTo, Write
+from gossip.consensus.protocol import Publish, ReplicaEffect, SendTo, Write
 from gossip.consensus.records import DurableNode
 from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.wire import Bundle, Decoder, Encoder
@@ -37,7 +35,7 @@ MINIMA = {
 
 
 class UpgradeWorld(World):
-    """Starts with the earlier release on all nodes. Groups move only after the upgrade is finished."""
+    """Starts with the earlier release on all nodes. Groups move during the upgrade, too."""
 
     def __init__(self, seed: int, trace: bool = False) -> None:
         self.older = older_core()
@@ -50,11 +48,6 @@ class UpgradeWorld(World):
     def draw_more_nodes(rng: Random) -> int:
         """Always provide a spare node for groups to move to."""
         return rng.choice((1, 2, 3))
-
-    @property
-    def may_move(self) -> bool:
-        """Allow moves only after the operator has finished the upgrade."""
-        return self.rollout.is_finished
 
     def stop_changes(self) -> None:
         """Stop the rollout, which may leave two releases running."""
@@ -115,6 +108,11 @@ class UpgradeWorld(World):
             return [self._to_current_format(each) if isinstance(each, Write) else each for each in effects]
         return effects
 
+    def take_write(self, node: Node) -> Write | None:
+        """Convert records, as `flush` does."""
+        write = super().take_write(node)
+        return self._to_current_format(write) if write is not None and self.is_older(node) else write
+
     def _to_current_format(self, write: Write) -> Write:
         encoding = self.older.encoding
         encoded = [encoding.encode_record(record, at) for at, record in enumerate(write.records, start=1)]
@@ -147,15 +145,6 @@ class UpgradeWorld(World):
         """Drop a message that was in flight to a process of another release, as its connection would."""
         if isinstance(bundle, Bundle) != self.is_older(target):
             super().arrive(target, bundle)
-
-    def to_worker(self, node: Node, group: GroupId, message: Any) -> None:
-        """Check that no reconfiguration entry reaches a worker of the earlier release."""
-        delivered = message.payloads if isinstance(message, Deliver) else ()
-        if self.is_older(node) and any(payload[:1] == RECONFIG_MARKER for payload in delivered):
-            self.checkers.violation(
-                f"a worker of the earlier release on {node.name} gets a reconfiguration entry"
-            )
-        super().to_worker(node, group, message)
 
 
 def run(seed: int, trace: bool = False) -> Outcome:

@@ -136,11 +136,6 @@ class World:
         """Return the group's current replica configuration."""
         return self.planner.config(group) if self.planner else self.placements[group]
 
-    @property
-    def may_move(self) -> bool:
-        """Return whether groups may be moved now."""
-        return True
-
     def is_single(self, group: GroupId) -> bool:
         """Return whether the group has a single replica, may soon have one, or had one until now."""
         if self.planner is not None and self.planner.is_single(group):
@@ -496,11 +491,16 @@ class World:
         if node.run_id == run_id:
             self.kill(node, why)
 
+    def take_write(self, node: Node) -> Write | None:
+        """Take the records that the gossip process wants to write before it sends anything."""
+        assert node.set is not None
+        return node.set.take_write()
+
     def _write_at_once(self, node: Node, now: float) -> None:
         """Give every second process a fast disk, which completes writes before anything is sent."""
         assert node.set is not None  # so its run has an odd number
         if node.run_id % 4 == 1 and not node.disk.waiting and node.stalled_until <= self.now:
-            write = node.set.take_write()
+            write = self.take_write(node)
             if write is not None:
                 node.disk.data += node.disk.encode(write.records)
                 node.set.written(write.upto, now)
