@@ -54,7 +54,7 @@ CHOWNING_MODULES = {
     "connserver.admin.host.service",  # hands existing files to the service's account
     "connserver.storage.embedded",  # in root's own state directory
 }
-KERNEL_MODULES = ("partition.objects",)
+KERNEL_MODULES = ("partition.objects", "partition.kernel", "partition.callbacks.dispatch")
 """The packages and modules through which every handler runs."""
 MAX_COMPLEXITY = 20
 MAX_PARAMETERS = 8
