@@ -37,13 +37,14 @@ from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Outco
 from partition.callbacks.fixed_options import FixedOptions, remember_options
 from partition.callbacks.job_attempts import run_attempt
 from partition.callbacks.kept_speeds import speed_warnings
-from partition.callbacks.plugin_table import DurableFunction, PluginTable
+from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
 from partition.callbacks.stored_data import examine, stored_data
 from partition.group import Group
 from partition.kernel.turn import Turn
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.testing.client import Client
+from partition.testing.faults import HandlerFaults, InjectedIncidents
 from partition.testing.http import HttpClients
 from partition.testing.invariants import TrackingStore
 from partition.testing.network import ACKS, Network, Stream
@@ -85,7 +86,7 @@ class Checkpoint:
     gateway: int
     connections: int
     steps: int
-    network_random: tuple[Any, ...]
+    randoms: list[tuple[random.Random, tuple[Any, ...]]]
     groups: Groups
     images: list[list[Image]]
     transients: list[list[tuple[int, dict[str, Any]]]]
@@ -115,6 +116,7 @@ class Cluster:
         self.steps: list[Step] = []
         self.crash: Crash | None = None
         self.crashed: Step | None = None
+        self.faults: HandlerFaults | None = None
         self.incidents: dict[str, str] = {}
         self.logged: list[tuple[str, str, dict[str, Any]]] = []
         self.environment = PluginEnvironment()
@@ -123,6 +125,7 @@ class Cluster:
         self.network = Network(seed, delay_s)
         self.overlap: Overlap | None = None
         self.seed = seed
+        self._injected = InjectedIncidents()
         self._fixed: FixedOptions = {}
         self._open_rooms, self._check_logins = open_rooms, check_logins
         self._level: int = KNOWN
@@ -156,7 +159,8 @@ class Cluster:
             store,
             self.plugins,
             random=random.Random(f"{self.seed} {number} {self._starts}"),
-            on_incident=self.incidents.__setitem__,
+            on_incident=self._on_incident,
+            on_return=self._on_return,
             observer=Observer(
                 incident_prefix=f"t{self._starts}",
                 on_log=lambda level, plugin, text, facts: self.logged.append((level, text, facts)),
@@ -479,6 +483,23 @@ class Cluster:
         with self.environment.active():
             return Result.of(*run_attempt(function, work.arguments, self._report_job))
 
+    # --- failing handlers ---
+
+    def _on_return(self, method: Method) -> None:
+        if self.faults is not None:
+            self.faults.strike(method)
+
+    def _on_incident(self, incident: str, text: str) -> None:
+        if not self._injected.explain(text):
+            self.incidents[incident] = text
+
+    def release_parked(self) -> None:
+        """Run the work that has failed again, as a deploy does."""
+        for group in self.groups:
+            with group.event(self.now):
+                group.retries.release()
+        self.settle()
+
     # --- crashes ---
 
     def _crash(self, number: int, outputs: list[OutputBatch]) -> None:
@@ -606,6 +627,7 @@ class Cluster:
 
     def checkpoint(self) -> Checkpoint:
         """A copy of the current state."""
+        randoms = [each.random for each in (self.network, self.faults) if each is not None]
         return Checkpoint(
             plugins=self.plugins,
             now=self.now,
@@ -615,7 +637,7 @@ class Cluster:
             gateway=self._gateway,
             connections=self._connections,
             steps=len(self.steps),
-            network_random=self.network.random.getstate(),
+            randoms=[(each, each.getstate()) for each in randoms],
             groups=self._ranges,
             images=[list(group.store.images()) for group in self.groups],
             transients=[list(group.store.transients()) for group in self.groups],
@@ -632,7 +654,8 @@ class Cluster:
         del self.steps[checkpoint.steps :]
         self.crash = self.crashed = None
         self._background.clear()
-        self.network.random.setstate(checkpoint.network_random)
+        for generator, generator_state in checkpoint.randoms:
+            generator.setstate(generator_state)
         self._ranges = checkpoint.groups
         del self.groups[len(self._ranges) :]
         for number, images in enumerate(checkpoint.images):

@@ -17,6 +17,7 @@ from typing import Any
 
 from connserver.auth.player_keys import player_of
 from connserver.client.reading import error_of
+from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.cluster.messages import HttpCall, Image
 from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
@@ -38,6 +39,7 @@ from partition.objects.references import oid_of
 from partition.testing import entities
 from partition.testing.client import Client, as_sent
 from partition.testing.cluster import Cluster, Crash
+from partition.testing.faults import Handler, HandlerFaults
 from partition.testing.gateway_checks import check_request, read_http_arguments
 from partition.testing.overlap import Overlap
 from partition.testing.steps import Step
@@ -139,6 +141,14 @@ class TestWorld:
     def incidents(self) -> dict[str, str]:
         """The traceback of every failed handler, by incident ID."""
         return self._cluster.incidents
+
+    @property
+    def parked(self) -> list[ParkedCall]:
+        """The work that has failed and is parked, as `cs-cluster call list` shows it.
+
+        A row has the `kind` of work, the handler's name in `method`, its `object`, `user` and `reason`.
+        """
+        return [row for group in self._cluster.groups for row in group.retries.describe()]
 
     @property
     def logged(self) -> list[tuple[str, str, dict[str, Any]]]:
@@ -314,6 +324,43 @@ class TestWorld:
             for group in groups or existing:
                 held.remove(group)
             self._cluster.settle()
+
+    @contextmanager
+    def faults(
+        self,
+        *,
+        timeouts: float = 0.0,
+        errors: float = 0.0,
+        seed: int | None = None,
+        only: Handler | Iterable[Handler] | None = None,
+    ) -> Iterator[list[str]]:
+        """Make handlers time out or raise an exception at random, until the `with` block ends.
+
+        Parked work then runs again, as after a deploy. Injected faults are not listed in
+        `TestWorld.incidents`. The block receives a list to which each fault adds its handler's name.
+
+        * `timeouts`, `errors`: the probabilities for each run of a handler.
+        * `seed`: decides which runs fail. The default is the world's seed.
+        * `only`: the handlers that can fail, as functions or by their names in `TestWorld.steps`.
+
+        Example:
+
+            with world.faults(timeouts=0.1, errors=0.05, seed=1):
+                world.advance(10)
+            assert not world.parked
+        """
+        cluster = self._cluster
+        if cluster.faults is not None:
+            raise RuntimeError("`faults` blocks cannot be nested; pass several handlers as `only`")
+        seed = cluster.seed if seed is None else seed
+        faults = cluster.faults = HandlerFaults(timeouts, errors, seed, only)
+        try:
+            yield faults.injected
+        finally:
+            cluster.faults = None
+        if warning := faults.unused_warning():
+            warnings.warn(warning, stacklevel=3)
+        cluster.release_parked()
 
     def group_of(self, target: Target | Client | WorldView) -> int:
         """Return the number of the partition group that has an object. For an entity, it is its zone's."""

@@ -16,8 +16,8 @@ def examples(game: str) -> dict[str, Any]:
     return names
 
 
-def failing_seeds(game: str) -> list[int]:
-    test, seeds = examples(game)["test_gold_is_spent_once"], []
+def failing_seeds(game: str, name: str = "test_gold_is_spent_once") -> list[int]:
+    test, seeds = examples(game)[name], []
     for seed in range(20):
         try:
             test(seed)
@@ -39,6 +39,11 @@ def test_some_seeds_find_the_double_spend() -> None:
 
 def test_the_first_game_passes_all_seeds() -> None:
     assert failing_seeds(GAME) == []
+
+
+def test_failing_handlers_find_the_double_spend() -> None:
+    assert failing_seeds(RACY, "test_failures_lose_no_gold")
+    assert not failing_seeds(GAME, "test_failures_lose_no_gold")
 
 
 def test_the_first_world_passes_its_test() -> None:
