@@ -16,7 +16,7 @@ from connserver.world.places import Point, checked_place
 from partition.callbacks import policies
 from partition.callbacks.blocked import DataMissing, MustBorrow
 from partition.callbacks.context import RunContext
-from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.effects import SYSTEM_CALLER, Outcome
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.object_administration import field_values
 from partition.callbacks.world_table import WorldKind
@@ -123,7 +123,15 @@ def _run(cluster: Cluster, oid: int, invocation: Invocation) -> None:
     """Run a handler of the test. Time stands still while it fetches the tiles that it reads."""
     group, missing = cluster.groups[cluster.group_of(oid)], set[int]()
     group.set_time(cluster.now)
-    while isinstance(error := (outcome := group.executor.execute_now(invocation)).error, DataMissing):
+
+    def attempt() -> Outcome:
+        faults, cluster.faults = cluster.faults, None  # they are for the game's handlers
+        try:
+            return group.executor.execute_now(invocation)
+        finally:
+            cluster.faults = faults
+
+    while isinstance(error := (outcome := attempt()).error, DataMissing):
         if error.oid in missing:
             break
         missing.add(error.oid)

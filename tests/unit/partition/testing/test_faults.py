@@ -103,6 +103,14 @@ def test_only_takes_the_method_of_an_entity():
         assert view.call("land.dig")["error"] == "plugin_error"
 
 
+def test_arranging_a_scene_does_not_fail():
+    world, ann = farm()
+    view = ann.world("land")
+    with world.faults(errors=1.0):
+        world.place(view, at=(6, 6))
+        assert world.fields(view)["x"] == 6
+
+
 def test_the_seed_decides_which_runs_fail():
     def errors(world_seed, seed=None):
         world, ann = farm(seed=world_seed)
