@@ -318,9 +318,10 @@ class Context(ABC):
         """Call an internal method once on every object of a kind, across all partitions.
 
         The job runs in the background, can take a long time, and survives process failures. Objects created
-        while it runs may be missed, and an object on which the method fails is skipped.
+        while it runs may be missed, and a failure on one object does not stop it.
 
-        `then` works as in `ctx.call`; its `result` contains the counts `objects` and `failed`.
+        `then` works as in `ctx.call`; its `result` contains the counts `objects` and `failed`. Without
+        `then`, the runs that fail are [parked](handlers.md).
         """
 
     @abstractmethod

@@ -301,7 +301,7 @@ class Plugin:
         protects the changes from `cs-cluster undo`, but runs no `on_payment` handlers.
 
         A method that `ctx.call` runs can borrow objects as in `Plugin.method`: `def deposit(ctx, me: Guild,
-        donor: Player)` changes both in one transaction. A `then` and a timer's method cannot borrow.
+        donor: Player)` changes both in one transaction. So can a timer's method, but not a `then`.
         """
 
         def declare(function: F) -> F:
