@@ -408,14 +408,14 @@ class Group:
         return [*describe_builtins(logged_in=logged_in), *self.plugins.describe(roles)]
 
     def retry_call(self, oid: int) -> None:
-        """Run parked work again. Raises ValueError if there is none with this ID."""
+        """Run parked work again. Raises NotFound if there is none with this ID."""
         guard = self.scheduler.ticks.crash_guard
         with self.event():
             self.retries.resume(self.retries.find_parked(oid), guard)
         guard.enter(0)
 
     def abandon_call(self, oid: int, now: float) -> None:
-        """Give up parked work. Raises ValueError if there is none with this ID."""
+        """Give up parked work. Raises NotFound if there is none with this ID."""
         with self.event(now):
             self.retries.abandon(self.retries.find_parked(oid))
 

@@ -1,6 +1,8 @@
-"""Operations on parked calls: calls between objects whose `then` handler has failed, and failed jobs."""
+"""Operations on parked work: timers, calls, hooks, `then` handlers and jobs that have failed."""
 
 from __future__ import annotations
+
+from contextlib import suppress
 
 from msgspec.structs import asdict
 
@@ -9,7 +11,7 @@ from connserver.admin.operations import Effect, Name, Progress, operation
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.objects import AbandonJob, ListParkedCalls, ParkedCall, RetryCall
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, NotFound
 from connserver.protocol.ids import format_oid, parse_oid
 
 
@@ -26,7 +28,7 @@ class ParkedCalls(AdminRecord):
 
 
 class RetriedCall(AdminRecord):
-    """A call that is no longer parked. `done` is false for a job, which has only been queued."""
+    """A call that is no longer parked. `done` is false for a job or transaction, which is only queued."""
 
     call: str
     done: bool = True
@@ -40,7 +42,7 @@ class RetriedCalls(AdminRecord):
 
 
 class AbandonedJob(AdminRecord):
-    """A parked job that was given up."""
+    """Parked work that was given up."""
 
     call: str
 
@@ -59,7 +61,7 @@ def list_parked_calls(admin: Admin) -> ParkedCalls:
 
 @operation("call.retry", OPERATOR, Effect.CHANGES)
 def retry_call(admin: Admin, call: Name) -> RetriedCall:
-    """Run the `then` handler of a parked call again, or queue a job. ClusterError if it is still parked."""
+    """Run parked work again, or queue a job. ClusterError if it is still parked."""
     number = parse_oid(call)
     oid, group = format_oid(number), admin.groups.of(number)
 
@@ -69,7 +71,7 @@ def retry_call(admin: Admin, call: Name) -> RetriedCall:
     before = find()
     admin.call(RetryCall(group=group, oid=oid))
     if (parked := find()) is None:
-        return RetriedCall(oid, done=before is None or not before.job)
+        return RetriedCall(oid, done=before is None or not (before.job or before.borrows))
     if not parked.incident:
         raise ClusterError(f"the call is still parked: {parked.reason}")
     raise ClusterError(
@@ -84,13 +86,14 @@ def retry_all_calls(admin: Admin, *, progress: Progress) -> RetriedCalls:
     calls = list_parked_calls(admin).calls
     for number, parked in enumerate(calls, 1):
         progress.show(f"retrying {number} of {len(calls)}")
-        admin.call(RetryCall(group=parked.group, oid=parked.call))
+        with suppress(NotFound):  # an earlier one has cancelled it, or a deployment has run it
+            admin.call(RetryCall(group=parked.group, oid=parked.call))
     return RetriedCalls(len(calls), len(list_parked_calls(admin).calls))
 
 
 @operation("call.abandon", OPERATOR, Effect.DISRUPTS)
 def abandon_job(admin: Admin, call: Name) -> AbandonedJob:
-    """Give up a parked job. Its `then` handler receives the job's last error."""
+    """Give up parked work. Whatever awaits it receives its last error."""
     number = parse_oid(call)
     admin.call(AbandonJob(group=admin.groups.of(number), oid=format_oid(number)))
     return AbandonedJob(format_oid(number))

@@ -23,10 +23,11 @@ from connserver.protocol.ids import parse_oid
 
 COLUMNS: Final[list[Column[GroupCall]]] = [
     ("call", lambda call: call.call),
-    ("then", lambda call: call.then),
+    ("kind", lambda call: call.kind or "then"),
+    ("handler", lambda call: call.method or call.then),
     ("object", lambda call: call.object),
     ("user", lambda call: call.user),
-    ("incident", lambda call: call.incident),
+    ("incident or reason", lambda call: call.incident or call.reason),
 ]
 JOB_COLUMNS: Final[list[Column[GroupCall]]] = [
     ("call", lambda call: call.call),
@@ -41,8 +42,8 @@ JOB_COLUMNS: Final[list[Column[GroupCall]]] = [
 def call_command() -> None:
     """List and retry parked calls and failed jobs.
 
-    A call between objects is parked when its `then` handler fails. It is kept until a retry succeeds.
-    A durable job is parked when it has failed and no handler receives the error.
+    A timer, call, hook, `then` handler or durable job is parked when it has failed and nothing receives
+    the error. Except for jobs, parked work runs again when you deploy new code.
 
     \b
     Examples:
@@ -91,7 +92,7 @@ def _check_id(call: str) -> None:
 @json_option
 @click.pass_context
 def retry_command(context: click.Context, call: str | None, retry_all: bool, as_json: bool) -> None:
-    """Run the `then` handler of a parked call again, or queue a parked job.
+    """Run parked work again, or queue a parked job.
 
     Fix the cause of the failure first. A job keeps its ID, and is parked again if it fails.
 
@@ -131,9 +132,9 @@ def _retry_all(context: click.Context, as_json: bool) -> None:
 @json_option
 @click.pass_context
 def abandon_command(context: click.Context, call: str, yes: bool, as_json: bool) -> None:
-    """Give up a parked job.
+    """Give up parked work.
 
-    The job is deleted, and its `then` handler receives its last error.
+    It is deleted, and whatever awaits it, such as the `then` handler of a job, receives its last error.
 
     \b
     Example:
@@ -141,7 +142,7 @@ def abandon_command(context: click.Context, call: str, yes: bool, as_json: bool)
     """
     _check_id(call)
     with admin(context) as cluster:
-        confirm(f"Abandon the job {call}? It will never run again.", yes=yes)
+        confirm(f"Abandon {call}? It will never run again.", yes=yes)
         abandoned = abandon_job(cluster, call)
     if as_json:
         print_json(abandoned)

@@ -250,8 +250,8 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
         yield Alert("ticks-late", f"group:{row.group}", text)
     if row.parked_calls:
         text = (
-            f"Calls are parked in group {row.group} because their `then` handler or their job failed. See "
-            "`cs-cluster call list` for the cause. After fixing it, run `cs-cluster call retry`."
+            f"Calls are parked in group {row.group} because a timer, call, hook or job failed. See "
+            "`cs-cluster call list` for the cause. Deploy a fix, or run `cs-cluster call retry`."
         )
         yield Alert("calls-parked", f"group:{row.group}", text)
     if row.held_timers:

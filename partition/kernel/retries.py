@@ -18,6 +18,7 @@ from typing import Final
 from msgspec import Struct
 
 from connserver.cluster.admin_api.objects import ParkedCall
+from connserver.errors import NotFound
 from connserver.protocol.ids import format_oid
 from partition.kernel.backlog import ENTRY_BYTES, Backlog
 from partition.kernel.crash_guard import CrashGuard
@@ -150,10 +151,10 @@ class Retries:
     # --- for operators ---
 
     def find_parked(self, oid: int) -> Entry:
-        """Return parked work by its ID, or raise ValueError."""
+        """Return parked work by its ID, or raise NotFound."""
         entry = self.entries.get(oid)
         if entry is None or not entry.failure.is_parked:
-            raise ValueError(f"no parked call has the id {format_oid(oid)}; see `cs-cluster call list`")
+            raise NotFound(f"no parked call has the id {format_oid(oid)}; see `cs-cluster call list`")
         return entry
 
     def describe(self, above: int = -1) -> Iterator[ParkedCall]:
@@ -172,5 +173,6 @@ class Retries:
                 job_id="",
                 kind=work.KIND,
                 method=failure.method,
+                borrows=False,
             )
             yield work.describe(row)

@@ -75,7 +75,7 @@ class TimerRuns:
         invocation.error = invocation.error or guarded(guard, key, name, method.plugin, method.version)
         if (outcome := self.attempt(timer, invocation, failures)) is None:
             return
-        if outcome.deferred and outcome.caller is None:
+        if outcome.effects and outcome.caller is None:
             dispatcher.record_cause(outcome, SYSTEM_CALLER, name)
         self._outcomes.apply(outcome, SYSTEM_CALLER)
         if outcome.error is not None and timer.target in dispatcher.store:
@@ -84,14 +84,28 @@ class TimerRuns:
     def attempt(self, timer: Timer, invocation: Invocation, failures: int) -> Outcome | None:
         """Like `Executor.execute`. The timer is consumed if its handler has come to an end."""
         work = _DueTimer(timer.oid, self, timer, failures)
-        self.timers.consume(
-            timer, self._turn.now
-        )  # first, because the history shows it as the handler's change
+        self.timers.remove(timer)  # first, because the history shows it as the handler's change
         outcome = self._outcomes.executor.execute(invocation, work)
         if outcome is None or outcome.is_skipped or (outcome.is_restarted and self.follows_transactions):
             self.timers.put_back(timer)
             (self.dispatcher.store.previous_images or {}).pop(timer.oid, None)
+        else:
+            self.repeat(timer, outcome)
         return outcome
+
+    def repeat(self, timer: Timer, outcome: Outcome) -> None:
+        """Set a repeating timer again, as if that had been the first thing that its handler did."""
+        if every_s := timer.every_s:
+            due = timer.due + every_s * max((self._turn.now - timer.due) // every_s + 1, 1)
+            effect = SetTimer(
+                oid=timer.target,
+                name=timer.name,
+                method=timer.method,
+                due=due,
+                arguments=timer.arguments,
+                every_s=every_s,
+            )
+            outcome.effects = [effect, *outcome.effects]
 
     @property
     def follows_transactions(self) -> bool:

@@ -149,7 +149,7 @@ class Timers:
         return self._queue[0][0] if self._queue else inf
 
     def due(self, now: float) -> Iterator[Timer]:
-        """Yield the due timers one at a time. Each must be consumed."""
+        """Yield the due timers one at a time. The caller removes them."""
         added = self._added = []
         try:
             while self._queue and self._queue[0][0] <= now:
@@ -163,18 +163,8 @@ class Timers:
                 heapq.heappush(self._queue, entry)
             self._compact()
 
-    def consume(self, timer: Timer, now: float) -> None:
-        """Delete a timer that is about to run, or move a repeating one to its first time after `now`."""
-        if not timer.every_s:
-            self.remove(timer)
-            return
-        due = now + timer.every_s - (now - timer.due) % timer.every_s
-        following = replace(timer, due=max(due, timer.due + timer.every_s))
-        self._objects.write(timer.oid, TIMER, _stored(following))
-        self._add(following)
-
     def put_back(self, timer: Timer) -> None:
-        """Undo `consume` for a timer that has to wait. It is not queued, but can still be cancelled."""
+        """Store a removed timer again that has to wait. It is not queued, but can still be cancelled."""
         self._objects.write(timer.oid, TIMER, _stored(timer))
         self._index(timer)
         self._waiting.add(timer.oid)

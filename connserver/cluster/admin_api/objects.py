@@ -224,6 +224,7 @@ class ParkedCall(AdminRecord):
     job_id: str = fallback("")
     kind: str = fallback("")
     method: str = fallback("")
+    borrows: bool = fallback(False)
 
 
 class ParkedCallPage(Page[ParkedCall]):
@@ -241,7 +242,7 @@ class ListParkedCalls(Request[ParkedCallPage]):
 
 
 class RetryCall(Request[Empty]):
-    """Run the `then` handler of a parked call again, or queue a parked job. A failure parks it again."""
+    """Run parked work again, or queue a parked job. A failure parks it again."""
 
     command = Command("worker.retry", RunsOn.PRIMARY, mutates=True)
     group: int
@@ -249,7 +250,7 @@ class RetryCall(Request[Empty]):
 
 
 class AbandonJob(Request[Empty]):
-    """Delete a parked job, and pass its error to its `then` handler."""
+    """Delete parked work, and pass its error to whatever awaits it."""
 
     command = Command("worker.abandon", RunsOn.PRIMARY, mutates=True)
     group: int

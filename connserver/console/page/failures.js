@@ -22,22 +22,22 @@ const ActiveAlerts = ({ alerts }) => alerts.length > 0 && html`
   </section>`;
 
 const ABANDON = {
-  title: "Abandon this job?",
+  title: "Abandon this work?",
   text: "It will never run again. If it has a handler for its result, that handler receives the error.",
   button: "Abandon",
 };
 
-const parkedRow = ({ call, job, job_id, then, user, incident, reason }, refresh) => {
-  const what = `${job || then} for ${user || "server"}`;
+const parkedRow = ({ call, job, job_id, method, then, user, incident, reason, borrows }, refresh) => {
+  const what = `${job || method || then} for ${user || "server"}`;
   return {
     key: call,
     cells: [
-      job ? html`${job}<br /><code>${job_id}</code>` : then, user || "server",
+      job ? html`${job}<br /><code>${job_id}</code>` : method || then, user || "server",
       incident ? html`<a href=${to(["failures", incident])}>${incident}</a>` : reason,
       html`<${ActionButton} operation="call.retry" with=${{ call }} label=${`Retry ${what}`}
-        done=${() => (job ? "The job is queued." : "The call succeeded.")} then=${refresh}>Retry<//>
-        ${job && html`${" "}<${ActionButton} operation="call.abandon" with=${{ call }} label=${`Abandon ${what}`} ask=${ABANDON}
-          done=${() => "The job was abandoned."} then=${refresh}>Abandon…<//>`}`,
+        done=${() => (job ? "The job is queued." : borrows ? "The call is queued." : "The call succeeded.")} then=${refresh}>Retry<//>
+        ${(job || method) && html`${" "}<${ActionButton} operation="call.abandon" with=${{ call }} label=${`Abandon ${what}`} ask=${ABANDON}
+          done=${() => `The ${job ? "job" : "call"} was abandoned.`} then=${refresh}>Abandon…<//>`}`,
     ],
   };
 };
@@ -45,7 +45,7 @@ const parkedRow = ({ call, job, job_id, then, user, incident, reason }, refresh)
 const Parked = ({ calls, refresh }) => calls.length > 0 && html`
   <section aria-labelledby="parked">
     <h2 id="parked">Parked calls</h2>
-    <p>These <code>then</code> handlers and durable jobs failed. They are kept until a retry succeeds, so fix the cause first.</p>
+    <p>These timers, calls, hooks and jobs have failed. Fix the cause first. Except for jobs, they run again when you deploy new code.</p>
     <${Table} caption="Parked calls" head=${["handler or job", "user", "error", ""]} rows=${calls.map((parked) => parkedRow(parked, refresh))} />
   </section>`;
 

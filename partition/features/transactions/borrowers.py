@@ -381,7 +381,8 @@ class Borrowers:
         elif (timer := self._timer_of(borrow, body)) is None:
             outcome.error = None
         else:
-            self._timer_runs.timers.consume(timer, self._turn.now)
+            self._timer_runs.timers.remove(timer)
+            self._timer_runs.repeat(timer, outcome)
         self._end(borrow, outcome)
 
     def _fits(self, copy: Copy) -> bool:

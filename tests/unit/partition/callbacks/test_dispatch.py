@@ -12,6 +12,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import ID_RANGE
 from connserver.protocol.ids import format_oid, named_id, object_id, partition_of
+from connserver.protocol.records import replace
 from partition.callbacks import policies
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
@@ -218,7 +219,7 @@ def test_a_method_has_its_own_rate_per_user(stage: Stage) -> None:
 
 def test_a_client_receives_only_the_incident_number_of_a_failure(stage: Stage) -> None:
     def failing(name: str) -> ClientError:
-        outcome = stage.call("stage.fail", caller=caller(name))
+        outcome = stage.call("stage.fail", caller=replace(caller(), name=name))
         assert outcome.error is not None and stage.fields()["gold"] == 0
         return outcome.error
 

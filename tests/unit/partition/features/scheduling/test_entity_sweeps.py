@@ -124,7 +124,7 @@ def test_a_split_while_calls_are_pending(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(sweeps, "MAX_PENDING_CALLS", 6)
     farm, results = Farm(1), []
     cluster = farm.world._cluster
-    cluster.groups[0].calls.on_other_result = results.append
+    cluster.groups[0].calls.other_result.listeners = [results.append]
     farm.feed()
     assert len(results) == 6
     while any(cluster.group_of(animal) == 0 for animal in farm.animals):
@@ -152,6 +152,6 @@ def test_no_calls_are_sent_before_the_upgrade_is_finished() -> None:
     farm = Farm(2)
     for group in farm.world._cluster.groups:
         group.set_level(FeatureLevel.INPUTS)
-        group.calls.on_other_result = lambda result: pytest.fail("the previous release drops this result")
+        group.calls.other_result.connect(lambda result: pytest.fail("the previous release drops this result"))
     farm.feed()
     farm.check()

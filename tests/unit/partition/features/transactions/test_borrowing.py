@@ -112,7 +112,7 @@ def test_the_number_and_size_of_the_objects_are_limited(game):
         (lambda ctx, other: ctx.objects.delete(other), "cannot be deleted"),
         (lambda ctx, other: ctx.check("contact", other), "borrowed object"),
         (lambda ctx, other: ctx.timer("t", on=other), "borrowed object"),
-        (lambda ctx, other: ctx.timer("t").set(market.collect, after_s=1, payer=other), "can borrow"),
+        (lambda ctx, other: ctx.each(type(other), market.collect, payer=other), "can borrow"),
         (lambda ctx, other: ctx.background(market.idle), "also changes objects"),
     ],
 )

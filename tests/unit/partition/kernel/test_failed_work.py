@@ -1,0 +1,348 @@
+"""The life of timers and failed work: repeats, limits, operators and costs. `test_rules` has the policies."""
+
+import heapq
+from collections import Counter
+from unittest.mock import patch
+
+import pytest
+
+from connserver import Context, Member, Object, Plugin, Refused, Reply, Result, RoomObject
+from connserver.admin.calls import abandon_job, list_parked_calls, retry_call
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClusterError
+from connserver.protocol.records import replace
+from connserver.testing import TestWorld
+from partition.callbacks.deadline import HandlerTimeout
+from partition.kernel import backlog
+from partition.kernel.calls import Continuation
+from partition.kernel.crash_guard import NoCrashGuard
+from partition.kernel.postponed import Postponed
+from partition.kernel.turn import TurnBuilder
+from partition.kernel.work import Repeat
+from tests.support.operator import operator
+from tests.unit.partition.features.transactions.market import login_in
+
+plugin, SCRIPT, FAULTS, RUNS = Plugin("game", "1"), [], {}, Counter()
+
+
+def attempt(name):
+    RUNS[name] += 1
+    if name in FAULTS:
+        raise FAULTS[name]
+
+
+@plugin.kind("player")
+class Player(Object):
+    gold: int = 0
+
+
+@plugin.method("game.run")
+def run(ctx: Context, me: Player) -> Reply | None:
+    return SCRIPT[-1](ctx, me)
+
+
+@plugin.internal
+def earn(ctx: Context, me: Player, gold: int = 1, note: str = "") -> None:
+    me.gold += gold
+    attempt("earn")
+
+
+@plugin.internal
+def tax(ctx: Context, me: Player, payer: Player) -> None:
+    me.gold, payer.gold = me.gold + 1, payer.gold - 1
+    attempt("tax")
+
+
+@plugin.internal
+def thank(ctx: Context, me: Player, result: Result) -> None:
+    me.gold += 10
+    attempt("thank")
+
+
+@plugin.internal
+def last_round(ctx: Context, me: Player) -> None:
+    me.gold += 1
+    ctx.timer("t").cancel()
+
+
+@plugin.internal
+def released(ctx: Context, me: Player, every_s: int = 0, missing_ok: int = 0) -> None:
+    me.gold += every_s + missing_ok
+
+
+@plugin.room("table", members=(1, 1), late=False)
+class Table(RoomObject):
+    seats: int = 0
+
+    def on_join(self, ctx: Context, member: Member) -> None:
+        self.seats += 1
+
+    def on_leave(self, ctx: Context, member: Member) -> None:
+        self.seats -= 1
+        ctx.call(member.user, earn)
+        attempt("on_leave")
+
+
+class Game:
+    def __init__(self):
+        self.world = TestWorld([plugin], 2)
+        self.ann, self.bob = login_in(self.world, 0, "ann"), login_in(self.world, 1, "bob")
+        self.groups = self.world._cluster.groups
+
+    def do(self, script, client=None):
+        SCRIPT[:] = [lambda ctx, me: script(ctx, me) and None]
+        return (client or self.ann).call("game.run")
+
+    def set(self, callback, **options):
+        return self.do(lambda ctx, me: ctx.timer("t").set(callback, **options))
+
+    def gold_after(self, seconds):
+        self.world.advance(seconds)
+        return self.world.fields(self.ann)["gold"]
+
+    def deploy(self):
+        FAULTS.clear()
+        self.world.use([plugin])
+
+    @property
+    def parked(self):
+        return list_parked_calls(operator(self.world)).calls
+
+
+@pytest.fixture
+def game():
+    FAULTS.clear()
+    RUNS.clear()
+    game = Game()
+    yield game
+    game.world.incidents.clear()
+    game.world.check()
+
+
+# --- timers ---
+
+
+def test_a_backlog_of_timers_drains_in_linear_time(game):
+    game.do(lambda ctx, me: [ctx.timer(f"t{n}").set(earn, after_s=1) for n in range(200)])
+    group = game.groups[0]
+    group.set_time(game.world.now + 2)
+    with patch.object(heapq, "heappop", wraps=heapq.heappop) as pop:
+        for _ in range(200):
+            group.timer_runs.run(NoCrashGuard(), lambda: False)
+    assert pop.call_count == game.gold_after(2) == 200
+
+
+def test_a_repeating_timer_keeps_its_rhythm_and_skips_missed_runs(game):
+    game.set(earn, every_s=10)
+    assert [game.gold_after(9), game.gold_after(12)] == [0, 2]
+    game.world.restart(104)
+    assert [game.gold_after(4), game.gold_after(2)] == [3, 4]
+
+
+def test_a_repeating_timer_outlasts_a_refusal_and_an_exception(game):
+    game.set(earn, every_s=100, after_s=1)
+    FAULTS["earn"] = Refused("no")
+    assert game.gold_after(2) == 0 and not game.parked
+    FAULTS["earn"] = KeyError
+    assert game.gold_after(100) == 0 and [row.kind for row in game.parked] == ["timer"]
+    FAULTS.clear()
+    assert game.gold_after(200) == 2 and not game.parked
+
+
+def test_a_repeating_timer_can_cancel_itself(game):
+    game.set(last_round, every_s=1)
+    assert game.gold_after(5) == 1
+
+
+@pytest.mark.parametrize("every_s", [0, -1, float("inf"), float("nan")])
+def test_a_period_is_checked(game, every_s):
+    assert "every_s must be" in game.world.incidents[game.set(earn, every_s=every_s)["incident"]]
+
+
+def test_new_options_remain_arguments_of_methods_that_declare_them(game):
+    game.set(released, after_s=1, every_s=2)
+    game.do(lambda ctx, me: ctx.call(me, released, missing_ok=5))
+    assert game.gold_after(10) == 7
+
+
+def test_new_timers_wait_for_the_end_of_an_upgrade(game):
+    game.groups[0].set_level(FeatureLevel.CLUSTER_TIME)
+    assert (
+        game.set(earn, every_s=1)["code"]
+        == game.set(tax, after_s=1, payer=game.bob.oid)["code"]
+        == "upgrading"
+    )
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.parametrize("fault", [KeyError, HandlerTimeout])
+def test_a_failed_timer_can_be_cancelled_or_replaced(game, fault, is_replaced):
+    FAULTS["earn"] = fault
+    game.set(earn, after_s=1)
+    game.world.advance(1.1)
+    game.do(
+        lambda ctx, me: (
+            ctx.timer("t").set(earn, after_s=5, gold=7) if is_replaced else ctx.timer("t").cancel()
+        )
+    )
+    assert RUNS["earn"] == 1 and not game.parked
+    game.deploy()
+    assert game.gold_after(10) == 7 * is_replaced
+
+
+def test_a_timer_can_be_cancelled_while_it_borrows(game):
+    game.set(tax, after_s=1, payer=game.bob.oid)
+    with game.world.hold(1):
+        game.world.advance(1.1)
+        game.do(lambda ctx, me: ctx.timer("t").cancel())
+    assert game.gold_after(5) == 0
+
+
+def test_a_timer_that_borrows_a_missing_object_ends_with_an_incident(game):
+    game.do(lambda ctx, me: ctx.timer("t").set(tax, after_s=1, payer=ctx.objects.user("nobody")))
+    game.world.advance(2)
+    game.world.restart(1)
+    game.world.advance(2)
+    assert ["there is no player" in text for text in game.world.incidents.values()] == [True]
+
+
+# --- calls ---
+
+
+@pytest.mark.parametrize("borrows", [False, True])
+def test_a_call_can_tolerate_a_missing_target(game, borrows):
+    callee, arguments = (tax, {"payer": game.bob.oid}) if borrows else (earn, {})
+
+    def call(ctx, me):
+        return ctx.call(ctx.objects.user("nobody"), callee, missing_ok=True, **arguments)
+
+    game.do(call)
+    SCRIPT[:] = [call]
+    assert game.ann.call("game.run")["status"] == 0 and not game.world.incidents
+
+
+def test_endless_loops_are_retried_once_a_second_and_delay_no_other_method(game):
+    FAULTS["earn"] = FAULTS["tax"] = HandlerTimeout
+    game.do(lambda ctx, me: [ctx.call(me, earn) for _ in range(50)] + [ctx.call(me, tax, payer=game.bob.oid)])
+    del FAULTS["tax"]
+    assert game.gold_after(1) == 1
+    game.world.advance(9)
+    assert RUNS["earn"] == 50 + 10
+    FAULTS.clear()
+    assert game.gold_after(3) == 51
+
+
+def test_a_player_with_a_backlog_is_refused_and_loses_nothing(game):
+    def flood(ctx, me):
+        ctx.call(me, earn, note="x" * 50_000)
+
+    FAULTS["earn"] = KeyError
+    assert [game.do(flood).get("code") for _ in range(8)] == [None] * 6 + ["backlog"] * 2
+    assert game.do(flood, login_in(game.world, 0, "eve"))["status"] == 0
+    assert game.do(lambda ctx, me: ctx.call(me, released))["status"] == 0
+    game.deploy()
+    assert game.gold_after(1) == 6 and game.do(flood)["status"] == 0
+
+
+def test_a_flood_from_another_group_is_bounded_and_spares_other_players(game, monkeypatch):
+    monkeypatch.setattr(backlog, "PARKED_BYTES", 100_000)
+    FAULTS["earn"] = KeyError
+    for _ in range(5):
+        game.do(lambda ctx, me: ctx.call(game.ann.oid, earn, note="x" * 50_000), game.bob)
+    game.do(lambda ctx, me: ctx.call(me, earn, gold=100))
+    assert sum("too much work" in text for text in game.world.incidents.values()) == 3
+    game.deploy()
+    assert game.gold_after(1) == 102
+
+
+def test_an_erasure_discards_the_users_parked_calls_in_other_groups(game):
+    FAULTS["earn"] = KeyError
+    game.do(lambda ctx, me: ctx.call(game.ann.oid, earn, note="private"), game.bob)
+    assert game.parked
+    game.do(lambda ctx, me: ctx.erase_user(me), game.bob)
+    assert not game.parked
+
+
+# --- operators ---
+
+WORK = {
+    "timer": lambda ctx, me: ctx.timer("t").set(earn, after_s=0, gold=10),
+    "call": lambda ctx, me: ctx.call(me, earn, gold=10),
+    "then": lambda ctx, me: ctx.call(me, released, then=thank),
+}
+
+
+@pytest.mark.parametrize("kind", WORK)
+@pytest.mark.parametrize(("command", "gold"), [(retry_call, 10), (abandon_job, 0)])
+def test_an_operator_retries_or_abandons_parked_work(game, kind, command, gold):
+    FAULTS["earn"] = FAULTS["thank"] = KeyError
+    game.do(WORK[kind])
+    game.world.advance(1)
+    (row,) = game.parked
+    assert (row.kind, row.object) == (kind, game.ann.oid) and row.incident in game.world.incidents
+    with pytest.raises(ClusterError, match="failed again"):
+        retry_call(operator(game.world), row.call)
+    FAULTS.clear()
+    command(operator(game.world), row.call)
+    assert game.gold_after(0.1) == gold
+    game.world.restart(1)
+    assert game.gold_after(1) == gold and not game.parked
+
+
+def test_what_an_earlier_release_has_parked_waits_for_the_operator(game):
+    FAULTS["thank"] = KeyError
+    game.do(WORK["then"])
+    objects = game.groups[0].system_objects
+    ((oid, record),) = objects.all(Continuation)
+    objects.put(oid, replace(record, parked=replace(record.parked, failure=None)))
+    game.world.advance(1)
+    game.world.restart(1)
+    game.deploy()
+    assert game.gold_after(1) == 0
+    retry_call(operator(game.world), game.parked[0].call)
+    assert game.gold_after(1) == 10
+
+
+# --- rooms ---
+
+
+@pytest.mark.parametrize("is_fixed", [False, True])
+def test_a_failed_on_leave_never_runs_after_its_member_is_back(game, is_fixed):
+    FAULTS["on_leave"] = KeyError
+    game.ann.call("room.leave", room=game.ann.join("table:1"))
+    if is_fixed:
+        FAULTS.clear()
+    game.ann.join("table:1")
+    assert game.gold_after(0.1) == is_fixed
+    game.deploy()
+    assert game.gold_after(1) == is_fixed and not game.parked
+
+
+def test_a_parked_hook_does_not_block_the_name_of_its_room(game):
+    FAULTS["on_leave"] = KeyError
+    game.ann.call("room.leave", room=game.ann.join("table:1"))
+    game.bob.join("table:1")
+    assert [table["seats"] for table in game.world.all(Table).values()] == [1]
+    assert any("needs the name" in text for text in game.world.incidents.values())
+
+
+# --- postponed work ---
+
+
+def test_postponed_work_costs_one_attempt_per_round_and_keeps_its_order():
+    turn, attempts, done = TurnBuilder(), [], []
+    postponed = Postponed(turn)
+
+    def work(number):
+        attempts.append(number)
+        if turn.world_time < 10:
+            postponed.add("canary", Repeat(number, work, (number,)))
+        else:
+            done.append(number)
+
+    for number in range(3000):
+        work(number)
+    while postponed.due <= 12:
+        turn.world_time = max(turn.world_time, postponed.due)
+        postponed.resume_next(NoCrashGuard())
+    assert done == list(range(3000)) and len(attempts) == 2 * 3000 + 19
