@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from connserver.plugin.declarations import as_names, checked_callback
 from connserver.plugin.source_lines import SourceLine, caller
@@ -167,6 +167,10 @@ class RoomObject(Object):
                 if max(self.steps.values()) >= 100:
                     ctx.room().close()
     """
+
+    DOWNTIME_FIELD: ClassVar[str] = ""
+    """The name of a `float` field to which the server adds the seconds of each outage. The room's timers then
+    pause during an outage, as with `shared(deadline=True)`."""
 
     def on_create(self, ctx: Context) -> None:
         """Called when the room is created. The matchmaking fields (`by`) are already set."""

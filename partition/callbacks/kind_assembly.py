@@ -45,6 +45,7 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
         declared.source.refuse(f"class {cls.__name__} is declared as two kinds; make one class per kind")
     _check_class(cls, declared)
     fields = _fields(cls, declared)
+    _check_downtime_field(declared, fields)
     for name in (*declared.index, *declared.unique):
         if name not in fields:
             declared.source.refuse(
@@ -90,6 +91,16 @@ def add_migrations_down(newer: Plugin, kinds: dict[str, tuple[Kind, SourceLine]]
         kind = kinds.get(declared.name)
         if kind is not None and kind[0].plugin == newer.name:
             kind[0].down = {**_migrations(newer, declared, down=True), **kind[0].down}
+
+
+def _check_downtime_field(declared: KindDeclaration, fields: dict[str, Field]) -> None:
+    if issubclass(declared.cls, RoomObject) and (name := declared.cls.DOWNTIME_FIELD):
+        field = fields.get(name)
+        if field is None or field.transient or field.type.name != "number":
+            declared.source.refuse(
+                f"room {declared.name}: DOWNTIME_FIELD names {name!r}, which is not a stored float; declare "
+                f"{name}: float = 0.0"
+            )
 
 
 def _check_class(cls: type[Object], declared: KindDeclaration) -> None:

@@ -34,6 +34,7 @@ class CallRouter:
         self._outbox = outbox
         self._turn = turn
         self._handlers: dict[type[Operation], Callable[[Any], None]] = {}
+        self._unobserved = self._handlers
         self._local: deque[Operation] = deque()
         self._hops = 0
         self.without_hooks = False
@@ -45,6 +46,17 @@ class CallRouter:
         """Register the handler for a class of operations."""
         assert operation not in self._handlers, operation
         self._handlers[operation] = handler
+
+    def observe(self, observer: Callable[[Operation], None] | None) -> None:
+        """Show each operation to `observer` before it runs. None ends that, and its cost."""
+        handlers = self._handlers = self._unobserved
+        if observer is not None:
+
+            def run(operation: Operation) -> None:
+                observer(operation)
+                handlers[type(operation)](operation)
+
+            self._handlers = dict.fromkeys(handlers, run)
 
     def is_local(self, oid: int) -> bool:
         """Whether an object belongs to this group."""

@@ -5,7 +5,7 @@ Invariant: all changes of a turn form one log entry, and no output leaves before
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import compress
 
 from msgspec import Struct, field
@@ -118,6 +118,11 @@ class TurnBuilder(Struct):
     def has_changes(self) -> bool:
         """Whether something has to be committed."""
         return bool(self._images)
+
+    @property
+    def changes(self) -> Iterable[Image]:
+        """The images that have to be committed."""
+        return self._images.values()
 
     @property
     def is_awaited(self) -> bool:

@@ -9,7 +9,7 @@ the same way. A plain room is the built-in kind without an object (`PLAIN` in
 * `members` handles disconnects, leaves, and the start and end of a room. `attendance` lists members for
   plugins.
 * `room_requests` executes members' requests, and `resumes` moves viewers to new connections.
-* `downtime` extends deadlines after an outage.
+* `downtime` measures an outage, and `outages` adds it to the `deadlines` of each room.
 
 `partition.features.sync` sends a room's state to its viewers. `partition.features.sessions.memberships` is
 the session's side of a membership.

@@ -1,32 +1,35 @@
 """Pauses the deadlines of rooms during an outage, from a crash or shutdown until the members reconnect.
 
-While a room with deadlines has connected members, the group records the time with each log entry, and at
-least once a second. A new primary adds the time elapsed since then to the deadlines that had not yet passed,
-and to the rooms' timers. Many members will also have lost their connections, so it keeps extending the
-deadlines until they reconnect, up to RECONNECT_GRACE_S because some never do.
+While a room with deadlines has connected members, or a deadline or timer ahead, the group records the time
+periodically and with each log entry. Otherwise it deletes the record, so that idle time is never taken for an
+outage. A new primary adds the time elapsed since the record to the deadlines that had not yet passed, and to
+the rooms' timers. Many members will also have lost their connections, so it keeps extending the deadlines
+until they reconnect, up to RECONNECT_GRACE_S because some never do.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterator
 from math import inf
-from typing import Any, ClassVar, Final
+from typing import ClassVar, Final
 
-from connserver.errors import PluginLoadError
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.ids import object_id
-from partition.callbacks.effects import SYSTEM_CALLER
-from partition.callbacks.plugin_table import PluginTable
-from partition.features.rooms.room import NOT_CONNECTED
-from partition.features.rooms.room_registry import RoomRegistry
+from partition.features.core import Core
+from partition.features.rooms.deadlines import Deadlines
+from partition.features.rooms.outages import Outage, Outages
+from partition.features.rooms.room import NOT_CONNECTED, Room
 from partition.kernel.crash_guard import CrashGuard
-from partition.kernel.outcomes import Outcomes
-from partition.kernel.system_objects import StoredRecord, SystemObjects
-from partition.kernel.timers import Timers
+from partition.kernel.system_objects import StoredRecord
 from partition.objects.kinds import TIME
 
 TIME_LOCAL: Final = 0x8_0000
 """Local id of the object, in the group's first partition."""
 CHECKPOINT_INTERVAL_S: Final = 1.0
+IDLE_CHECKPOINT_INTERVAL_S: Final = 10.0
+"""The interval while no member is connected. An outage can seem longer by this much."""
+MIN_OUTAGE_S: Final = 1.0
+"""A shorter pause, such as a planned failover, is not worth rewriting every empty room."""
 RECONNECT_GRACE_S: Final = 10.0
 """How long rooms wait for their members once clients can connect again. Client libraries retry within 5 s."""
 POLL_INTERVAL_S: Final = 0.25
@@ -37,76 +40,91 @@ graceful cluster shutdown stops the gateways first.
 
 
 class StoredTime(StoredRecord):
-    """The last time at which the group was running while a room with deadlines had members."""
+    """The last time at which the group is known to have run."""
 
     KIND: ClassVar[str] = TIME
 
     at: float
+    outages: tuple[Outage, ...] | None = None
+    """See `Outages`. None before FeatureLevel.RETRIES, when a primary may keep `at` current only while
+    members are connected."""
 
 
 class Downtime:
-    """Extends the deadlines of a group's rooms by the length of an outage."""
+    """Measures a group's outages, and extends the deadlines of its rooms by them."""
 
-    def __init__(
-        self,
-        objects: SystemObjects,
-        first_partition: int,
-        rooms: RoomRegistry,
-        outcomes: Outcomes,
-        timers: Timers,
-    ) -> None:
-        self._objects = objects
-        self._turn = objects.turn
-        self._oid = object_id(first_partition, TIME_LOCAL)
-        self._rooms = rooms
-        self._outcomes = outcomes
-        self._timers = timers
-        self._recorded_at = 0.0
+    def __init__(self, core: Core) -> None:
+        self._objects = core.objects
+        self._turn = core.turn
+        self._oid = object_id(core.first_partition, TIME_LOCAL)
+        self._rooms = core.rooms
+        self._dispatcher = core.dispatcher
+        self._deadlines = Deadlines(core)
+        self._outages = Outages(core, self._deadlines)
+        self._stored: StoredTime | None = None
+        self._candidates: dict[int, None] = {}
+        """The objects of all rooms that have a deadline or timer ahead, and of others not yet checked."""
+        self._checked_at = 0.0
         self._gateways: set[int] = set()
         """The gateways that are connected to this worker."""
         self._waiting: set[int] = set()
         """The objects of the rooms that are still paused."""
         self._polled_at, self._until = 0.0, 0.0
         self._was_restart = False
-        self._plugins: PluginTable | None = None
-        self._kinds: tuple[str, ...] = ()
 
     def load(self) -> None:
         """Load the last time that the previous primary recorded."""
-        stored = self._objects.get(self._oid, StoredTime)
-        self._recorded_at = stored.at if stored is not None else 0.0
+        self._stored = self._objects.get(self._oid, StoredTime)
+        self._follow_plugins()
 
     # --- normal operation ---
 
-    def _with_deadlines(self) -> Iterable[int]:
-        """The objects of rooms that have deadlines and members."""
-        if self._plugins is not self._outcomes.plugins:
-            self._plugins = self._outcomes.plugins
-            kinds = self._plugins.rooms.items()
-            self._kinds = tuple(
-                name for name, room_kind in kinds if room_kind.kind is not None and room_kind.kind.deadlines
-            )
-        for name in self._kinds:
-            yield from self._rooms.occupied(name)
+    def _follow_plugins(self) -> None:
+        if self._deadlines.refresh():
+            self._candidates = dict.fromkeys(self._deadlines.rooms())
 
-    def _is_used(self) -> bool:
-        """Whether any room with deadlines has a connected member."""
-        if not self._kinds and self._plugins is self._outcomes.plugins:
-            return False  # fast path: this runs for each log entry, and most games have no deadlines
-        rooms = map(self._rooms.of_object, self._with_deadlines())
-        return any(room is not None and room.connections() for room in rooms)
+    def _occupied(self) -> Iterator[Room]:
+        """The rooms that have deadlines and members."""
+        for name in self._deadlines.kinds:
+            yield from filter(None, map(self._rooms.of_object, self._rooms.occupied(name)))
+
+    def _has_connections(self) -> bool:
+        return any(room.connections() for room in self._occupied())
 
     def record_time(self) -> None:
-        """Store the current time with this turn, if any deadline depends on it."""
-        if self._recorded_at != self._turn.now and self._is_used():
-            self._recorded_at = self._turn.now
-            self._objects.put(self._oid, StoredTime(self._recorded_at))
+        """Store the current time with this turn, if any deadline may depend on it."""
+        self._follow_plugins()
+        if not self._deadlines.kinds and self._stored is None:
+            return  # fast path: this runs for each log entry, and most games have no deadlines
+        for oid in self._deadlines.changed_by(self._turn.changes):
+            if oid in self._objects:
+                self._candidates[oid] = None
+            else:
+                self._candidates.pop(oid, None)
+        outages = self._outages.unfinished
+        if self._candidates or outages or self._has_connections():
+            has_level = outages or self._dispatcher.level >= FeatureLevel.RETRIES
+            stored = StoredTime(self._turn.now, outages if has_level else None)
+            if stored != self._stored:
+                self._stored = stored
+                self._objects.put(self._oid, stored)
+        elif self._stored is not None:
+            self._stored = None
+            self._objects.delete(self._oid, TIME)
+
+    def _next_checkpoint(self) -> float:
+        self._follow_plugins()
+        if self._stored is None:
+            return 0.0 if self._candidates else inf
+        if self._has_connections():
+            return self._stored.at + CHECKPOINT_INTERVAL_S
+        return self._checked_at + IDLE_CHECKPOINT_INTERVAL_S
 
     def next_due(self) -> float:
         """When `run` is needed."""
-        if self._waiting:
-            return self._polled_at + POLL_INTERVAL_S
-        return self._recorded_at + CHECKPOINT_INTERVAL_S if self._is_used() else inf
+        if self._outages.unfinished:
+            return 0.0
+        return self._polled_at + POLL_INTERVAL_S if self._waiting else self._next_checkpoint()
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Record the time, and unpause the rooms whose members have reconnected."""
@@ -117,8 +135,23 @@ class Downtime:
             since, self._polled_at = self._polled_at, now
             self._waiting = {oid for oid in self._waiting if now < self._until and self._awaits_members(oid)}
             self._delay(self._waiting, since)
-        if now - self._recorded_at >= CHECKPOINT_INTERVAL_S:
+        if self._outages.unfinished:
+            self._outages.run(has_time_left)
             self.record_time()
+        elif now >= self._next_checkpoint():
+            self._check_candidates(has_time_left)
+
+    def _check_candidates(self, has_time_left: Callable[[], bool]) -> None:
+        """Discard candidates until one has a deadline ahead, and then record the time."""
+        while self._candidates:
+            oid, _ = self._candidates.popitem()
+            if self._deadlines.is_pending(oid, self._turn.now):
+                self._candidates[oid] = None
+                break
+            if self._candidates and not has_time_left():
+                return
+        self._checked_at = self._turn.now
+        self.record_time()
 
     # --- after an outage ---
 
@@ -127,18 +160,33 @@ class Downtime:
 
         If the clock was set back, the outage is negative, and deadlines keep their remaining time too.
         """
-        rooms = {*self._with_deadlines()}
-        if rooms and 0 < self._recorded_at != self._turn.now:
-            self._was_restart = abs(self._turn.now - self._recorded_at) > RESTART_S
-            self._delay(rooms, self._recorded_at)
-            self._waiting, self._polled_at = rooms, self._turn.now
-            self._until = self._turn.now + RECONNECT_GRACE_S
-        self._recorded_at = min(self._recorded_at, self._turn.now - CHECKPOINT_INTERVAL_S)
+        stored, now = self._stored, self._turn.now
+        if stored is None:
+            return
+        viewers = (viewer for room in self._occupied() for viewer in room.viewers.values())
+        is_current = stored.outages is not None or any(
+            viewer.lost or viewer.binding != NOT_CONNECTED for viewer in viewers
+        )
+        since = stored.at if is_current else now
+        self._add_outage(since, stored.outages)
+        if since != now:
+            self._was_restart = abs(now - since) > RESTART_S
+            self._waiting, self._until = {room.object for room in self._occupied()}, now + RECONNECT_GRACE_S
+        self.record_time()
 
     def skip_pause(self, since: float) -> None:
         """Extend the deadlines by a stop in a debugger, which has lasted until now."""
-        self._delay({*self._with_deadlines()}, since)
-        self._polled_at = self._turn.now  # or `run` would add the pause again
+        self._add_outage(since, () if self._dispatcher.level >= FeatureLevel.RETRIES else None)
+
+    def _add_outage(self, since: float, earlier: tuple[Outage, ...] | None) -> None:
+        """Add an outage that ends now, after `earlier` ones. With None, only rooms with members get it."""
+        now = self._polled_at = self._turn.now
+        if earlier is not None and abs(now - since) >= MIN_OUTAGE_S:
+            self._outages.begin([*earlier, (since, now)])
+        else:
+            self._outages.begin(earlier or ())
+            if since != now:
+                self._delay({room.object for room in self._occupied()}, since)
 
     def gateway_connected(self, gateway: int) -> None:
         """Record that a gateway's clients are reachable again."""
@@ -156,29 +204,6 @@ class Downtime:
 
     def _delay(self, rooms: set[int], since: float) -> None:
         """Add the time elapsed after `since` to the deadlines that had not passed by then."""
-        dispatcher, seconds = self._outcomes.dispatcher, self._turn.now - since
         for oid in sorted(rooms):
-            try:
-                room = dispatcher.store.live(oid)
-                kind = dispatcher.plugins.kinds.of_class(type(room)) if room is not None else None
-            except PluginLoadError:
-                continue  # each callback on the object fails with an incident that has the reason
-            if room is None or kind is None:
-                continue
-            values = {name: room.__dict__[name] for name in kind.deadlines}
-            later = {name: _later(value, since, seconds) for name, value in values.items()}
-            changed = {name: value for name, value in later.items() if value != values[name]}
-            if changed:
-                outcome = dispatcher.admin_put(oid, kind.name, changed, None, SYSTEM_CALLER, "deadline")
-                self._outcomes.apply(outcome, SYSTEM_CALLER)
-                self._turn.end_if_large()
-        self._timers.delay(rooms, since, seconds)
-
-
-def _later(value: Any, since: float, seconds: float) -> Any:
-    """Return a deadline, or a collection of them, with each one after `since` delayed by `seconds`."""
-    if isinstance(value, dict):
-        return {name: _later(item, since, seconds) for name, item in value.items()}
-    if isinstance(value, list):
-        return [_later(item, since, seconds) for item in value]
-    return value + seconds if type(value) in (int, float) and value > since else value
+            self._deadlines.extend(oid, since, self._turn.now - since)
+            self._turn.end_if_large()

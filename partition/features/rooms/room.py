@@ -107,6 +107,8 @@ class Room(Struct):
     """Its borrowing calls to itself that have not ended. It is not deleted before them."""
     has_ended: bool = False
     """Whether `on_end` has run."""
+    outage: tuple[float, float] | None = None
+    """The last outage that its deadlines include; see `outages`."""
     secret: str = ""
     left: list[tuple[int, str, bool]] = field(default_factory=list)
     """Users who left while the plugin was detached: (id, name, is a bot)."""

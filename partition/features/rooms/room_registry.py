@@ -64,6 +64,8 @@ class RoomRegistry:
         """Rooms with volatile values to publish."""
         self.moved_views: dict[str, Room] = {}
         """Rooms in which views have changed since fast fields were sent."""
+        self.outage: tuple[float, float] | None = None
+        """The latest outage while some rooms still lack it. New rooms must not get it."""
 
     def __len__(self) -> int:
         return len(self._rooms) + len(self._dormant)
@@ -180,7 +182,7 @@ class RoomRegistry:
         room = Room(oid, name, history, kind=kind, object=object_, search=search, secret=secret)
         self._rooms[name] = room
         if kind:
-            self._by_object[object_] = name
+            self._by_object[object_], room.outage = name, self.outage
         self._mark_empty(room)
         return room
 

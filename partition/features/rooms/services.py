@@ -30,4 +30,4 @@ class RoomServices:
         self.requests = RoomRequests(rooms, inputs, outcomes, router, turn)
         self.joins = Joins(rooms, self.members, outcomes, router, shared)
         self.resumes = Resumes(rooms, self.members, shared, router, turn)
-        self.downtime = Downtime(core.objects, core.first_partition, rooms, outcomes, core.timers)
+        self.downtime = Downtime(core)

@@ -1,0 +1,159 @@
+"""Reads and extends what pauses during an outage: a room's `deadline=True` fields, and its timers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import cache
+from math import inf
+from typing import Any, ClassVar, cast
+
+from msgspec import defstruct
+
+from connserver.cluster.messages import Image
+from connserver.errors import PluginLoadError
+from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.plugin_table import PluginTable
+from partition.features.core import Core
+from partition.kernel.system_objects import StoredRecord
+from partition.objects.kinds import MISFIT_ERRORS, TIMER, Kind
+from partition.objects.stored_form import DamagedObject
+
+
+class _Timer(StoredRecord):
+    """The fields of a stored timer that matter here."""
+
+    KIND: ClassVar[str] = TIMER
+
+    target: int
+    due: float
+
+
+class Deadlines:
+    """The deadlines of a group's rooms, which are identified by their objects. Reading loads no object."""
+
+    def __init__(self, core: Core) -> None:
+        self._objects = core.objects
+        self._dispatcher = core.dispatcher
+        self._store = core.dispatcher.store
+        self._outcomes = core.outcomes
+        self._timers = core.timers
+        self._plugins: PluginTable | None = None
+        self.kinds: dict[str, Kind] = {}
+        """The room kinds that pause, as of `refresh`."""
+
+    def refresh(self) -> bool:
+        """Follow a change of plugins, and return whether there was one."""
+        if self._plugins is self._dispatcher.plugins:
+            return False
+        self._plugins = self._dispatcher.plugins
+        kinds = (room.kind for room in self._plugins.rooms.values() if room.kind is not None)
+        self.kinds = {kind.name: kind for kind in kinds if kind.deadlines or _downtime_field(kind)}
+        return True
+
+    def rooms(self) -> list[int]:
+        """Return all rooms that pause."""
+        return [oid for name in self.kinds for oid in self._store.scan(name)[0]]
+
+    def rooms_in(self, partition: int) -> list[int]:
+        """Return those of one partition."""
+        return [oid for name in self.kinds for oid in self._store.ids_in(name, partition)]
+
+    def changed_by(self, images: Iterable[Image]) -> Iterator[int]:
+        """Yield the rooms that these images change, delete or set a timer of."""
+        for image in images:
+            if image.kind in self.kinds:
+                yield image.oid
+            elif image.kind == TIMER:
+                timer = self._objects.get(image.oid, _Timer)
+                if timer is not None and self._kind_of(timer.target) is not None:
+                    yield timer.target
+
+    def _kind_of(self, oid: int) -> Kind | None:
+        image = self._store.image(oid)
+        return None if image is None else self.kinds.get(image.kind)
+
+    def is_pending(self, oid: int, now: float) -> bool:
+        """Whether an outage that began now would change a room."""
+        kind = self._kind_of(oid)
+        if kind is None:
+            return False
+        record = self._objects.get(oid, _record_type(kind.name, kind.deadlines))
+        if record is not None and _pending_times(kind, record, now):
+            return True
+        return any(timer.due > now for timer in self._timers.of_objects({oid}))
+
+    def pending(self, since: float) -> dict[int, float]:
+        """Return the rooms that an outage from `since` affects, each with its first deadline or timer."""
+        first: dict[int, float] = {}
+        for kind in self.kinds.values():
+            for oid, record in self._objects.scan(_record_type(kind.name, kind.deadlines)):
+                if times := _pending_times(kind, record, since):
+                    first[oid] = min(times)
+        rooms = set(self.rooms())
+        for _, timer in self._objects.scan(_Timer):
+            if timer.target in rooms and timer.due < first.get(timer.target, inf):
+                first[timer.target] = timer.due
+        return first
+
+    def extend(self, oid: int, since: float, seconds: float) -> None:
+        """Add `seconds` to those of a room's deadlines and timers that had not passed at `since`."""
+        try:
+            room, kind = self._store.live(oid), self._kind_of(oid)
+        except (PluginLoadError, DamagedObject):
+            room = kind = None  # each callback on the object fails with the reason
+        if room is not None and kind is not None:
+            values = room.__dict__
+            later = {name: _extended(kind, name, values[name], since, seconds) for name in kind.deadlines}
+            if total := _downtime_field(kind):
+                later[total] = values[total] + max(seconds, 0.0)
+            if changed := {name: value for name, value in later.items() if value != values[name]}:
+                # A borrower writes back only what it has edited, so this need not wait for a loan.
+                with self._store.unlocked([oid] if oid in self._store.lent else []):
+                    outcome = self._dispatcher.admin_put(
+                        oid, kind.name, changed, None, SYSTEM_CALLER, "deadline"
+                    )
+                self._outcomes.apply(outcome, SYSTEM_CALLER)
+        self._timers.delay({oid}, since, seconds)
+
+
+def _downtime_field(kind: Kind) -> str:
+    return getattr(kind.cls, "DOWNTIME_FIELD", "")
+
+
+@cache
+def _record_type(kind: str, deadlines: tuple[str, ...]) -> type[StoredRecord]:
+    """Return a record of only these fields. A missing one is pending, because a migration may supply it."""
+    fields = [(name, Any, inf) for name in deadlines]
+    record = defstruct("Deadlines", fields, bases=(StoredRecord,), namespace={"KIND": kind})
+    return cast(type[StoredRecord], record)
+
+
+def _pending_times(kind: Kind, record: StoredRecord, since: float) -> list[float]:
+    times = [inf] if _downtime_field(kind) else []
+    values = [getattr(record, name) for name in kind.deadlines]
+    while values:
+        value = values.pop()
+        if type(value) in (int, float):
+            if value > since:
+                times.append(value)
+        elif isinstance(value, dict | list):
+            values += value.values() if isinstance(value, dict) else value
+    return times
+
+
+def _extended(kind: Kind, field: str, value: Any, since: float, seconds: float) -> Any:
+    later = _later(value, since, seconds)
+    try:
+        kind.fields[field].type.check(later)
+    except MISFIT_ERRORS:  # the field holds integers
+        return _later(value, since, round(seconds))
+    return later
+
+
+def _later(value: Any, since: float, seconds: float) -> Any:
+    """Return a deadline, or a collection of them, with each one after `since` delayed by `seconds`."""
+    if isinstance(value, dict):
+        return {name: _later(item, since, seconds) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_later(item, since, seconds) for item in value]
+    return value + seconds if type(value) in (int, float) and value > since else value
