@@ -9,7 +9,7 @@ Invariant: a seat is settled once, in the transaction that sends its outcome to 
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from math import inf, isfinite
+from math import inf, isfinite, remainder
 from typing import Any, ClassVar, Final, Literal, TypedDict
 
 from connserver import Context, Member, Object, Ref, Refused, Result, RoomObject, shared
@@ -23,7 +23,8 @@ PROBE_INTERVAL_S: Final = 60.0
 LONG_OUTAGE_S: Final = 120.0
 RETURN_S: Final = 20.0
 """After an outage, a player who still appears to be connected after this long has returned."""
-NEVER: Final = 1e11
+FORMER_DOWNTIME_ORIGIN: Final = 1e11
+"""Matches that release d01fa02a has stored count their downtime from this value."""
 MAX_SEPARATE_FORFEITS: Final = 16
 """More teams that forfeit at the same instant are rated together, to stay within a handler's time limit."""
 
@@ -79,6 +80,7 @@ class RankedMatch(RoomObject):
     """
 
     RULES: ClassVar[MatchRules]
+    DOWNTIME_FIELD = "ranked_downtime"
 
     phase: Literal["starting", "playing", "over"] = shared("starting")
     """How far the match is. Shared with all members, like the other fields."""
@@ -95,7 +97,7 @@ class RankedMatch(RoomObject):
     ranked_leavers: dict[str, str] = {}  # noqa: RUF012  # member key → user, if they left before the start
     ranked_forfeits: list[str] = []  # noqa: RUF012
     ranked_excused: list[str] = []  # noqa: RUF012  # the players who have not returned from a long outage
-    ranked_downtime: float = shared(NEVER, deadline=True, roles=["ranked-internal"])  # grows with each outage
+    ranked_downtime: float = 0.0  # since the last check of attendance
 
     # --- for the game ---
 
@@ -209,10 +211,10 @@ class RankedMatch(RoomObject):
             self._check_attendance_soon(ctx)
 
     def _excuse_outage(self, ctx: Context) -> None:
-        if self.ranked_downtime - NEVER >= LONG_OUTAGE_S:
+        if remainder(self.ranked_downtime, FORMER_DOWNTIME_ORIGIN) >= LONG_OUTAGE_S:
             self.ranked_excused = list(self.ranked_unsettled)
             ctx.timer("ranked-return").set(self._end_excuses, after_s=RETURN_S)
-        self.ranked_downtime = NEVER
+        self.ranked_downtime = 0.0
 
     def _end_excuses(self, ctx: Context) -> None:
         self.ranked_excused = [key for key in self.ranked_excused if key in self.away]
@@ -251,7 +253,7 @@ class RankedMatch(RoomObject):
             # A disconnected player keeps the deadline when the session expires, as it can in an outage.
             elif key not in self.away or (ctx.now >= self.away[key] and key not in self.ranked_excused):
                 absent.setdefault(self.ranked_seats[key]["team"], []).append(key)
-            else:  # if the clock is set back, only a room with members keeps its remaining time
+            else:  # the clock may have been set back during an upgrade, when empty rooms do not pause
                 self.away[key] = min(self.away[key], ctx.now + self.RULES.away_s)
         last = self.places.count(0)
         for teams in [list(absent)] if len(absent) > MAX_SEPARATE_FORFEITS else [[team] for team in absent]:

@@ -139,6 +139,21 @@ def test_nobody_loses_by_giving_up_on_a_long_outage(is_graceful: bool) -> None:
     game.check_clean()
 
 
+@pytest.mark.parametrize(
+    ("downtime_s", "records"), [(0, [LOST, WON]), (-9, [LOST, WON]), (600, [UNRATED] * 2)]
+)
+def test_a_match_of_the_previous_release_keeps_its_downtime(downtime_s: float, records: list[object]) -> None:
+    game = Game()
+    game.start()
+    for group in game.world._cluster.groups:
+        for image in group.store.images("arena"):
+            stored = group.dispatcher.admin_put(image.oid, "arena", {"ranked_downtime": 1e11 + downtime_s})
+            group.apply(stored, game.world.now)
+    game.world.drop(game.players[0])
+    game.world.advance(45)
+    assert game.records() == records
+
+
 def test_a_leaver_loses_although_the_team_wins() -> None:
     game = Game(4, team_size=2)
     ann, bob, *others = game.players
