@@ -140,6 +140,14 @@ def test_a_timer_does_not_overtake_its_extension(monkeypatch: pytest.MonkeyPatch
     assert losses(world) == 1
 
 
+def test_a_lent_room_is_extended() -> None:
+    world = games(1000)
+    (group,) = world._cluster.groups
+    group.store.lent[next(group.store.images("daily")).oid] = False
+    group.skip_pause(world.now - 100, world.now)
+    assert remaining(world) == [1100]
+
+
 def test_finished_games_are_checked_in_time_slices() -> None:
     world = games(1000, *[0] * 5)
     world._cluster.groups[0].scheduler.ticks.clock = count().__next__
