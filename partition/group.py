@@ -32,6 +32,7 @@ from partition.features.background.jobs import Jobs
 from partition.features.core import Core
 from partition.features.http.answers import HttpAnswers
 from partition.features.http.requests import HttpRequests
+from partition.features.inputs.replies import InputReplies
 from partition.features.inputs.requests import InputRequests
 from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.services import RoomServices
@@ -121,19 +122,30 @@ class Group:
         self.jobs = Jobs(core, background)
         self.held = HeldCalls(core.turn, self.request)
         self.input_runs = InputRuns(core.rooms, core.outcomes, core.router, core.turn)
-        self.worlds = WorldServices(core, self.input_runs, limits)
+        self.input_replies = InputReplies(dispatcher, core.turn)
+        self.worlds = WorldServices(core, self.input_runs, self.input_replies, limits)
         self.inputs = InputRequests(
-            core.rooms, self.input_runs, self.held, dispatcher, core.turn, limits, self.worlds.inputs.run
+            core.rooms,
+            self.input_runs,
+            self.input_replies,
+            self.held,
+            dispatcher,
+            core.turn,
+            limits,
+            self.worlds.inputs.run,
         )
-        self.worlds.inputs.reject = self.inputs.reject
         self._logins = WaitingLogins(self, background)
         self.sync = StateSync(core)
         self.room_services = RoomServices(core, self.input_runs, self.sync.shared, room_idle_s, secret)
         self.session_services = SessionServices(
-            core, self.sync, self._http_answers, limits, login_by_plugin=login_by_plugin
+            core,
+            self.sync,
+            self._http_answers,
+            self.jobs,
+            self.worlds.players.left_reason,
+            limits,
+            login_by_plugin=login_by_plugin,
         )
-        self.session_services.memberships.left_reason = self.worlds.players.left_reason
-        self.session_services.erasures.cancel_jobs = self.jobs.erase
         self.scheduler = Scheduler(
             core,
             sync=self.sync,
@@ -244,7 +256,7 @@ class Group:
         return self.turn.is_awaited
 
     def _release_outputs(self) -> None:
-        self.inputs.send_receipts()
+        self.input_replies.send_receipts()
         self.sync.tick_updates.release()
 
     def end_turn(self) -> Turn:

@@ -241,7 +241,7 @@ class Primary:
     def _were_only_queued(self, items: Requests, runs: int, size: int) -> bool:
         """Whether these were inputs that now wait for their ticks. They need not end a batch of ticks."""
         group = self.group
-        has_results = group.dispatcher.runs != runs or group.turn.size != size or group.inputs.receipts
+        has_results = group.dispatcher.runs != runs or group.turn.size != size or group.input_replies.receipts
         return not has_results and items.kinds.count(RequestKind.INPUT) == len(items.kinds)
 
     def _execute(self, run_slice: SlicedInput) -> None:

@@ -15,24 +15,21 @@ import msgspec
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OutputKind
-from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S, InputFrame, InputMethods, Receipts
+from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S, InputFrame, InputMethods
 from connserver.errors import ClientError
 from connserver.limits import Limits
-from connserver.protocol.model import Message, is_name, pack
 from connserver.protocol.names import composed
 from partition.callbacks.batches import Step
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.input_arguments import InputArguments
 from partition.callbacks.plugin_table import Method, PluginTable
+from partition.features.inputs.replies import InputReplies
 from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.sessions.held_calls import HeldCalls
 from partition.kernel.turn import TurnBuilder
 from partition.messages.operations import Binding
-
-REJECTIONS_HZ: Final = 1.0
-"""The rate limit for rejection events to one connection."""
 
 _DECODERS: Final = msgspec.msgpack.Decoder(InputFrame).decode, msgspec.json.Decoder(InputFrame).decode
 
@@ -47,6 +44,7 @@ class InputRequests:
         self,
         rooms: RoomRegistry,
         runs: InputRuns,
+        replies: InputReplies,
         held: HeldCalls,
         dispatcher: Dispatcher,
         turn: TurnBuilder,
@@ -62,8 +60,7 @@ class InputRequests:
         self._limits = limits
         self._methods: dict[tuple[str, str], tuple[Method, InputArguments]] = {}
         """By kind of room and name; filled on demand."""
-        self.receipts: dict[int, tuple[list[int], Receipts]] = {}
-        """By gateway: the connections and replies of this turn's calls."""
+        self._replies = replies
         self._gateways: set[int] = set()
         self._announced: InputMethods = {}
 
@@ -80,17 +77,17 @@ class InputRequests:
             try:
                 return self._avatar_input(sender, frame, is_json, refusal)
             except ClientError as rejection:
-                self.reject(sender, frame, rejection)
+                self._replies.reject(sender, frame, rejection)
                 return False
         room = self._room(frame.room) or self._room(composed(frame.room))
         viewer = room.by_binding.get(sender) if room is not None else None
         if room is None or viewer is None:
             # Inputs bypass the session's group, so one can also arrive before its join or after a leave.
             reason = f"not a member of {frame.room}: send room.join first"
-            self.reject(sender, frame, ClientError("forbidden", reason))
+            self._replies.reject(sender, frame, ClientError("forbidden", reason))
             return False
         if refusal is not None:
-            self.reject(sender, frame, refusal)
+            self._replies.reject(sender, frame, refusal)
             return False
         step = None
         try:
@@ -104,14 +101,14 @@ class InputRequests:
                 raise error
             positional, keywords = arguments.decode(frame.arguments, is_json)
         except ClientError as error:
-            self.reject(sender, frame, error)
+            self._replies.reject(sender, frame, error)
         else:
             # Drop the input rather than let it overtake a call to its room that is held behind a join.
             if not (self._held.calls and self._held.mentions(sender, room.name)):
                 step = Step(method, caller, (member, *positional), keywords, frame.render_time)
             if not frame.number:
                 # The gateway has converted a call into this input, and its client expects a reply.
-                self._add_receipt(sender, frame.method)
+                self._replies.add_receipt(sender, frame.method)
         # A rejected or dropped input has no step, but its number must still be acknowledged in order.
         return self._runs.add(room, viewer, step, frame.number)
 
@@ -125,35 +122,6 @@ class InputRequests:
             raise ClientError("bad_argument", reason)
         entry = self._methods[room.kind, name] = method, InputArguments(method.signature, self._limits)
         return entry
-
-    def reject(self, sender: Binding, frame: InputFrame, error: ClientError) -> None:
-        """Tell a client why its input has not run."""
-        gateway, connection = sender
-        if not frame.number:
-            self._add_receipt(sender, {"msg": frame.method, **error.fields()})
-        elif not self._dispatcher.too_often(connection, f"rejected {gateway}", REJECTIONS_HZ, self._turn.now):
-            event: Message = {
-                "msg": "room.rejected",
-                "room": frame.room if frame.room.isprintable() else "",
-                "input": frame.number,
-                "method": frame.method if is_name(frame.method) else "",
-                "error": error.error,
-                "reason": error.reason if error.reason.isprintable() else repr(error.reason),
-            }
-            self._turn.output(gateway, [connection], OutputKind.EVENT, pack(event), reads=False)
-
-    def _add_receipt(self, sender: Binding, reply: str | Message) -> None:
-        receipts = self.receipts.get(sender[0])
-        if receipts is None:
-            receipts = self.receipts[sender[0]] = [], []
-        receipts[0].append(sender[1])
-        receipts[1].append(reply)
-
-    def send_receipts(self) -> None:
-        """Answer the calls that have arrived as inputs."""
-        for gateway, (connections, replies) in self.receipts.items():
-            self._turn.output(gateway, connections, OutputKind.RECEIVED, msgpack.packb(replies))
-        self.receipts.clear()
 
     # --- telling gateways which methods accept inputs ---
 

@@ -50,8 +50,8 @@ class ClientCalls:
     def receive(self, gateway: int, connection: int, sequence: int, body: bytes) -> None:
         """Run a call, hold it, or repeat the stored reply if it has run before."""
         group = self._group
-        if group.inputs.receipts:
-            group.inputs.send_receipts()  # clients without ids match replies by their order
+        if group.input_replies.receipts:
+            group.input_replies.send_receipts()  # clients without ids match replies by their order
         if group.held.calls and (gateway, connection) in group.held.calls:
             group.held.hold((gateway, connection), sequence, body)
             return

@@ -31,6 +31,7 @@ from partition.callbacks import policies
 from partition.callbacks.causes import new_action
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Erase, operator
 from partition.callbacks.invocation import about_user
+from partition.features.background.jobs import Jobs
 from partition.features.http.answers import HttpAnswers
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.sessions.presence import NO_GUARD
@@ -93,10 +94,11 @@ class Erasures:
         terminator: SessionTerminator,
         roles: UserRoles,
         http_answers: HttpAnswers,
+        jobs: Jobs,
     ) -> None:
         self.purge: Purge | None = None
         self.on_deleted: Callable[[str], None] = lambda name: None
-        self.cancel_jobs: Callable[[int], None] = lambda user: None
+        self._jobs = jobs
         self._objects = objects
         self._outcomes = outcomes
         self._router = router
@@ -158,7 +160,7 @@ class Erasures:
         user = ErasedUser(operation.record, named_id(USER, operation.name), operation.name, b"")
         following = self._rooms.erase_events(user, operation.first)
         if following is None:
-            self.cancel_jobs(user.user)
+            self._jobs.erase(user.user)
             self._outcomes.executor.user_erased(user.user)
             _, last = self._router.groups.partitions(self._router.groups.of(operation.first))
             following = object_id(last + 1, 0) if last + 1 < PARTITIONS else None
@@ -210,7 +212,7 @@ class Erasures:
         if error is not None:
             self._postpone(oid, f"the user object cannot be deleted: {error.reason}")
             return
-        self.cancel_jobs(named_id(USER, record.name))  # those that have been started since phase 1
+        self._jobs.erase(named_id(USER, record.name))  # those that have been started since phase 1
         self._http_answers.erase(self._erased_user(oid))
         remaining, lent = self._run_handlers(record, replace(caller, depth=1), guard, again)
         if remaining:

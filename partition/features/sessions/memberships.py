@@ -48,14 +48,22 @@ from partition.messages.world_operations import SyncAvatar
 MAX_QUEUED_JOINS = 8
 """The maximum number of joins that queue behind one search."""
 
+LeftReason = Callable[[Session, str], str]
+"""Returns why a session is no longer in a room or world."""
+
 
 class Memberships:
     """Sends joins, leaves and calls to the rooms' groups, and records their answers."""
 
     def __init__(
-        self, sessions: SessionRegistry, profiles: Profiles, outcomes: Outcomes, router: CallRouter
+        self,
+        sessions: SessionRegistry,
+        profiles: Profiles,
+        outcomes: Outcomes,
+        router: CallRouter,
+        left_reason: LeftReason,
     ) -> None:
-        self.left_reason: Callable[[Session, str], str] = lambda session, room: REMOVED
+        self._left_reason = left_reason
         self._sessions = sessions
         self._profiles = profiles
         self._outcomes = outcomes
@@ -230,7 +238,7 @@ class Memberships:
 
     def repeat_left(self, session: Session, room: str) -> None:
         """Send `room.left` to a client that may have missed it."""
-        reason = self.left_reason(session, room)
+        reason = self._left_reason(session, room)
         self._sessions.send(session, {"msg": "room.left", "room": room, "reason": reason})
 
     # --- leaves ---

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from connserver.limits import Limits
+from partition.features.background.jobs import Jobs
 from partition.features.core import Core
 from partition.features.http.answers import HttpAnswers
 from partition.features.sessions.bots import Bots
@@ -10,7 +11,7 @@ from partition.features.sessions.connections import Connections
 from partition.features.sessions.direct_messages import DirectMessages
 from partition.features.sessions.erasures import Erasures
 from partition.features.sessions.logins import Logins, new_user_limit
-from partition.features.sessions.memberships import Memberships
+from partition.features.sessions.memberships import LeftReason, Memberships
 from partition.features.sessions.missed_outputs import MissedOutputs
 from partition.features.sessions.presence import Presence
 from partition.features.sessions.profiles import Profiles
@@ -24,20 +25,28 @@ class SessionServices:
     """Handles a session from login to logout: its connections, roles, room memberships and presence."""
 
     def __init__(
-        self, core: Core, sync: StateSync, http_answers: HttpAnswers, limits: Limits, *, login_by_plugin: bool
+        self,
+        core: Core,
+        sync: StateSync,
+        http_answers: HttpAnswers,
+        jobs: Jobs,
+        left_reason: LeftReason,
+        limits: Limits,
+        *,
+        login_by_plugin: bool,
     ) -> None:
         sessions, outcomes, router, turn = core.sessions, core.outcomes, core.router, core.turn
         self.missed_outputs = MissedOutputs(core.objects, core.first_partition)
         self.roles = UserRoles(core.objects, sessions)
         profiles = Profiles(sessions, outcomes, router, core.user_hooks)
-        memberships = self.memberships = Memberships(sessions, profiles, outcomes, router)
+        memberships = self.memberships = Memberships(sessions, profiles, outcomes, router, left_reason)
         self.presence = Presence(sessions, memberships, outcomes, router, turn, core.user_hooks)
         self.terminator = SessionTerminator(
             sessions, memberships, self.presence, outcomes, self.roles, core.router
         )
         self.token_roles = TokenRoles(sessions, memberships, turn)
         self.erasures = Erasures(
-            core.objects, outcomes, router, core.rooms, self.terminator, self.roles, http_answers
+            core.objects, outcomes, router, core.rooms, self.terminator, self.roles, http_answers, jobs
         )
         self.logins = Logins(
             sessions,

@@ -13,6 +13,7 @@ bodies.
 
 * `layout`, `records`: the names and bounds of zones, and the system objects.
 * `homes`, `entity_calls`, `players`: exactly-once handovers, calls, and the sessions that control avatars.
+* `controllers`: which session controls an avatar.
 * `zone`, `zones`: the interest grid of one zone, and the zones of a group.
 * `crossings`, `time_floor`: where routes enter areas, and the world time that a group has reached.
 * `arrivals`: the zones that a new primary loads for `on_arrive`.

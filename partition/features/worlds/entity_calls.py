@@ -16,6 +16,7 @@ from partition.callbacks import policies
 from partition.callbacks.effects import Outcome
 from partition.callbacks.invocation import Invocation
 from partition.features.core import Core
+from partition.features.worlds.handlers import TickHandlers
 from partition.features.worlds.records import Locator, locator_id
 from partition.features.worlds.zones import ZoneRegistry
 from partition.messages.operations import Return
@@ -25,7 +26,8 @@ from partition.messages.world_operations import NOT_VISITED, CallEntity
 class EntityCalls:
     """Routes calls, results and clients' requests to the body of an entity, and runs them there."""
 
-    def __init__(self, core: Core, zones: ZoneRegistry) -> None:
+    def __init__(self, core: Core, zones: ZoneRegistry, handlers: TickHandlers) -> None:
+        self._handlers = handlers
         self._zones = zones
         self._calls = core.calls
         self._dispatcher = core.dispatcher
@@ -39,7 +41,7 @@ class EntityCalls:
         entity = routed.call.target
         avatar = self._zones.read(routed.body or entity) if routed.world else None
         if avatar is not None and (known := self._zones.own_entry(avatar.zone, avatar.entity_id)):
-            self._zones.cross_areas(*known, 0.0)
+            self._handlers.cross_areas(*known, in_request=True)
         if (routed.body or entity) in self._store:
             self._run(routed, routed.body or entity)
         elif routed.body:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from math import inf
 from typing import Final
 
@@ -50,7 +49,6 @@ class TickHandlers:
         self._router = core.router
         self._turn = core.turn
         self._keys: dict[tuple[str, str], int] = {}
-        zones.cross_areas = partial(self.cross_areas, in_request=True)
 
     def clear(self) -> None:
         """Forget what is cached about plugins and zones."""
@@ -65,7 +63,10 @@ class TickHandlers:
     def cross_areas(
         self, zone: Zone, entry: Entry, at_least: float = 0.0, *, in_request: bool = False
     ) -> None:
-        """Run the handlers of the areas and the goal that an entity has reached at its own time, or later."""
+        """Run the handlers of the areas and the goal that an entity has reached at its own time, or later.
+
+        Requests call this first, because they could otherwise act behind a guard.
+        """
         now = self._turn.world_time
         is_due = entry.crossings and entry.crossings[0].begin <= now
         if not is_due or (entity := self._zones.read(entry.body)) is None:

@@ -11,7 +11,6 @@ Invariant: every entity is in exactly one place: a zone, a stored `Handover`, or
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import dist
 from typing import Any
 
@@ -29,14 +28,16 @@ from connserver.world.intents import INTENT, LAND
 from connserver.world.places import area_ids, first_start, split_place
 from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
 from partition.features.core import Core
+from partition.features.worlds.controllers import Controllers
 from partition.features.worlds.entries import Entry
 from partition.features.worlds.layout import region_at, region_named, zone_address
 from partition.features.worlds.population import Spawner
 from partition.features.worlds.records import HANDOVER, Locator, StoredPlayer, body_id, locator_id, player_id
 from partition.features.worlds.zone import Zone
 from partition.features.worlds.zones import ZoneRegistry
+from partition.kernel.signals import Signal
 from partition.messages.operations import ObjectDeleted
-from partition.messages.world_operations import Controller, Handover, TimerInTransit
+from partition.messages.world_operations import Handover, TimerInTransit
 from partition.objects.conversion import TransientValues
 
 IN_TRANSIT_S = 1.0
@@ -48,10 +49,10 @@ _pack = reusable_packer()
 class Homes:
     """Follows the changes of entities, and moves those that no longer belong where they are."""
 
-    def __init__(self, core: Core, zones: ZoneRegistry, spawner: Spawner) -> None:
-        self.controller_of: Callable[[str, int], Controller | None] = lambda world, user: None
-        self.on_avatar_home: Callable[[str, int, bool], None] = lambda world, user, is_removed: None
-        """Called at home when an avatar has been parked or removed."""
+    def __init__(self, core: Core, zones: ZoneRegistry, spawner: Spawner, controllers: Controllers) -> None:
+        self.avatar_returned = Signal[[str, int, bool]]()
+        """An avatar has been parked or removed at home: its world, its user, and whether it was removed."""
+        self._controllers = controllers
         self._zones = zones
         self._spawner = spawner
         self._dispatcher = core.dispatcher
@@ -199,7 +200,7 @@ class Homes:
     def _at_home(self, handover: Handover) -> None:
         entity = handover.entity
         body = body_id(entity, zone_address(handover.zone)) if handover.zone else entity
-        controller = self.controller_of(handover.world, handover.user) if handover.user else None
+        controller = self._controllers.of(handover.world, handover.user) if handover.user else None
         onward = replace(handover, body=body, epoch=handover.epoch + 1, controller=controller)
         if body != entity:
             locator = Locator(entity, onward.zone, body, onward.epoch, onward.spawn_point)
@@ -217,7 +218,7 @@ class Homes:
             for first in self._router.groups.firsts:
                 self._router.send(to := object_id(first, 0), ObjectDeleted(to, entity))
         if handover.user and not handover.zone:
-            self.on_avatar_home(handover.world, handover.user, handover.data is None)
+            self.avatar_returned.emit(handover.world, handover.user, handover.data is None)
 
     # --- arriving ---
 
@@ -288,7 +289,7 @@ class Homes:
             self._zones.index(entity, zone)
             if tracked:  # or the positions would be missing until this group has polled them
                 zone.players[entity.entity_id].tracked = tracked
-                self._zones.on_tracker(zone, zone.players[entity.entity_id])
+                self._zones.tracker_changed.emit(zone, zone.players[entity.entity_id])
             if zone.leaving:
                 self._zones.wake(zone)
 

@@ -12,7 +12,7 @@ limit or overload keeps it from running, it waits unacknowledged until it can ru
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -28,9 +28,11 @@ from partition.callbacks.plugin_table import Method
 from partition.callbacks.policies import AVATAR_INPUT
 from partition.features.core import Core
 from partition.features.inputs.budgets import EXPENSIVE_S
+from partition.features.inputs.replies import InputReplies
 from partition.features.inputs.runs import InputRuns
 from partition.features.worlds.deferred import Deferred
 from partition.features.worlds.entries import Player
+from partition.features.worlds.handlers import TickHandlers
 from partition.features.worlds.input_backlog import InputBacklog
 from partition.features.worlds.zone import Zone
 from partition.features.worlds.zones import ZoneRegistry
@@ -40,11 +42,19 @@ from partition.messages.operations import Binding
 class AvatarInputs:
     """Each input is a transaction of its own, which runs on arrival unless the worker is too busy."""
 
-    def __init__(self, core: Core, zones: ZoneRegistry, runs: InputRuns, limits: Limits) -> None:
+    def __init__(
+        self,
+        core: Core,
+        zones: ZoneRegistry,
+        handlers: TickHandlers,
+        runs: InputRuns,
+        replies: InputReplies,
+        limits: Limits,
+    ) -> None:
         self.backlog = InputBacklog(runs, core.turn)
         self.is_tick_late = False
-        self.reject: Callable[[Binding, InputFrame, ClientError], None] = lambda sender, frame, error: None
-        """Tells a client that a deferred input was rejected."""
+        self._replies = replies
+        self._handlers = handlers
         self._zones = zones
         self._runs = runs
         self._limits = limits
@@ -77,7 +87,7 @@ class AvatarInputs:
                 try:
                     self._run(sender, frame, is_json, None)
                 except ClientError as error:
-                    self.reject(sender, frame, error)
+                    self._replies.reject(sender, frame, error)
                 yield
 
     def _run(self, sender: Binding, frame: InputFrame, is_json: bool, refusal: ClientError | None) -> bool:
@@ -110,7 +120,7 @@ class AvatarInputs:
     def _cross_areas(self, zone: Zone, player: Player, frame: InputFrame) -> None:
         """Run the handlers of the areas that the avatar has reached before an input takes effect."""
         moves_at = {"avatar.steer": frame.render_time or inf, "avatar.walk": inf}
-        self._zones.cross_areas(zone, player.entry, moves_at.get(frame.method, 0.0))
+        self._handlers.cross_areas(zone, player.entry, moves_at.get(frame.method, 0.0), in_request=True)
         self._router.deliver_local()
 
     def _attempt(
@@ -167,7 +177,7 @@ class AvatarInputs:
             return False
         self._outcomes.apply(outcome, caller)
         if player.entry.crossings:  # a backdated step has already reached some
-            self._zones.cross_areas(zone, player.entry, 0.0)
+            self._handlers.cross_areas(zone, player.entry, in_request=True)
         self._router.deliver_local()
         ended = dispatcher.clock()
         zone.busy_s += ended - began

@@ -33,6 +33,7 @@ from partition.features.core import Core
 from partition.features.rooms.members import REMOVED
 from partition.features.sessions.access import refusal_of
 from partition.features.sessions.session import Session, caller_of_session
+from partition.features.worlds.controllers import Controllers
 from partition.features.worlds.homes import Homes
 from partition.features.worlds.layout import world_of
 from partition.features.worlds.records import (
@@ -51,7 +52,6 @@ from partition.messages.operations import CallObject
 from partition.messages.pending_requests import PendingRequest
 from partition.messages.world_operations import (
     CallEntity,
-    Controller,
     SetController,
     SetTracked,
     SyncAvatar,
@@ -69,13 +69,14 @@ CONFIRMATIONS_PER_TICK = 16
 class Players:
     """Both sides of the link between a session and an avatar: at home, and in the avatar's zone."""
 
-    def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes) -> None:
+    def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes, controllers: Controllers) -> None:
         self.gateways: set[int] = set()
         """The gateways that have connected to this worker."""
         self.unconfirmed: list[StoredPlayer] = []
         """The loaded avatars that `confirm_controllers` has yet to reach."""
         self._zones = zones
         self._homes = homes
+        self._controllers = controllers
         self._dispatcher = core.dispatcher
         self._store = core.dispatcher.store
         self._objects = core.objects
@@ -83,7 +84,7 @@ class Players:
         self._router = core.router
         self._sessions = core.sessions
         self._turn = core.turn
-        homes.controller_of, homes.on_avatar_home = self._controller_of, self._on_avatar_home
+        homes.avatar_returned.connect(self._on_avatar_home)
         core.router.handle(SyncAvatar, self._on_sync)
         core.outcomes.handle(Track, self._send_tracked_home)
         core.router.handle(SetTracked, self._on_set_tracked)
@@ -192,42 +193,21 @@ class Players:
 
     def _is_outdated(self, session: Session, world: str) -> bool:
         features = self._dispatcher.plugins.worlds[world].client_features
-        return bool(features) and self._claimed_chunks(session, world) is None
-
-    def _claimed_chunks(self, session: Session, world: str) -> bool | None:
-        claim = self._objects.get(claim_id(avatar_id(world, session.user)), Claim)
-        return None if claim is None else claim.chunks
+        return bool(features) and self._controllers.claimed_chunks(session, world) is None
 
     def _is_played_elsewhere(self, session: Session, world: str) -> bool:
         """Whether another client is connected. A restore brings back sessions whose gateways are gone."""
-        other = self._controller_of(world, session.user)
+        other = self._controllers.of(world, session.user)
         gateways = {*self.gateways, *(session.binding or ())[:1]}
         return other is not None and other.session != session.oid and other.binding[0] in gateways
 
     def _has_other_member(self, session: Session, world: str) -> bool:
-        member = self._member(world, session.user)
+        member = self._controllers.member(world, session.user)
         return member is not None and member is not session
-
-    def _member(self, world: str, user: int) -> Session | None:
-        return next((session for session in self._sessions.of_user(user) if world in session.rooms), None)
-
-    def _controller_of(self, world: str, user: int) -> Controller | None:
-        session = self._member(world, user)
-        if session is None or session.binding is None:
-            return None
-        roles, wants_tiles = caller_of_session(session).roles, bool(self._claimed_chunks(session, world))
-        tracked = self._tracked(world, user)
-        return Controller(
-            session.oid, session.rooms[world], session.binding, session.name, roles, wants_tiles, tracked
-        )
-
-    def _tracked(self, world: str, user: int) -> tuple[int, ...]:
-        stored = self._objects.get(tracking_id(world, user), StoredTracking)
-        return stored.entities if stored is not None else ()
 
     def _on_set_tracked(self, change: SetTracked) -> None:
         world, user = change.world, change.user
-        if self._zones.avatar_of(world, user) and change.entities != self._tracked(world, user):
+        if self._zones.avatar_of(world, user) and change.entities != self._controllers.tracked(world, user):
             self._store_tracked(world, user, change.entities)
             self._router.send(user, SyncAvatar(user, world))
 
@@ -245,11 +225,14 @@ class Players:
         self._store_tracked(world, user, ())
         if (claim := claim_id(avatar_id(world, user))) in self._store:
             self._objects.delete(claim, Claim.KIND)
-        if (session := self._member(world, user)) is not None:
+        if (session := self._controllers.member(world, user)) is not None:
             self._end_membership(session, world, REMOVED)
 
     def _on_sync(self, sync: SyncAvatar) -> None:
-        world, session = self._dispatcher.plugins.worlds.get(sync.world), self._member(sync.world, sync.user)
+        world, session = (
+            self._dispatcher.plugins.worlds.get(sync.world),
+            self._controllers.member(sync.world, sync.user),
+        )
         if world is None:
             return
         if session is not None and self._is_outdated(session, sync.world):
@@ -285,7 +268,7 @@ class Players:
 
     def _connect(self, world: WorldKind, user: int) -> None:
         """Tell the avatar's zone who controls it, or send a parked avatar into the world."""
-        oid, controller = avatar_id(world.name, user), self._controller_of(world.name, user)
+        oid, controller = avatar_id(world.name, user), self._controllers.of(world.name, user)
         locator, avatar = self._objects.get(locator_id(oid), Locator), self._zones.read(oid)
         if locator is not None:
             # If the avatar has left that zone, this is dropped, and home adds the controller to its handover.
@@ -317,7 +300,7 @@ class Players:
             and replace(player.controller, tracked=controller.tracked) == controller
         ):
             player.controller = controller  # the same client, which needs no snapshot
-            self._zones.on_tracker(known[0], player)
+            self._zones.tracker_changed.emit(known[0], player)
         else:
             self._zones.attach(known[0], player)
 

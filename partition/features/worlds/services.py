@@ -11,9 +11,12 @@ from connserver.world import Entity
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.world_table import WorldKind
 from partition.features.core import Core
+from partition.features.inputs.replies import InputReplies
 from partition.features.inputs.runs import InputRuns
+from partition.features.worlds.controllers import Controllers
 from partition.features.worlds.entity_calls import EntityCalls
 from partition.features.worlds.ghosts import GhostExchange
+from partition.features.worlds.handlers import TickHandlers
 from partition.features.worlds.homes import Homes
 from partition.features.worlds.inputs import AvatarInputs
 from partition.features.worlds.messages import Messages
@@ -27,19 +30,30 @@ from partition.features.worlds.zones import ZoneRegistry
 class WorldServices:
     """Runs the zones of a group, and is the home of the entities in its partitions."""
 
-    def __init__(self, core: Core, runs: InputRuns, limits: Limits) -> None:
+    def __init__(self, core: Core, runs: InputRuns, replies: InputReplies, limits: Limits) -> None:
         self._dispatcher = core.dispatcher
         zones = self.zones = ZoneRegistry(core)
         self._spawner = Spawner(core, zones)
-        homes = Homes(core, zones, self._spawner)
+        controllers = Controllers(core)
+        homes = Homes(core, zones, self._spawner, controllers)
         ghosts = self._ghosts = GhostExchange(core, zones)
-        self._calls = EntityCalls(core, zones)
-        self.players = Players(core, zones, homes)
-        self.inputs = AvatarInputs(core, zones, runs, limits)
-        self.time_floor = TimeFloor(core)
         messages = Messages(core, zones, ghosts)
+        handlers = TickHandlers(core, zones, homes, messages)
+        self._calls = EntityCalls(core, zones, handlers)
+        self.players = Players(core, zones, homes, controllers)
+        self.inputs = AvatarInputs(core, zones, handlers, runs, replies, limits)
+        self.time_floor = TimeFloor(core)
         self.ticks = WorldTicks(
-            core, zones, homes, self._spawner, ghosts, messages, self.time_floor, self.inputs, self.players
+            core,
+            zones,
+            homes,
+            self._spawner,
+            ghosts,
+            messages,
+            handlers,
+            self.time_floor,
+            self.inputs,
+            self.players,
         )
 
     def load(self) -> None:

@@ -84,6 +84,7 @@ class WorldTicks:
         spawner: Spawner,
         ghosts: GhostExchange,
         messages: Messages,
+        handlers: TickHandlers,
         time_floor: TimeFloor,
         inputs: AvatarInputs,
         players: Players,
@@ -102,7 +103,7 @@ class WorldTicks:
         self._store = core.dispatcher.store
         self._router = core.router
         self._turn = core.turn
-        self._handlers = TickHandlers(core, zones, homes, messages)
+        self._handlers = handlers
         self._flights = Flights(core, zones, ghosts, messages)
         self._tracking = Tracking(core, zones)
         self._work: Iterator[Zone | None] | None = None

@@ -74,7 +74,7 @@ class Tracking:
         self._changed: dict[str, _Tracker] = {}
         self._moved: set[int] = set()
         self._polled_in = 0
-        zones.on_tracker = self._add
+        zones.tracker_changed.connect(self._add)
         core.router.handle(LocateEntities, self._on_locate)
         core.router.handle(Sightings, self._on_sightings)
 

@@ -6,7 +6,7 @@ A new primary therefore loads only the zones with players, however large the wor
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from math import dist, inf
 from typing import Final
 
@@ -29,6 +29,7 @@ from partition.features.worlds.states import WorldStates
 from partition.features.worlds.terrain.obstacles import Obstacles
 from partition.features.worlds.terrain.terrains import Terrains
 from partition.features.worlds.zone import ROUNDING_TILES, Zone
+from partition.kernel.signals import Signal
 from partition.objects.stored_form import DamagedObject
 
 FIRST_THINK_S: Final = 1.0
@@ -45,11 +46,9 @@ class ZoneRegistry:
         self.loaded: dict[str, Zone] = {}
         self.awake: dict[str, Zone] = {}
         self.with_arrivals = ZonesWithArrivals(core.objects)
-        self.cross_areas: Callable[[Zone, Entry, float], None] = lambda zone, entry, at_least: None
-        """Runs an entity's due area handlers before a request, which could otherwise act behind a guard."""
         self.terrains = Terrains(core)
-        self.on_tracker: Callable[[Zone, Player], None] = lambda zone, player: None
-        """Called when a player who tracks entities arrives or connects, and when the set changes."""
+        self.tracker_changed = Signal[[Zone, Player]]()
+        """A player who tracks entities has arrived or connected, or tracks other entities now."""
         self.states = WorldStates(core, self.loaded)
         self.obstacles = Obstacles(core, self)
         self._dispatcher = core.dispatcher
@@ -234,7 +233,7 @@ class ZoneRegistry:
         if controller is not None:
             zone.by_binding[controller.binding] = player
             if controller.tracked or player.tracked:
-                self.on_tracker(zone, player)
+                self.tracker_changed.emit(zone, player)
             player.caller = Caller(
                 user=stored.user, session=controller.session, name=controller.name, roles=controller.roles
             )
