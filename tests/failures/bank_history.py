@@ -54,6 +54,8 @@ class History:
         self.open = {}
         self.inputs = set()
         self.full_reads = 0
+        self.injected_errors = ()
+        """The errors with which orders may fail, because the test makes handlers fail."""
         self.loot_chance = 0.02
         self._random, self._clock, self.owned, self.hall = random, clock, owned, hall
         self._kinds = {oid: kind for accounts in owned.values() for kind, oid in accounts.items()}
@@ -77,9 +79,10 @@ class History:
         me = {"bank": self.owned[user]["player"], "realm": self.owned[user]["hero"], "hall": self.hall}.get(
             way
         )
-        if way == "bank.timer":  # not on a mule, whose timers are removed with it
-            me = random.choice([oid for oid in kinds if kinds[oid] != "mule"])
-            return self.begin(user, way, "write", me, [])
+        if way == "bank.timer":  # without mules, whose removal would leave the order without a result
+            lasting = [oid for oid in kinds if kinds[oid] != "mule"]
+            me, *others = random.sample(lasting, random.choice((1, 1, 2, 3)))
+            return self.begin(user, way, "write", me, others)
         me = me or random.choice(popular)
         mules = [oid for oid in kinds if kinds[oid] == "mule" and oid != me]
         if len(mules) > 1 and random.random() < self.loot_chance:
@@ -97,7 +100,7 @@ class History:
         key = f"{user}-order-{len(self.orders):08}"  # long, so that ledgers are soon written back as slices
         method = way if "." in way else f"{way}.{'borrow' if others else 'alone'}"
         fields = {"key": key, "action": action}
-        fields |= {"others": others} if others or way in ("bank.call", "bank.post") else {}
+        fields |= {"others": others} if others or "." in way else {}
         fields |= {"target": me} if "." in way else {"room": way} if way != "bank" else {}
         reads_all = len(others) == len(self._kinds)
         order = Order(key, user, action, [me, *others], method, fields, self._clock(), reads_all)
@@ -144,7 +147,7 @@ class History:
                 assert any(looted_at.get(oid, inf) <= order.ended for oid in order.accounts), (
                     f"error: {order}"
                 )
-            elif "seen" not in order.result:
+            elif "seen" not in order.result and order.result.get("error") not in self.injected_errors:
                 assert order.result.get("code") in ("bank.refused", "busy"), f"error: {order}"
         _check_serial_order(succeeded, ledgers)
 

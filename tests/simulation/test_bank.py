@@ -12,12 +12,18 @@ SEEDS_TO_CATCH = 20
 CAUGHT_BY = {
     "a_call_reuses_its_own_loan": runs.run_past_own_write_back,
     "the_newest_waiter_goes_first": runs.run_under_load,
+    **{name: runs.run_with_failing_handlers for name in MISTAKES if "failed" in name},
 }
 
 
 def test_a_short_run_with_faults():
     counts = runs.run_with_faults(2, seconds=1.0)
     assert counts["transactions"] and counts["full reads"]
+
+
+def test_a_short_run_with_failing_handlers():
+    counts = runs.run_with_failing_handlers(2, seconds=1.0)
+    assert counts["transactions"] and counts["failed handlers"]
 
 
 def test_a_transaction_overtakes_its_own_write_back():
@@ -29,6 +35,12 @@ def test_random_faults():
     counts = sum(map(runs.run_with_faults, range(12)), Counter())
     during_loans = [f"{event} during loans" for event in ("handovers", "splits", "reloads")]
     assert counts.keys() >= {*during_loans, "lost turns", "busy", "removed entities", "full reads"}
+
+
+@pytest.mark.slow
+def test_all_orders_complete_once_handlers_stop_failing():
+    counts = sum(map(runs.run_with_failing_handlers, range(12)), Counter())
+    assert counts.keys() >= {"parked", "timeout", "plugin_error", "crashes", "splits"}
 
 
 @pytest.mark.slow

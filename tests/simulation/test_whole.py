@@ -12,8 +12,9 @@ from functools import cache
 import pytest
 
 from tests.simulation import batches, found_by, mutations, traces
+from tests.simulation.bank.mistakes import MISTAKES
 from tests.simulation.batches import replayed
-from tests.simulation.whole import directed, runner
+from tests.simulation.whole import directed, handlers, runner
 
 SEEDS = 6
 MAX_SEEDS = 36
@@ -29,6 +30,8 @@ DIRECTED = (
     "heard_before_its_resume", "primaries_stay_apart", "answered_runs_again",
 )  # fmt: skip
 """Bugs that random seeds rarely detect."""
+
+WITH_FAILING_HANDLERS = [*filter(handlers.has_failing_handlers, range(MAX_SEEDS))]
 
 run_once = cache(runner.run)
 
@@ -72,6 +75,19 @@ def test_bug_is_caught(name: str) -> None:
     seeds = (found_by.SEEDS.get(name, 1), *range(1, DETECTION_SEEDS + 1))
     with mutations.inject_bug(name):
         assert any(runner.run(seed).error for seed in seeds), mutations.MUTATIONS[name].bug
+
+
+@pytest.mark.slow
+def test_stored_work_completes_once_handlers_stop_failing() -> None:
+    outcomes = [*map(run_once, WITH_FAILING_HANDLERS)]
+    assert not [outcome.error for outcome in outcomes if outcome.error]
+    assert any(outcome.coverage["borrowing_timers_failed"] for outcome in outcomes)
+
+
+@pytest.mark.slow
+def test_a_dropped_timer_is_caught() -> None:
+    with MISTAKES["a_failed_timer_is_dropped"]:
+        assert any("timers set" in runner.run(seed).error for seed in WITH_FAILING_HANDLERS)
 
 
 @pytest.mark.slow

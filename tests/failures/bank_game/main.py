@@ -25,6 +25,7 @@ class Account(Object):
     savings: int = 0
     ledger: list[str] = []
     estates: dict[str, list[str]] = {}  # the ledgers of the mules that it has looted
+    countdowns: dict[str, int] = {}  # by order, the runs of its repeating timer before the last
     if REVISION >= 2:
         last_key: str = ""
 
@@ -185,15 +186,32 @@ def report(ctx: Context, me: Player, key: str, result: Result):
 
 
 @plugin.method("bank.timer")
-def timer(ctx: Context, me: Player, target: Ref[Account], key: str, action: str):
-    ctx.call(target, set_timer, user=me.ref, key=key, action=action)
+def timer(ctx: Context, me: Player, target: Ref[Account], others: list[str], key: str, action: str):
+    ctx.call(target, set_timer, user=me.ref, others=others, key=key, action=action)
 
 
 @plugin.internal
-def set_timer(ctx: Context, me: Account, user: Ref[Player], key: str, action: str):
-    ctx.timer(key).set(on_timer, after_s=0.05, user=user, key=key, action=action)
+def set_timer(ctx: Context, me: Account, user: Ref[Player], others: list[str], key: str, action: str):
+    """Half of the timers repeat. Those execute the order at their second run, and cancel themselves."""
+    repeats = ctx.random.random() < 0.5
+    options = {"after_s": 0.05} | ({"others": others} if others else {})
+    if repeats:
+        options["every_s"], me.countdowns[key] = 0.1, 1
+    ctx.timer(key).set(on_timer if others else on_timer_alone, user=user, key=key, action=action, **options)
 
 
 @plugin.internal
-def on_timer(ctx: Context, me: Account, user: Ref[Player], key: str, action: str):
-    ctx.tell(user, "bank.done", key=key, result=execute(me, [], key, action))
+def on_timer(ctx: Context, me: Account, user: Ref[Player], others: list[Account], key: str, action: str):
+    if me.countdowns.get(key):
+        me.countdowns[key] -= 1
+        for other in others:
+            save(other)
+        return
+    if me.countdowns.pop(key, None) is not None:
+        ctx.timer(key).cancel()
+    ctx.tell(user, "bank.done", key=key, result=execute(me, others, key, action))
+
+
+@plugin.internal
+def on_timer_alone(ctx: Context, me: Account, user: Ref[Player], key: str, action: str):
+    on_timer(ctx, me, user, [], key, action)

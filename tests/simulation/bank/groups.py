@@ -15,6 +15,7 @@ from partition.callbacks.dispatch import Dispatcher
 from partition.group import Group
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
+from partition.testing.faults import InjectedIncidents
 
 STEP_S = 0.005
 COMMIT_CHANCE = 0.7
@@ -53,7 +54,9 @@ class Cluster:
         self.clients = {}
         self.crash_at = None
         self.splitting = None
+        self.handler_faults = None
         self.on_commit = lambda: None
+        self._injected = InjectedIncidents()
         self._first_ranges = self.ranges = even_groups(groups)
         self.replicas = [Replica(number, plugins, {}) for number in range(groups)]
 
@@ -71,7 +74,11 @@ class Cluster:
         store = Store()
         store.load(replica.committed.values())
         dispatcher = Dispatcher(
-            store, replica.plugins, random=Random(self.random.random()), on_incident=_fail
+            store,
+            replica.plugins,
+            random=Random(self.random.random()),
+            on_incident=self._on_incident,
+            on_return=self._on_return,
         )
         dispatcher.level = KNOWN
         worker = replica.worker = Group(
@@ -186,6 +193,22 @@ class Cluster:
                 self._send_outbox(source, [m for m in sender.outbox.unconfirmed() if m[0] == target.number])
 
     # --- faults ---
+
+    def _on_return(self, method):
+        if self.handler_faults is not None:
+            self.handler_faults.strike(method)
+
+    def _on_incident(self, incident, text):
+        assert self._injected.explain(text), f"incident: {text}"
+        self.counts["failed handlers"] += 1
+
+    def end_handler_faults(self):
+        """Deploy the fix. A group that is down runs its parked work when it starts."""
+        self.handler_faults = None
+        for worker in filter(None, (replica.worker for replica in self.replicas)):
+            self.counts["parked"] += worker.retries.parked
+            with worker.event(self.now):
+                worker.retries.release()
 
     def crash(self, replica, down_s=0.0):
         if replica.worker is not None:

@@ -1,4 +1,4 @@
-"""Mistakes in the loan protocol, each as a patch of the real code. The bank test must catch them all."""
+"""Mistakes in loans and retries, each as a patch of the real code. The bank test must catch them all."""
 
 from math import inf
 from unittest.mock import patch
@@ -9,6 +9,8 @@ from partition.features.administration.split import Splitter
 from partition.features.transactions.borrowers import Borrowers
 from partition.kernel.executor import Executor
 from partition.kernel.loans import Loans, Lock, StoredLoan
+from partition.kernel.retries import Retries
+from partition.kernel.timers import Timers
 from partition.kernel.work import Waiters
 from partition.sql_views import in_flight
 
@@ -84,7 +86,7 @@ def a_handover_drops_waiters(hand_over, loans, *arguments):
 @mistake(Loans, "_resume_at")
 def only_one_waiter_wakes(resume_next, loans, body, guard):
     resume_next(loans, body, guard)
-    loans._returned.pop(body, None)
+    loans.returned.pop(body, None)
 
 
 @mistake(Borrowers, "_advance")
@@ -108,3 +110,28 @@ def the_newest_waiter_goes_first(next_borrower, lock):
     """Every transaction still finishes once the load has stopped."""
     user = max(lock.borrowers, key=lambda user: lock.borrowers[user][-1])
     return (lock.borrowers[user] if len(lock.borrowers[user]) > 1 else lock.borrowers.pop(user)).pop()
+
+
+@mistake(Executor, "_keep")
+def a_failed_timer_is_dropped(keep, executor, work, failure, **options):
+    return work.KIND != "timer" and keep(executor, work, failure, **options)
+
+
+@mistake(Executor, "_keep")
+def a_failed_call_is_dropped(keep, executor, work, failure, **options):
+    return failure.method != "bank.set_timer" and keep(executor, work, failure, **options)
+
+
+@mistake(Retries, "restore")
+def failed_work_is_not_loaded(restore, retries, work, failure):
+    pass
+
+
+@mistake(Retries, "release")
+def failed_work_stays_parked(release, retries):
+    pass
+
+
+@mistake(Timers, "consume")
+def a_timer_does_not_repeat(consume, timers, timer, now):
+    timers.remove(timer)

@@ -14,6 +14,7 @@ from partition.callbacks.loader import load_plugins
 from partition.in_flight import KINDS as IN_FLIGHT_KINDS
 from partition.objects.edits import unpack
 from partition.sql_views import in_flight
+from partition.testing.faults import HandlerFaults
 from tests.failures.bank_history import KINDS, TOTAL, USERS, History, write_game
 from tests.failures.border_crowd import Carrier
 from tests.simulation.bank.groups import MAX_GROUPS, STEP_S, Cluster
@@ -118,10 +119,11 @@ class Run:
     def play(self, seconds, orders, *, faults=False):
         """Keep this many orders open. A slow one is not counted, so the load does not make way for it."""
         cluster, history = self.cluster, self.history
+        spare = 4 if cluster.handler_faults is None else 20  # parked orders stay open
         for _ in range(round(seconds / STEP_S)):
             customer = self.random.choice(self.customers)
             recent = sum(cluster.now - order.began < MAX_WAIT_S / 4 for order in history.open.values())
-            if recent < orders and len(history.open) < orders + 4:
+            if recent < orders and len(history.open) < orders + spare:
                 customer.place(history.next_order(customer.user))
             if self.random.random() < INPUT_HZ * len(USERS) * STEP_S:
                 customer.carrier.input(*history.next_input())
@@ -130,7 +132,9 @@ class Run:
             if faults and self.random.random() < STALL_HZ * STEP_S:
                 cluster.stall_stream(*self.random.choices(cluster.replicas, k=2), 0.2)
             cluster.step()
-            if oldest := next(iter(history.open.values()), None):
+            if cluster.handler_faults is not None:
+                self._healed_at = max(self._healed_at, cluster.now)
+            elif oldest := next(iter(history.open.values()), None):
                 assert cluster.now - max(oldest.began, self._healed_at) < MAX_WAIT_S, (
                     f"live: {oldest} starves"
                 )
@@ -189,10 +193,13 @@ class Run:
         self.until(lambda: not history.open, history.open.values())
         self.until(
             lambda: (
-                all(each.worker and not each.worker.loans.locks for each in replicas)
-                and not any(each.has("cs.loan", "cs.waiting", "cs.call") for each in replicas)
+                all(
+                    each.worker and not (each.worker.loans.locks or len(each.worker.retries))
+                    for each in replicas
+                )
+                and not any(each.has("cs.loan", "cs.waiting", "cs.call", "cs.timer") for each in replicas)
             ),
-            "the end of all loans, waiters and calls",
+            "the end of all loans, waiters, calls and timers",
         )
         for replica in replicas:
             replica.worker.check_invariants()
@@ -207,6 +214,19 @@ def run_with_faults(seed, seconds=3.0):
     if seed % 4 == 0:
         run.play_through_outage(orders)
     run.heal()
+    return run.finish()
+
+
+def run_with_failing_handlers(seed, seconds=4.0):
+    """Let handlers time out and raise. Two of three seeds have the other faults too."""
+    run = Run(seed, groups=1 + seed % 4)
+    timeouts, errors = run.random.choice(((0.1, 0.05), (0.3, 0.0), (0.0, 0.3), (0.3, 0.2)))
+    run.cluster.handler_faults = HandlerFaults(timeouts, errors, seed)
+    run.history.injected_errors = "timeout", "plugin_error"
+    run.play(seconds, 12, faults=seed % 3 > 0)
+    if seed % 3:
+        run.heal()
+    run.cluster.end_handler_faults()
     return run.finish()
 
 

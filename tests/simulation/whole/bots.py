@@ -90,6 +90,8 @@ class Bot:
         self.watches = watches
         self.marks = marks
         """Whether it is in the room with a state."""
+        self.payees: list[Bot] = []
+        """The bots whose purses its repeating timers borrow, once they have logged in."""
         self.left = plan
         self.life = 0
         self.asked: list[SentRequest] = []
@@ -256,13 +258,14 @@ class Bot:
             return
         again = (*AGAIN, "unauthorized") if self.world.settings.expires else AGAIN
         had_no_memory = asked.message["msg"] in REPEATED and reply.get("error") == "plugin_error"
-        if reply["status"] and (reply["error"] in again or had_no_memory):
+        has_failed = "incident" in reply and asked.message["msg"] not in REPEATED  # its reply is stored
+        if reply["status"] and not has_failed and (reply["error"] in again or had_no_memory):
             asked.is_late = True
             self._later(
                 RECONNECT_DELAY_S, lambda: self._ask_again(asked) if asked.number in self.open else None
             )
             return
-        if reply["status"] and reply["error"] not in FINAL:
+        if reply["status"] and not has_failed and reply["error"] not in FINAL:
             self.world.judge.violation(f"{self.user}: {asked.message} was answered {reply}")
         asked.reply, asked.answered_at = reply, self.world.now
         del self.open[asked.number]
@@ -345,6 +348,8 @@ class Bot:
             case "say":
                 return {"msg": "room.send", "room": random.choice(self.room_names), "item": len(self.asked)}
             case "bell":
+                if (payees := [bot.user for bot in self.payees if bot.logins]) and random.random() < 0.5:
+                    return {"msg": "sim.bell", "item": len(self.asked), "to": random.choice(payees)}
                 return {"msg": "sim.bell", "item": len(self.asked)}
             case "spill":
                 return {"msg": "sim.spill", "to": random.choice(self.others)}

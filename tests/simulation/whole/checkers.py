@@ -208,7 +208,7 @@ class WholeCheckers(Checkers):
     def still_pending(self) -> str:
         """Describe what is in flight between groups or waiting for a timer, or return ""."""
         for group, folded in self.folded.items():
-            for kind in ("cs.parcel", "cs.timer"):
+            for kind in ("cs.parcel", "cs.timer", "cs.loan"):
                 if folded.of_kind(kind):
                     return f"g{group}: {folded.of_kind(kind)[:3]}"
             waiting = [call for _, call in folded.of_kind("cs.call") if not call.get("parked")]

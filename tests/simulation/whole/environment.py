@@ -33,6 +33,7 @@ from partition.callbacks.loader import load_plugins
 from partition.callbacks.manifest import read_manifest
 from partition.callbacks.plugin_table import PluginTable
 from partition.serving.intake import Intake
+from partition.testing.faults import INJECTED
 from partition.versions import version_manager
 from partition.versions.loading import LoadedPlugins, PluginLoader, time_limits_of
 from partition.versions.plugin_set import PluginSet
@@ -81,7 +82,7 @@ class Incidents:
         process = Process.current
         assert process is not None
         process.world.note(f"{process.name} incident {text.strip().splitlines()[-1]}")
-        if "slipped" not in text and "MemoryError" not in text:
+        if not any(cause in text for cause in ("slipped", "MemoryError", INJECTED)):
             process.world.checkers.violation(f"an incident that no plugin made:\n{text}")
 
     def report(self, text: str) -> str:

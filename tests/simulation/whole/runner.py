@@ -10,6 +10,7 @@ from tests.simulation.runner import Outcome, where
 from tests.simulation.whole.allocations import FailingAllocations
 from tests.simulation.whole.bots import Bot
 from tests.simulation.whole.environment import simulated_environment
+from tests.simulation.whole.handlers import FailingHandlers, has_failing_handlers
 from tests.simulation.whole.nemesis import WholeNemesis
 from tests.simulation.whole.probes import counting
 from tests.simulation.whole.world import WholeWorld
@@ -44,9 +45,9 @@ def run(seed: int, trace: bool = False) -> Outcome:
     world = WholeWorld(seed, trace)
     error = ""
     bots: list[Bot] = []
-    with simulated_environment(world), counting(world.coverage):
+    with simulated_environment(world), counting(world.coverage), FailingHandlers(world) as handlers:
         try:
-            _live(world, bots)
+            _live(world, bots, handlers)
             _restore(world)
         except Violation as violation:
             error = f"violation: {violation}"
@@ -65,7 +66,7 @@ def run(seed: int, trace: bool = False) -> Outcome:
     return Outcome(seed, error, world.trace_hash, world.coverage, acked, world.lines or [])
 
 
-def _live(world: WholeWorld, bots: list[Bot]) -> None:
+def _live(world: WholeWorld, bots: list[Bot], handlers: FailingHandlers) -> None:
     for node in world.nodes.values():
         world.after(world.random.uniform(0, 0.05), lambda node=node: world.boot(node))  # type: ignore[misc]
     plan = world.random.choice((30, 60))
@@ -84,6 +85,7 @@ def _live(world: WholeWorld, bots: list[Bot]) -> None:
             world.judge.violation(f"{bot.user} still waits for {[a.message for a in bot.open.values()]}")
     long_cut.end()
     world.heal()
+    handlers.stop()
     settle(world, bots)
     world.judge.check_whole(bots)
 
@@ -117,6 +119,8 @@ def arrive(world: WholeWorld, bots: list[Bot], plan: int) -> None:
     for user in users:
         others = [other for other in users if other != user]
         bots.append(Bot(world, user, others, rooms, plan, marks=world.seed >= BOARD_FROM))
+    for bot in bots if has_failing_handlers(world.seed) else ():
+        bot.payees = [other for other in bots if other is not bot]
     for group in world.placements:
         bots.append(Bot(world, settings.names("user", group, 1)[0], [], [], plan, watches=True))
 

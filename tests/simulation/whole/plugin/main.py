@@ -106,8 +106,22 @@ class Board(RoomObject):
 
 
 @plugin.method("sim.bell")
-def bell(ctx: Context, me: Purse, item: int) -> None:
-    ctx.timer(f"bell-{item}").set(ring, after_s=0.4, item=item)
+def bell(ctx: Context, me: Purse, item: int, to: str = "") -> None:
+    timer = ctx.timer(f"bell-{item}")
+    if to:
+        timer.set(toll, every_s=0.2, item=item, other=ctx.objects.user(to), until=ctx.now + 0.4)
+    else:
+        timer.set(ring, after_s=0.4, item=item)
+
+
+@plugin.internal
+def toll(ctx: Context, me: Purse, other: Purse, item: int, until: float) -> None:
+    """Pay a coin into a borrowed purse at each run, and ring at the last."""
+    me.gold -= 1
+    other.gold += 1
+    if ctx.now >= until:
+        ctx.timer(f"bell-{item}").cancel()
+        ring(ctx, me, item)
 
 
 @plugin.internal
