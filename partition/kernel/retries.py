@@ -27,6 +27,7 @@ from partition.kernel.work import Failure, Work
 from partition.messages.operations import Refusal
 
 TIMEOUT_PAUSE_S: Final = 1.0
+MAX_STALE_ENTRIES: Final = 1_024
 
 
 class Entry(Struct, eq=False):
@@ -70,6 +71,11 @@ class Retries:
         if delay_s < inf:
             heappush(self._delayed, (self._turn.world_time + delay_s, next(self._serials), entry))
             self.due = min(self.due, self._delayed[0][0])
+            if len(self._delayed) > 2 * len(self.entries) + MAX_STALE_ENTRIES:  # those of replaced timers
+                self._delayed = sorted(item for item in self._delayed if self._is_current(item[2]))
+
+    def _is_current(self, entry: Entry) -> bool:
+        return self.entries.get(entry.work.key) is entry
 
     def restore(self, work: Work, failure: Failure) -> None:
         """Index work on a new primary. It gets one attempt, because this worker may have other code."""
@@ -110,7 +116,7 @@ class Retries:
     def resume_next(self, guard: CrashGuard) -> None:
         """Resume the work that has been due the longest, unless its method is paused."""
         entry = self._take_due(self._turn.world_time)
-        if entry is not None and self.entries.get(entry.work.key) is entry:
+        if entry is not None and self._is_current(entry):
             self.resume(entry, guard)
         pauses = (self._paused_until.get(method, -inf) for method in self._ready)
         self.due = min(self._delayed[0][0] if self._delayed else inf, min(pauses, default=inf))

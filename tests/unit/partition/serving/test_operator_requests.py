@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Member, Object, Plugin, Reply, Result, RoomObject
+from connserver.errors import NotFound
 from connserver.protocol.ids import format_oid, named_id
 from partition.callbacks.assembly import assemble
 from partition.serving.operator_requests import operate
@@ -191,5 +192,5 @@ def test_a_then_that_raises_is_listed_and_can_be_tried_again() -> None:
         broken.clear()
     ask(world, 0, "worker.retry", oid=row["call"])
     assert ask(world, 0, "worker.parked") == {"calls": [], "next": ""}
-    with pytest.raises(ValueError, match="no parked call"):
+    with pytest.raises(NotFound, match="no parked call"):
         ask(world, 0, "worker.retry", oid=row["call"])
