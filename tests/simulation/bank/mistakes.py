@@ -132,6 +132,6 @@ def failed_work_stays_parked(release, retries):
     pass
 
 
-@mistake(Timers, "consume")
-def a_timer_does_not_repeat(consume, timers, timer, now):
-    timers.remove(timer)
+@mistake(Timers, "apply")
+def a_timer_does_not_repeat(apply, timers, change):
+    apply(timers, replace(change, every_s=0.0))
