@@ -30,6 +30,7 @@ from partition.features.administration.undos import Undos
 from partition.features.background.background_work import BackgroundWork
 from partition.features.background.jobs import Jobs
 from partition.features.core import Core
+from partition.features.host import NO_HOST, Host
 from partition.features.http.answers import HttpAnswers
 from partition.features.http.requests import HttpRequests
 from partition.features.inputs.replies import InputReplies
@@ -82,6 +83,7 @@ class Group:
         resume_window_s: float,
         session_max_age_s: float = inf,
         background: Callable[[Background, Caller], None],
+        host: Host = NO_HOST,
         limits: Limits = DEFAULT_LIMITS,
         keepalive_ms: int = 30_000,
         room_idle_s: float = IDLE_ROOM_S,
@@ -105,6 +107,7 @@ class Group:
             groups,
             store,
             dispatcher,
+            host,
             resume_window_s=resume_window_s,
             session_max_age_s=session_max_age_s,
             history=history,
@@ -158,7 +161,7 @@ class Group:
             http_answers=self._http_answers,
             jobs=self.jobs,
         )
-        self.secrets = PluginSecrets(core.objects, core.first_partition)
+        self.secrets = PluginSecrets(core.objects, core.first_partition, host.decrypt)
         self.splitter = Splitter(core, self.scheduler.sweeps, self.room_services.downtime)
         self.undos = Undos(core, self.worlds.zones)
         self.client_calls = ClientCalls(self)
@@ -176,28 +179,25 @@ class Group:
         )  # fmt: skip
         """The objects that index stored state. They load first, because the other objects consult them."""
 
-    def load(
-        self, on_progress: Callable[[], None] = lambda: None, on_turn: Callable[[Turn], None] | None = None
-    ) -> None:
+    def load(self, on_turn: Callable[[Turn], None] | None = None) -> None:
         """Load sessions, rooms, outbox messages and timers from the store.
 
-        `on_progress` is called periodically, so that a worker loading a large group is not mistaken for hung.
         Loading finishes an interrupted reload, which can write more than fits one log entry. `on_turn` then
         receives the turns that are full, and must commit them before any later turn.
         """
-        self.system_objects.on_progress = on_progress
         rooms, sessions = self.room_services, self.session_services
         dependents = (
             self.timers, rooms.downtime, self.calls, self.scheduler.sweeps, self.sync.room_states,
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
             self.secrets, self.worlds, self.jobs,
         )  # fmt: skip
-        self._start_world_time()
-        self._load_registries(on_turn)
-        for part in dependents:
-            part.load()
-        self.inputs.refresh()
-        self._end_orphans()
+        with self.turn.ended_by(lambda: None):  # the host cannot commit yet
+            self._start_world_time()
+            self._load_registries(on_turn)
+            for part in dependents:
+                part.load()
+            self.inputs.refresh()
+            self._end_orphans()
 
     def _load_registries(self, on_turn: Callable[[Turn], None] | None) -> None:
         def end_if_large() -> None:
@@ -205,10 +205,9 @@ class Group:
                 # Not `end_turn`, which would overwrite the stored time before `downtime` has read it.
                 on_turn(self.turn.finish())
 
-        previous, self.turn.end_if_large = self.turn.end_if_large, end_if_large
-        for registry in self._registries:
-            registry.load()
-        self.turn.end_if_large = previous
+        with self.turn.ended_by(end_if_large):
+            for registry in self._registries:
+                registry.load()
 
     # --- time and turns ---
 

@@ -16,7 +16,6 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any
-from weakref import ref
 
 from msgspec import Struct
 
@@ -40,9 +39,9 @@ from partition.callbacks.deadline import Deadline
 from partition.callbacks.dispatch import Dispatcher, Observer
 from partition.callbacks.effects import Background, Caller
 from partition.callbacks.incident_file import IncidentFile
-from partition.callbacks.log_attribution import LogAttribution
 from partition.callbacks.plugin_table import Method
 from partition.features.faults.quarantine import Quarantine
+from partition.features.host import Host
 from partition.group import Group
 from partition.in_flight import users_in_transactions
 from partition.kernel.suspects import Suspects
@@ -79,7 +78,8 @@ class WorkerServices(Struct, frozen=True):
     route: Route
     clock: ClusterClock
     """Unix seconds."""
-    log_attribution: LogAttribution
+    on_dispatcher: Callable[[Dispatcher], None]
+    """Receives a new primary's dispatcher before the group loads, which can already run callbacks."""
     set_reading: Callable[[bool], None]
     """Stops (False) and resumes reading messages of gateways and other workers."""
     heartbeat: Callable[[], None]
@@ -124,7 +124,10 @@ def promote(
     """Build a primary on the state of `backup`; PluginLoadError if the plugins cannot read it."""
     began = time.perf_counter()
     services.note.step()
-    dispatcher = _dispatcher(services, backup)
+    quarantine = Quarantine(
+        lambda: group, services.note, Suspects(backup.store), services.incidents.report, services.clock()
+    )
+    dispatcher = _dispatcher(services, backup, quarantine)
     dispatcher.level = role.level
 
     def on_result(work: Background, caller: Caller, value: Value, error: ClientError | None) -> None:
@@ -141,12 +144,25 @@ def promote(
         services.plugins.current.table.backgrounds,
         on_result,
         services.incidents.report_exception,
+        quarantine,
     )
-    loading_turns: list[Turn] = []
-    group = _group(services, backup, dispatcher, background.start, loading_turns.append)
+    delivery = _delivery(services, lambda: primary)
+    purger = _purger(services, lambda: primary, lambda: intake)
+    config = services.config
+    host = Host(
+        crash_guard=quarantine,
+        stopwatch=time.perf_counter,
+        on_progress=services.note.step,
+        end_large_turn=lambda: primary.end_large_turn(),
+        uncommitted_bytes=lambda: primary.queue.bytes,
+        unserved_s=delivery.unserved_s,
+        decrypt=lambda name, ciphertext: decrypt(key_file(config), name, ciphertext),
+        on_user_erased=lambda name: log.info("user.erased", user=name),
+        purge=purger.start if purger is not None else None,
+    )
+    group: Group = _group(services, backup, dispatcher, background.start, host)
+    loading_turns = _load(group, services.clock())
     receipts = Receipts(backup.retained)
-    quarantine = Quarantine(group, services.note, Suspects(backup.store), services.incidents.report)
-    background.hang_guard = quarantine
     deadline: Deadline = Deadline(
         services.plugins.current.time_limits.shortest,
         lambda: dispatcher.is_overdue(services.plugins.current.time_limits, deadline.charge),
@@ -157,8 +173,8 @@ def promote(
 
         deadline = PausableDeadline(group, services.clock)
         background.attempts.has_timeouts = False
-    intake = Intake(group, services.note, quarantine, deadline, services.clock)
-    primary = Primary(
+    intake: Intake = Intake(group, services.note, quarantine, deadline, services.clock)
+    primary: Primary = Primary(
         services.loop,
         group=group,
         streams=InboundStreams(role.grant, services.send, receipts.received, lambda: group.splitter.known),
@@ -176,9 +192,7 @@ def promote(
     )
     while loading_turns:  # first, because the group's current turn builds on them
         primary.enqueue(loading_turns.pop(0))
-    delivery = _start_delivery(services, primary)
-    purger = _start_purger(services, primary, intake)
-    group.session_services.erasures.on_deleted = lambda name: log.info("user.erased", user=name)
+    _start_delivery(group, delivery)
     primary.when_active(group.room_services.downtime.resume)
     own = primary.unconfirmed_outbox(services.group)
     if own:
@@ -191,42 +205,45 @@ def promote(
     )
 
 
-def _start_purger(services: WorkerServices, primary: Primary, intake: Intake) -> Purger | None:
+def _purger(
+    services: WorkerServices, primary: Callable[[], Primary], intake: Callable[[], Intake]
+) -> Purger | None:
     """Let erasures purge the history, if one is kept."""
     if services.archive is None or not services.config.storage.history_days:
         return None
-    group = primary.group
 
     def on_result(users: Sequence[ErasedUser], done: Collection[int], problem: str) -> None:
         def report() -> None:
+            group = primary().group
             group.set_time(services.clock())
             group.session_services.erasures.purged(users, done, problem)
 
         with suppress(RuntimeError):  # the worker's event loop is closed
-            services.loop.call_soon_threadsafe(primary.when_active, lambda: intake.run(report))
+            services.loop.call_soon_threadsafe(primary().when_active, lambda: intake().run(report))
 
-    purger = Purger(services.archive, lambda: KindNames.of(group.plugins), users_in_transactions, on_result)
-    group.session_services.erasures.purge = purger.start
-    return purger
+    return Purger(
+        services.archive, lambda: KindNames.of(primary().group.plugins), users_in_transactions, on_result
+    )
 
 
-def _start_delivery(services: WorkerServices, primary: Primary) -> OutboxDelivery:
-    delivery = OutboxDelivery(
+def _delivery(services: WorkerServices, primary: Callable[[], Primary]) -> OutboxDelivery:
+    return OutboxDelivery(
         services.loop,
         services.context,
         services.group,
         services.boot,
         services.route,
-        primary.unconfirmed_outbox,
-        primary.outbox_acked,
-        primary.cursor_received,
-        lambda: (primary.group.rounds.present, len(primary.group.router.groups)),
+        lambda target: primary().unconfirmed_outbox(target),
+        lambda *confirmation: primary().outbox_acked(*confirmation),
+        lambda *cursor: primary().cursor_received(*cursor),
+        lambda: (primary().group.rounds.present, len(primary().group.router.groups)),
     )
-    for target in sorted({target for target, _, _ in primary.group.outbox.unconfirmed()} - {services.group}):
+
+
+def _start_delivery(group: Group, delivery: OutboxDelivery) -> None:
+    for target in sorted({target for target, _, _ in group.outbox.unconfirmed()} - {group.group}):
         delivery.open(target)
-    primary.group.outbox.unserved_s = delivery.unserved_s
-    _watch_routes(primary.group, delivery)
-    return delivery
+    _watch_routes(group, delivery)
 
 
 def _watch_routes(group: Group, delivery: OutboxDelivery) -> None:
@@ -246,7 +263,7 @@ def _deliver(
             delivery.send(target, items)
 
 
-def _dispatcher(services: WorkerServices, backup: Backup) -> Dispatcher:
+def _dispatcher(services: WorkerServices, backup: Backup, quarantine: Quarantine) -> Dispatcher:
     def on_log(level: str, plugin: str, text: str, facts: dict[str, Any]) -> None:
         version = dispatcher.plugins.plugins.get(plugin, "")
         fields = {f"x_{name}": value for name, value in facts.items()}
@@ -262,15 +279,11 @@ def _dispatcher(services: WorkerServices, backup: Backup) -> Dispatcher:
             incident_prefix=f"{services.node}-{services.group}",
             on_slow=(lambda method, milliseconds: None) if services.config.local.debug else _slow,
             on_log=on_log,
+            hang_guard=quarantine,
         ),
         memory=services.memory,
     )
-    weak_dispatcher = ref(
-        dispatcher
-    )  # a weak reference, so that the objects are released when the grant ends
-    services.log_attribution.running = lambda: (
-        alive.running if (alive := weak_dispatcher()) is not None else None
-    )
+    services.on_dispatcher(dispatcher)
     return dispatcher
 
 
@@ -279,7 +292,7 @@ def _group(
     backup: Backup,
     dispatcher: Dispatcher,
     background: Callable[[Background, Caller], None],
-    on_turn: Callable[[Turn], None],
+    host: Host,
 ) -> Group:
     group = Group(
         group=services.group,
@@ -290,6 +303,7 @@ def _group(
         resume_window_s=services.config.auth.resume_window_s,
         session_max_age_s=services.config.auth.session_max_age_s or inf,
         background=background,
+        host=host,
         limits=services.config.limits,
         keepalive_ms=services.config.gateway.keepalive_ms,
         room_idle_s=services.config.rooms.idle_s,
@@ -299,19 +313,24 @@ def _group(
         clock=services.clock,
     )
     config = services.config
-    group.secrets.decrypt = lambda name, ciphertext: decrypt(key_file(config), name, ciphertext)
     use_secrets(group.secrets.source())
     use_provider_settings(ProviderSettings(is_dev=config.local.open_login))
     # Under a debugger, the thread's time limit would interrupt a function that is paused at a breakpoint.
     group.worlds.zones.terrains.generation.uses_thread = not config.local.debug
-    group.set_time(services.clock())
+    return group
+
+
+def _load(group: Group, now: float) -> list[Turn]:
+    """Load a group, and return the turns that this has filled."""
+    turns: list[Turn] = []
+    group.set_time(now)
     gc.disable()  # what is loaded mostly stays, so a collection would only lengthen the pause
     try:
-        group.load(services.note.step, on_turn)
+        group.load(turns.append)
         gc.freeze()
     finally:
         gc.enable()
-    return group
+    return turns
 
 
 def _slow(method: Method, milliseconds: float) -> None:

@@ -92,7 +92,7 @@ def regrouped(
         plugin_set = None if is_same else _common_plugins(store, before, code, previous)
         if plugin_set is not None:
             write_plugin_set(objects, first, plugin_set, code)
-        outbox = Outbox(objects, first)
+        outbox = Outbox(objects, first, unserved_s=lambda group: None)
         for body in calls.get(group, ()):
             outbox.send(group, body)
         changed.update((image.oid, image) for image in new if image != counter)

@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from errno import EADDRINUSE
 from typing import TYPE_CHECKING, Any
+from weakref import ref
 
 import zmq
 
@@ -51,8 +52,10 @@ from connserver.storage.ownership import ArchiveAccess
 from connserver.transport.driver import create_process_loop, open_context
 from partition.attachment import MIN_ATTACH_INTERVAL_S, Attachment
 from partition.callbacks.deadline import Watchdog
+from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.incident_file import IncidentFile
 from partition.callbacks.log_attribution import LogAttribution
+from partition.callbacks.plugin_table import Method
 from partition.gossip_link import GrantedLog, WorkerGossipLink
 from partition.half_done import end_after_exceptions, end_after_memory_errors
 from partition.listener import WorkerListener
@@ -108,14 +111,14 @@ class Worker:
         self,
         loop: asyncio.AbstractEventLoop,
         options: ProcessOptions,
-        log_attribution: LogAttribution | None = None,
         memory: MemoryLimit | None = None,
     ) -> None:
         self._loop = loop
         self._options = options
         self._config = options.config
         self._group = options.group
-        self._log_attribution = log_attribution or LogAttribution()
+        self._dispatcher: ref[Dispatcher] | None = None
+        """A weak reference, so that the objects are released when the grant ends."""
         self._memory = memory
         self._boot = secrets.randbits(63)
         self._context = open_context(loop, options.config.cluster_secret_file)
@@ -139,6 +142,14 @@ class Worker:
         self._clock = ClusterClock()
         self._metrics_socket = MetricsSocket(loop, options, self._metrics)
         self._load_guard: LoadGuard | None = None
+
+    def running(self) -> Method | None:
+        """Return the callback that is being executed, if any."""
+        dispatcher = self._dispatcher() if self._dispatcher is not None else None
+        return dispatcher.running if dispatcher is not None else None
+
+    def _on_dispatcher(self, dispatcher: Dispatcher) -> None:
+        self._dispatcher = ref(dispatcher)
 
     def guard_load(self) -> None:
         """Exit with an explanation if the group turns out not to fit into memory. Call it before `start`."""
@@ -240,7 +251,7 @@ class Worker:
             boot=self._boot,
             route=self._routes.entry,
             clock=self._clock,
-            log_attribution=self._log_attribution,
+            on_dispatcher=self._on_dispatcher,
             set_reading=self._listener.set_reading,
             heartbeat=self._heartbeat,
             memory=self._memory,
@@ -615,9 +626,8 @@ def main(options: ProcessOptions) -> int:
     memory, remove_limit = limit_memory(options.config.limits.worker_memory_mb, f"group {options.group}")
     end_after_exceptions(loop, remove_limit)
     end_after_memory_errors(remove_limit)
-    log_attribution = LogAttribution()
-    telemetry.attribute(log_attribution)
-    worker = Worker(loop, options, log_attribution, memory)
+    worker = Worker(loop, options, memory)
+    telemetry.attribute(LogAttribution(worker.running))
     try:
         worker.guard_load()
         worker.start()

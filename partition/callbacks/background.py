@@ -56,10 +56,11 @@ class BackgroundWork:
         functions: Mapping[str, BackgroundFunction],
         on_result: OnResult,
         on_incident: Callable[[str, BaseException], str],
+        hang_guard: HangGuard,
     ) -> None:
         self.functions = functions
         """The attached plugins' functions, by full name; replaced when plugins are changed."""
-        self.hang_guard = HangGuard()
+        self._hang_guard = hang_guard
         self.attempts = JobAttempts(loop, on_incident)
         self._loop = loop
         self._on_result = on_result
@@ -77,7 +78,7 @@ class BackgroundWork:
             self._loop.call_soon(self._on_result, work, caller, None, error)
             return
         try:
-            note = self.hang_guard.admit_job(function, caller, work.address)
+            note = self._hang_guard.admit_job(function, caller, work.address)
         except ClientError as quarantined:
             self._loop.call_soon(self._on_result, work, caller, None, quarantined)
             return

@@ -75,11 +75,12 @@ class CallbackTimes(dict[str, Histogram]):
 
 
 class Observer(Struct, frozen=True):
-    """Where a worker logs what its handlers do. `on_slow` gets the milliseconds, from SLOW_CALLBACK_MS on."""
+    """How a worker watches its handlers. `on_slow` gets the milliseconds, from SLOW_CALLBACK_MS on."""
 
     incident_prefix: str = "n1"
     on_slow: Callable[[Method, float], None] = lambda method, milliseconds: None
     on_log: OnLog = lambda level, plugin, text, facts: None
+    hang_guard: HangGuard = HangGuard()
 
 
 NO_OBSERVER = Observer()
@@ -120,7 +121,7 @@ class Dispatcher:
         self.memory = memory
         self._incidents = Incidents(observer.incident_prefix, random.getrandbits(32), on_incident, clock)
         self._rates = MethodRates()
-        self.hang_guard = HangGuard()
+        self._hang_guard = observer.hang_guard
         self.times = CallbackTimes()
         self.schedule = TaskSchedule(store)
         self._people: People = Nobody()
@@ -305,7 +306,7 @@ class Dispatcher:
         ):
             return refusal
         has_client = not policy.is_direct or caller is not SYSTEM_CALLER
-        if has_client and (quarantined := self.hang_guard.enter_callback(method, caller)) is not None:
+        if has_client and (quarantined := self._hang_guard.enter_callback(method, caller)) is not None:
             return Outcome(error=quarantined, failed=True)
         self.runs += 1
         if method.payment:
@@ -340,7 +341,7 @@ class Dispatcher:
             if context.participant is not None:
                 context.participant.close()
             if has_client:
-                self.hang_guard.leave_callback()
+                self._hang_guard.leave_callback()
             elapsed_s = self.clock() - context.started
             if invocation.batch is not None:
                 invocation.batch.last_s = elapsed_s
@@ -397,7 +398,7 @@ class Dispatcher:
         elif invocation.batch is None:
             value = method.function(context, *targets, *positional, **keywords)
         else:
-            value = invocation.batch.run(context, targets[0], self.hang_guard, self.clock, self.times)
+            value = invocation.batch.run(context, targets[0], self._hang_guard, self.clock, self.times)
         self._context = None  # the time limit must not interrupt the server's own code, which follows
         if self._on_return is not None:
             self._on_return(context.method)

@@ -29,17 +29,17 @@ def log_as(plugin: str, version: str) -> Iterator[None]:
 class LogAttribution:
     """Returns the fields of a log line that name its plugin. Create it in the thread that runs callbacks.
 
-    `running()`: the callback that runs in that thread, if any; set when a dispatcher is created.
+    `running()`: the callback that runs in that thread, if any.
     """
 
-    def __init__(self) -> None:
-        self.running: Callable[[], Method | None] = lambda: None
+    def __init__(self, running: Callable[[], Method | None]) -> None:
+        self._running = running
         self._thread = threading.get_ident()
 
     def __call__(self) -> dict[str, str]:
         """`plugin` and `version`, or nothing if the line is the worker's own."""
         source = _declared.get()
         if source is None and threading.get_ident() == self._thread:
-            method = self.running()
+            method = self._running()
             source = (method.plugin, method.version) if method is not None else None
         return {} if source is None else {"plugin": source[0], "version": source[1]}

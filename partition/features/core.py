@@ -7,6 +7,7 @@ from random import Random
 from connserver.protocol.ids import Groups
 from partition.callbacks.causes import Causes
 from partition.callbacks.dispatch import Dispatcher
+from partition.features.host import Host
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.sessions.replies import ReplySender
 from partition.features.sessions.session_registry import SessionRegistry
@@ -38,6 +39,7 @@ class Core:
         groups: Groups,
         store: Store,
         dispatcher: Dispatcher,
+        host: Host,
         *,
         resume_window_s: float,
         session_max_age_s: float,
@@ -46,16 +48,17 @@ class Core:
         self.number = number
         self.first_partition = groups.firsts[number]
         self.dispatcher = dispatcher
-        turn = self.turn = TurnBuilder()
+        self.host = host
+        turn = self.turn = TurnBuilder(end_if_large=host.end_large_turn)
         if history is not None:
             turn.causes = dispatcher.causes = Causes(store, history, lambda: turn.now)
-        objects = self.objects = SystemObjects(store, turn)
+        objects = self.objects = SystemObjects(store, turn, host.on_progress)
 
         self.sessions = SessionRegistry(objects, resume_window_s, session_max_age_s)
         self.rooms = RoomRegistry(objects)
         self.rounds = Rounds(objects, self.first_partition)
 
-        self.outbox = Outbox(objects, self.first_partition)
+        self.outbox = Outbox(objects, self.first_partition, host.unserved_s)
         self.router = CallRouter(number, groups, self.outbox, turn)
         self.reply_sender = ReplySender(self.sessions, self.router, turn)
         executor = self.executor = Executor(dispatcher, objects, self.router)

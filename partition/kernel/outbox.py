@@ -46,8 +46,10 @@ class _Target(Struct):
 class Outbox:
     """A group's unconfirmed outgoing messages, and its cursors for incoming ones."""
 
-    def __init__(self, objects: SystemObjects, partition: int) -> None:
-        self.unserved_s: Callable[[int], float | None] = lambda target: None
+    def __init__(
+        self, objects: SystemObjects, partition: int, unserved_s: Callable[[int], float | None]
+    ) -> None:
+        self.unserved_s = unserved_s
         """For how long the routing table has had no primary for a group, or None if it has one."""
         self._objects = objects
         self._partition = partition

@@ -1,4 +1,4 @@
-"""Notifications from a lower layer to the features above it, which it cannot import."""
+"""Notifications from a module to the features above it, which it cannot import."""
 
 from __future__ import annotations
 

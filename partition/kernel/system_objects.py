@@ -69,9 +69,11 @@ def records_in(images: Iterable[Image], record: type[R]) -> Iterator[R]:
 class SystemObjects:
     """Writes system objects to both the store and the turn. Long reads call `on_progress` periodically."""
 
-    def __init__(self, store: Store, turn: TurnBuilder) -> None:
+    def __init__(
+        self, store: Store, turn: TurnBuilder, on_progress: Callable[[], None] = lambda: None
+    ) -> None:
         self.turn = turn
-        self.on_progress: Callable[[], None] = lambda: None
+        self.on_progress = on_progress
         self._store = store
 
     def write(self, oid: int, kind: str, fields: Fields) -> None:

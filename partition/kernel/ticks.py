@@ -11,7 +11,7 @@ from math import inf
 from operator import call
 from typing import Protocol
 
-from partition.kernel.crash_guard import CrashGuard, NoCrashGuard
+from partition.kernel.crash_guard import CrashGuard
 
 SHARE_S = 0.004
 """The time slice of one task in a tick. A callback that is running when it ends is allowed to finish."""
@@ -33,15 +33,20 @@ class TimedWork(Protocol):
 
 
 class Ticks:
-    """Runs the tasks that are due. The worker sets `crash_guard` and `clock`, which measures durations in
-    seconds.
+    """Runs the tasks that are due. `clock` measures durations in seconds.
 
     `slow` lists the tasks that a request can never make due within a second.
     """
 
-    def __init__(self, parts: Iterable[TimedWork], slow: Iterable[TimedWork] = ()) -> None:
-        self.crash_guard: CrashGuard = NoCrashGuard()
-        self.clock: Callable[[], float] = float
+    def __init__(
+        self,
+        crash_guard: CrashGuard,
+        clock: Callable[[], float],
+        parts: Iterable[TimedWork],
+        slow: Iterable[TimedWork] = (),
+    ) -> None:
+        self.crash_guard = crash_guard
+        self.clock = clock
         self._until = 0.0
         """When the running task's time slice ends."""
         self._is_unfinished = False

@@ -5,7 +5,8 @@ Invariant: all changes of a turn form one log entry, and no output leaves before
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from itertools import compress
 
 from msgspec import Struct, field
@@ -113,6 +114,15 @@ class TurnBuilder(Struct):
     _reads: bool = False
     _after_commit: list[Callable[[], None]] = field(default_factory=list)
     _postponed: Callable[[], None] | None = None
+
+    @contextmanager
+    def ended_by(self, end_if_large: Callable[[], None]) -> Iterator[None]:
+        """Use another `end_if_large` inside the `with` block."""
+        usual, self.end_if_large = self.end_if_large, end_if_large
+        try:
+            yield
+        finally:
+            self.end_if_large = usual
 
     @property
     def has_changes(self) -> bool:

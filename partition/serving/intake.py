@@ -77,8 +77,6 @@ class Intake:
         """`Dispatcher.runs` when descriptors were last checked."""
         self._budgets = group.input_runs.budgets = InputBudgets()
         group.dispatcher.schedule.aligns_ticks = group.worlds.ticks.awaits_gateways = True
-        group.scheduler.ticks.crash_guard = quarantine
-        group.scheduler.ticks.clock = group.sync.publishing.clock = stopwatch
 
     def requests(
         self, boot: int, items: Requests, turn_full: Callable[[], None], resent: ResentRequests | None = None

@@ -193,8 +193,7 @@ class Primary:
         """The group's time at the last check for whether an earlier tick is needed."""
         self._tick_checks: deque[float] = deque([-inf] * MAX_TICK_CHECKS, MAX_TICK_CHECKS)
         """The loop's times of the most recent such checks."""
-        group.turn.end_if_large = self._end_large_turn
-        group.sync.initial_state_rates.begin(lambda: self.queue.bytes, self._intake.clock())
+        group.sync.initial_state_rates.begin(self._intake.clock())
         self._ticker = loop.call_soon(self._tick)
 
     # --- input ---
@@ -406,7 +405,8 @@ class Primary:
         if not turn.empty:
             self.enqueue(turn)
 
-    def _end_large_turn(self) -> None:
+    def end_large_turn(self) -> None:
+        """End the current turn if its entry is large."""
         if self.group.turn_size > TURN_BYTES:
             self._end_turn()
 

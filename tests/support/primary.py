@@ -9,6 +9,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from connserver.cluster.activity_page import ActivityWriter
 from connserver.cluster.codec import decode
 from connserver.cluster.messages import (
@@ -28,8 +30,9 @@ from connserver.protocol.ids import even_groups, named_id
 from connserver.protocol.model import unpack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import Deadline
-from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.dispatch import Dispatcher, Observer
 from partition.features.faults.quarantine import Quarantine
+from partition.features.host import NO_HOST
 from partition.group import Group
 from partition.kernel.suspects import Suspects
 from partition.objects.groups import known_groups
@@ -173,12 +176,16 @@ class PrimaryHarness:
         self.groups = groups
         self.reading: list[bool] = []
         self.has_lease = False
+        self.note = ActivityWriter(folder / "w-0.running")
+        suspects = Suspects(self.backup.store)
+        self.quarantine = Quarantine(lambda: self.group, self.note, suspects, lambda text: "n1-q1", 1000.0)
         dispatcher = Dispatcher(
             self.backup.store,
             assemble([plugin]),
             random=random.Random(1),
             on_incident=lambda number, text: None,
             clock=self.loop.time,
+            observer=Observer(hang_guard=self.quarantine),
         )
         self.group = Group(
             group=0,
@@ -189,13 +196,17 @@ class PrimaryHarness:
             resume_window_s=120.0,
             login_by_plugin=True,
             background=lambda work, caller: None,
+            host=replace(
+                NO_HOST,
+                crash_guard=self.quarantine,
+                stopwatch=self.loop.time,
+                end_large_turn=lambda: self.worker.end_large_turn(),
+                uncommitted_bytes=lambda: self.worker.queue.bytes,
+            ),
         )
         self.group.set_time(1000.0)
         self.group.load()
-        self.note = ActivityWriter(folder / "w-0.running")
         receipts = Receipts(self.backup.retained)
-        suspects = Suspects(self.backup.store)
-        self.quarantine = Quarantine(self.group, self.note, suspects, lambda text: "n1-q1")
         self.worker = Primary(
             self.loop,
             group=self.group,

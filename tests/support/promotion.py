@@ -80,7 +80,7 @@ class Promoted:
             1,
             route,
             ClusterClock(lambda: 1000.0, float),
-            SimpleNamespace(),
+            nothing,
             self.reading.append,
             nothing,
         )

@@ -37,15 +37,11 @@ class StoredSecrets(StoredRecord):
     secrets: dict[str, EncryptedSecret]
 
 
-def _no_key(name: str, ciphertext: bytes) -> str:
-    raise SecretUnavailable(f"the secret {name} cannot be decrypted, because this process has no key")
-
-
 class PluginSecrets:
-    """The secrets of a group. The worker sets `decrypt`, because it needs the key file."""
+    """The secrets of a group."""
 
-    def __init__(self, objects: SystemObjects, first_partition: int) -> None:
-        self.decrypt: Decrypt = _no_key
+    def __init__(self, objects: SystemObjects, first_partition: int, decrypt: Decrypt) -> None:
+        self.decrypt = decrypt
         self._objects = objects
         self._oid = object_id(first_partition, SECRETS_LOCAL)
         self._secrets: dict[str, EncryptedSecret] = {}

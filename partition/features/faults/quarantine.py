@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import nullcontext
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from msgspec import Struct
@@ -68,21 +68,32 @@ class Callback(Struct, frozen=True):
 
 
 class Quarantine(HangGuard):
-    """Checks requests, outbox messages and timed callbacks before they run. Also implements `CrashGuard`."""
+    """Checks requests, outbox messages and timed callbacks before they run. Also implements `CrashGuard`.
+
+    A group is built with its guards, so `group()` is called only at the first check.
+    """
 
     def __init__(
-        self, group: Group, note: ActivityWriter, suspects: Suspects, store_incident: StoreIncident
+        self,
+        group: Callable[[], Group],
+        note: ActivityWriter,
+        suspects: Suspects,
+        store_incident: StoreIncident,
+        now: float,
     ) -> None:
-        self._group = group
+        self._get_group = group
         self._note = note
         self._suspects = suspects
         self._store_incident = store_incident
         self._good_runs: dict[int, tuple[int, float]] = {}
         """For each suspected key: its runs in this worker, and the time of the first (Unix seconds)."""
-        self._started = group.now
+        self._started = now
         self._input_sources: dict[tuple[int, Method], Source] = {}
         """A cache by session and method, because a player sends many inputs a second."""
-        group.dispatcher.hang_guard = self
+
+    @cached_property
+    def _group(self) -> Group:
+        return self._get_group()
 
     @property
     def any(self) -> bool:

@@ -42,6 +42,8 @@ class Scheduler:
         self.delayed_writes = DelayedWrites(core.sessions, core.rooms, core.transients)
         expiry = Expiry(rooms.members, sessions.terminator, router, turn)
         self.ticks = Ticks(
+            core.host.crash_guard,
+            core.host.stopwatch,
             [
                 rooms.downtime,  # first, because it postpones timers and deadlines after an outage
                 core.executor,

@@ -32,6 +32,7 @@ from partition.callbacks.causes import new_action
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Erase, operator
 from partition.callbacks.invocation import about_user
 from partition.features.background.jobs import Jobs
+from partition.features.host import Host
 from partition.features.http.answers import HttpAnswers
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.sessions.presence import NO_GUARD
@@ -56,9 +57,6 @@ SETTLE_S: Final = 2.0
 BATCH: Final = 100
 """The number of users that one pass over the history purges."""
 
-Purge = Callable[[Sequence[ErasedUser]], None]
-"""Starts a purge of the history. Its result comes back through `Erasures.purged`."""
-
 
 class Erasure(StoredRecord):
     """An unfinished erasure. `handlers`: the `on_delete` handlers that have yet to succeed."""
@@ -80,10 +78,7 @@ class _Continue(Work):
 
 
 class Erasures:
-    """The erasures of this group's users.
-
-    The worker sets `purge` if the cluster keeps a history, and `on_deleted` to log the end of phase 2.
-    """
+    """The erasures of this group's users."""
 
     def __init__(
         self,
@@ -95,9 +90,10 @@ class Erasures:
         roles: UserRoles,
         http_answers: HttpAnswers,
         jobs: Jobs,
+        host: Host,
     ) -> None:
-        self.purge: Purge | None = None
-        self.on_deleted: Callable[[str], None] = lambda name: None
+        self.purge = host.purge
+        self._on_erased = host.on_user_erased
         self._jobs = jobs
         self._objects = objects
         self._outcomes = outcomes
@@ -222,7 +218,7 @@ class Erasures:
             else:
                 self._postpone(oid, f"{', '.join(remaining)} failed; fix the plugin and reload it")
             return
-        self.on_deleted(record.name)
+        self._on_erased(record.name)
         if self.purge is None:
             self._finish(oid)
         else:

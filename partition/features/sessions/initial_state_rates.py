@@ -36,21 +36,20 @@ class InitialStateRates:
     `uncommitted` returns the size of the entries that are in flight to the log.
     """
 
-    def __init__(self, router: CallRouter, turn: TurnBuilder) -> None:
+    def __init__(self, router: CallRouter, turn: TurnBuilder, uncommitted: Callable[[], int]) -> None:
         self._buckets = Buckets[int]()
         self._router = router
         self._turn = turn
-        self.uncommitted: Callable[[], int] = int
+        self.uncommitted = uncommitted
         self._begun_at = -inf
         router.handle(InitialStateSent, self._on_sent)
 
-    def begin(self, uncommitted: Callable[[], int], now: float) -> None:
+    def begin(self, now: float) -> None:
         """Start serving the group, with every user's burst allowance used up.
 
         The previous primary's counts are unknown, and if bursts caused the failover, the same users must not
         get another.
         """
-        self.uncommitted = uncommitted
         self._begun_at = now
 
     def must_wait(self, user: int) -> bool:

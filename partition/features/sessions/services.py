@@ -46,7 +46,15 @@ class SessionServices:
         )
         self.token_roles = TokenRoles(sessions, memberships, turn)
         self.erasures = Erasures(
-            core.objects, outcomes, router, core.rooms, self.terminator, self.roles, http_answers, jobs
+            core.objects,
+            outcomes,
+            router,
+            core.rooms,
+            self.terminator,
+            self.roles,
+            http_answers,
+            jobs,
+            core.host,
         )
         self.logins = Logins(
             sessions,

@@ -91,8 +91,9 @@ class Publishing:
         shared: SharedState,
         dispatcher: Dispatcher,
         turn: TurnBuilder,
+        clock: Callable[[], float],
     ) -> None:
-        self.clock: Callable[[], float] = float
+        self.clock = clock
         self._values = values
         self._room_states = room_states
         self._tick_updates = tick_updates

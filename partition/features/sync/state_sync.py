@@ -23,11 +23,17 @@ class StateSync:
         self.followed_fields = FollowedFields(rooms, core.dispatcher, turn)
         self.room_states = RoomStates(rooms, core.dispatcher, turn)
         self.user_states = UserStates(core.sessions, core.dispatcher, turn)
-        self.initial_state_rates = InitialStateRates(router, turn)
+        self.initial_state_rates = InitialStateRates(router, turn, core.host.uncommitted_bytes)
         self.shared = SharedState(
             outcomes, self.room_states, self.user_states, self.initial_state_rates, turn
         )
         self.tick_updates = TickUpdates(self.room_states, turn)
         self.publishing = Publishing(
-            self.room_values, self.room_states, self.tick_updates, self.shared, core.dispatcher, turn
+            self.room_values,
+            self.room_states,
+            self.tick_updates,
+            self.shared,
+            core.dispatcher,
+            turn,
+            core.host.stopwatch,
         )

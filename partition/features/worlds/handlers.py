@@ -20,7 +20,7 @@ from partition.features.worlds.homes import Homes
 from partition.features.worlds.messages import Messages
 from partition.features.worlds.zone import Zone
 from partition.features.worlds.zones import ZoneRegistry
-from partition.kernel.crash_guard import CrashGuard, NoCrashGuard, quarantine_error
+from partition.kernel.crash_guard import quarantine_error
 from partition.kernel.suspects import key_of
 from partition.kernel.work import Repeat
 from partition.messages.operations import CallObject
@@ -37,7 +37,7 @@ class TickHandlers:
     """AI updates, messages, area handlers, `on_arrive` and `on_leave`."""
 
     def __init__(self, core: Core, zones: ZoneRegistry, homes: Homes, messages: Messages) -> None:
-        self.guard: CrashGuard = NoCrashGuard()
+        self._guard = core.host.crash_guard
         self._zones = zones
         self._homes = homes
         self._messages = messages
@@ -58,7 +58,7 @@ class TickHandlers:
         """Deliver a message between entities."""
         self._messages.deliver(message, self._enter(message.method, message.zone))
         self._router.deliver_local()
-        self.guard.enter(0)
+        self._guard.enter(0)
 
     def cross_areas(
         self, zone: Zone, entry: Entry, at_least: float = 0.0, *, in_request: bool = False
@@ -129,7 +129,7 @@ class TickHandlers:
         if not in_request:
             if not is_deferred:
                 self._router.deliver_local()  # while the crash guard still has its key
-            self.guard.enter(0)
+            self._guard.enter(0)
         return is_deferred
 
     def think(self, zone: Zone, entry: Entry) -> None:
@@ -151,7 +151,7 @@ class TickHandlers:
                 return
             self._outcomes.apply(outcome, SYSTEM_CALLER)  # most updates change nothing
             self._router.deliver_local()  # while the crash guard still has its key
-        self.guard.enter(0)
+        self._guard.enter(0)
         self._think_again(zone, entry, outcome)
 
     def _think_if_here(self, zone: Zone, entry: Entry) -> None:
@@ -167,7 +167,7 @@ class TickHandlers:
         assert isinstance(call, Call)
         self._calls.send_from_memory(call, SYSTEM_CALLER, on_result)
         self._router.deliver_local()
-        self.guard.enter(0)
+        self._guard.enter(0)
 
     def _think_again(self, zone: Zone, entry: Entry, outcome: Outcome | None) -> None:
         if not entry.body or entry.think_at != inf:
@@ -188,7 +188,7 @@ class TickHandlers:
 
     def _enter(self, name: str, zone: str) -> bool:
         if key := self._allowed_key(name, zone):
-            self.guard.enter(key)
+            self._guard.enter(key)
         return bool(key)
 
     def _allowed_key(self, name: str, zone: str) -> int:
@@ -199,7 +199,7 @@ class TickHandlers:
         key = self._keys.get((name, zone))
         if key is None:
             key = self._keys[name, zone] = key_of("entity", name, zone, method.plugin, method.version)
-        return key if self.guard.allows(key, name, method.plugin, method.version) else 0
+        return key if self._guard.allows(key, name, method.plugin, method.version) else 0
 
     def _caller_of(self, zone: Zone, entry: Entry) -> Caller:
         player = zone.players.get(entry.id)
@@ -227,7 +227,7 @@ class TickHandlers:
             if (entity := self._zones.read(body)) is not None:
                 self._homes.park(entity)
             self._router.deliver_local()
-            self.guard.enter(0)
+            self._guard.enter(0)
 
     def _park_if_loaded(self, zone: Zone) -> None:
         if self._zones.loaded.get(zone.name) is zone:

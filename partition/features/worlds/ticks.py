@@ -151,7 +151,7 @@ class WorldTicks:
             self._resume_frames()
             return
         self.awaits_gateways = False
-        self._handlers.guard, clock = guard, self._dispatcher.clock
+        clock = self._dispatcher.clock
         work = self._work = self._work or self._run_due()
         began = clock()
         for zone in work:

@@ -15,6 +15,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
 from realm.bots import INPUT_PERIOD_S, STEP_TILES, read_frame
 from realm.terrain import write_plugin
 
@@ -46,6 +47,12 @@ except ModuleNotFoundError:  # the layout up to d01fa02a
     from partition.group.group import Group
     from partition.group.turn import Turn
 
+try:
+    from partition.callbacks.dispatch import Observer
+    from partition.features.host import NO_HOST
+except ImportError:  # in earlier trees, the quarantine attaches itself to a loaded group
+    NO_HOST = None
+
 T = TypeVar("T")
 
 STEP_S = 0.05
@@ -76,20 +83,27 @@ class Replicas:
         self, number: int, groups: Groups, plugins: PluginTable, folder: Path, clock: Callable[[], float]
     ) -> None:
         store, page, secrets = Store(), ActivityWriter(folder / f"page{number}"), Random(number)
+        host, observer = {}, {}
+        if NO_HOST is not None:
+            quarantine = Quarantine(lambda: group, page, Suspects(store), str, clock())
+            host = {"host": replace(NO_HOST, crash_guard=quarantine, stopwatch=lambda: 0.0)}
+            observer = {"observer": Observer(hang_guard=quarantine)}
         group = self.group = Group(
             group=number,
             groups=groups,
             store=store,
             dispatcher=Dispatcher(
-                store, plugins, random=Random(number), on_incident=lambda _, t: sys.exit(t)
+                store, plugins, random=Random(number), on_incident=lambda _, t: sys.exit(t), **observer
             ),
             resume_window_s=120,
             secret=lambda: secrets.randbytes(16).hex(),
             background=lambda *_: None,
+            **host,
         )
         group.set_time(clock())
         group.load()
-        quarantine = Quarantine(group, page, Suspects(store), str)
+        if NO_HOST is None:
+            quarantine = Quarantine(group, page, Suspects(store), str)
         self.intake = Intake(group, page, quarantine, Deadline(9, bool), clock, stopwatch=lambda: 0.0)
         group.input_runs.budgets.charge = lambda *_: None  # or a busy machine would drop inputs
         for gateway in GATEWAYS:

@@ -8,10 +8,13 @@ from collections import Counter, defaultdict, deque
 from functools import partial
 from random import Random
 
+from msgspec.structs import replace
+
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages.updates import message_for
 from connserver.protocol.ids import Groups, even_groups
 from partition.callbacks.dispatch import Dispatcher
+from partition.features.host import NO_HOST
 from partition.group import Group
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
@@ -88,10 +91,9 @@ class Cluster:
             dispatcher=dispatcher,
             secret=lambda: f"secret{self.random.getrandbits(32)}",
             resume_window_s=120,
+            host=replace(NO_HOST, stopwatch=self._slice_clock().__next__, unserved_s=self._unserved_s),
             background=_fail,
         )
-        worker.scheduler.ticks.clock = self._slice_clock().__next__
-        worker.outbox.unserved_s = self._unserved_s
         worker.loans.hand_over = partial(self._count_handover, worker.loans)
         worker.set_time(self.now)
         worker.load()

@@ -14,6 +14,7 @@ from partition.callbacks.dispatch import Dispatcher, Observer
 from partition.callbacks.effects import Caller, Outcome
 from partition.callbacks.invocation import stored_call
 from partition.features.core import Core
+from partition.features.host import NO_HOST
 from partition.features.sessions.access import call_user_method
 from partition.objects.store import Store
 
@@ -49,7 +50,14 @@ class Stage:
             memory=memory,
         )
         self._core = Core(
-            0, Groups((0,)), self.store, self.run, resume_window_s=60, session_max_age_s=60, history=None
+            0,
+            Groups((0,)),
+            self.store,
+            self.run,
+            NO_HOST,
+            resume_window_s=60,
+            session_max_age_s=60,
+            history=None,
         )
         opened = self.run.open_user(ANN, "ann")
         assert opened.error is None, opened

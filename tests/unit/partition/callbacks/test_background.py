@@ -14,6 +14,7 @@ from connserver.errors import ClientError, PluginLoadError, Refused
 from connserver.limits import BACKGROUND_QUEUE_JOBS
 from partition.callbacks.background import BackgroundWork
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller
+from partition.callbacks.hang_guard import HangGuard
 from partition.callbacks.log_attribution import LogAttribution
 from partition.callbacks.plugin_table import BackgroundFunction
 from partition.testing import TestWorld
@@ -22,7 +23,7 @@ from partition.testing import TestWorld
 def outcome(function: Any) -> tuple[Any, ClientError | None, list[tuple[str, dict[str, str]]]]:
     """The function's value, its error, and its incidents, each with the attribution of log lines."""
     incidents: list[tuple[str, dict[str, str]]] = []
-    attribution = LogAttribution()
+    attribution = LogAttribution(lambda: None)
 
     def incident(what: str, failure: BaseException) -> str:
         incidents.append((what, attribution()))
@@ -36,6 +37,7 @@ def outcome(function: Any) -> tuple[Any, ClientError | None, list[tuple[str, dic
             {"game.fetch": BackgroundFunction("game.fetch", "game", "2.0", function)},
             lambda work, caller, value, error: done.set_result((value, error)),
             incident,
+            HangGuard(),
         )
         background.start(Background(oid=1, function="game.fetch", arguments={"n": 2}, then=""), SYSTEM_CALLER)
         try:
@@ -49,7 +51,7 @@ def outcome(function: Any) -> tuple[Any, ClientError | None, list[tuple[str, dic
 
 
 def test_a_value_comes_back_and_log_lines_name_the_plugin() -> None:
-    attribution = LogAttribution()
+    attribution = LogAttribution(lambda: None)
     value, error, incidents = outcome(lambda n: [n * 2, attribution()])
     assert (value, error, incidents) == ([4, {"plugin": "game", "version": "2.0"}], None, [])
 
@@ -91,6 +93,7 @@ def test_a_flooded_queue_delays_neither_other_work_nor_other_users() -> None:
                 (work.arguments["label"], error.error if error else "")
             ),
             lambda what, failure: "n1-1",
+            HangGuard(),
         )
 
         def start(function: str, user: int, label: str) -> None:

@@ -14,12 +14,12 @@ class Side:
     def __init__(self, partition: int) -> None:
         self.partition = partition
         self.kept = Kept()
-        self.outbox = Outbox(self.kept.objects, partition)
+        self.outbox = Outbox(self.kept.objects, partition, {}.get)
         self.effects: list[bytes] = []
 
     def reload(self) -> None:
         self.kept = self.kept.reopen()
-        self.outbox = Outbox(self.kept.objects, self.partition)
+        self.outbox = Outbox(self.kept.objects, self.partition, {}.get)
         self.outbox.load()
 
 

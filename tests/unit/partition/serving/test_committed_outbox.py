@@ -6,7 +6,7 @@ from tests.unit.partition.worlds import Kept
 
 
 def test_uncommitted_outbox_messages_are_not_sent() -> None:
-    outbox = Outbox(Kept().objects, 0)
+    outbox = Outbox(Kept().objects, 0, {}.get)
     outbox_messages = CommittedOutbox(outbox)
     outbox.send(1, b"a")
     outbox.send(1, b"b")
@@ -19,15 +19,15 @@ def test_uncommitted_outbox_messages_are_not_sent() -> None:
 
 def test_loaded_messages_have_committed_but_not_those_sent_while_loading() -> None:
     objects = Kept().objects
-    Outbox(objects, 0).send(1, b"a")
-    outbox = Outbox(objects, 0)
+    Outbox(objects, 0, {}.get).send(1, b"a")
+    outbox = Outbox(objects, 0, {}.get)
     outbox.load()
     outbox.send(1, b"b")
     assert CommittedOutbox(outbox).unconfirmed(1) == [(1, b"a")]
 
 
 def test_renumbered_outbox_messages_are_not_sent_under_their_old_number() -> None:
-    outbox = Outbox(Kept().objects, 0)
+    outbox = Outbox(Kept().objects, 0, {}.get)
     outbox_messages = CommittedOutbox(outbox)
     outbox.send(1, b"a")
     outbox_messages.cursor_received(1, cursor=5, head=10)

@@ -74,7 +74,7 @@ def test_calls_behind_a_join_that_waits_run_once_and_in_order(world: TestWorld) 
 def test_nobody_has_a_burst_after_a_failover(world: TestWorld) -> None:
     fill(world, "a", 10_000)
     for group in world._cluster.groups:
-        group.sync.initial_state_rates.begin(int, world.now)
+        group.sync.initial_state_rates.begin(world.now)
     bob = world.login("bob")
     join_and_leave(bob, "a")
     assert received(bob) < 2 * REPLAY_BYTES
