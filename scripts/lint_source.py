@@ -137,6 +137,42 @@ def complex_functions() -> Iterator[str]:
                 yield f"{where} has {count} parameters; the limit is {MAX_PARAMETERS}"
 
 
+def callback_attributes(tree: ast.AST) -> Iterator[str]:
+    """Yield the names of the attributes in which a module keeps functions or guards."""
+    callbacks = {"Callable", "lambda", "partial", "CrashGuard", "NoCrashGuard", "HangGuard"}
+
+    def is_callback(node: ast.expr) -> bool:
+        return re.split(r"[^\w.]", ast.unparse(node))[0] in callbacks
+
+    for node in ast.walk(tree):  # breadth first, so an alias precedes its uses
+        match node:
+            case ast.Assign([ast.Name(alias)], ast.Subscript(ast.Name("Callable"))):
+                callbacks.add(alias)
+            case ast.FunctionDef("__init__", ast.arguments(args=args, kwonlyargs=keywords)):
+                callbacks |= {a.arg for a in args + keywords if a.annotation and is_callback(a.annotation)}
+            case ast.AnnAssign(ast.Name(name) | ast.Attribute(attr=name), hint) if is_callback(hint):
+                yield name
+            case ast.Assign([ast.Attribute(attr=name), *_], value) if is_callback(value):
+                yield name
+
+
+def callback_slots() -> Iterator[str]:
+    """Find callbacks that one object of the worker assigns to another, which is silent when forgotten."""
+    trees = {
+        module: syntax_tree(path)
+        for module, path in source_files("partition").items()
+        if not module.startswith(("partition.testing", "partition.objects"))
+    }
+    names = {name for tree in trees.values() for name in callback_attributes(tree)}
+    for module, tree in trees.items():
+        for node in ast.walk(tree):
+            match node:
+                case ast.Attribute(owner, name, ast.Store()) if (
+                    name in names and ast.unparse(owner) != "self"
+                ):
+                    yield f"{module}:{node.lineno}: pass callback `{name}` to a constructor, or use a Signal"
+
+
 def unchecked_states() -> Iterator[str]:
     """Find states that are looked up among plain strings, where mypy would not notice a misspelling."""
     for module, path in source_files().items():
@@ -193,6 +229,7 @@ if __name__ == "__main__":
         unportable_code,
         own_file_handling,
         complex_functions,
+        callback_slots,
         unchecked_states,
         removed_names,
         unknown_operations,
