@@ -1,13 +1,13 @@
-"""One partition group as a state machine: requests, outbox messages and time go in; turns come out.
+"""What a group offers to games, on top of `partition.kernel`. `partition.group` builds these features.
 
-Start with `group` and `turn`. `core` holds the services that all subpackages share.
+Start with `core`, the services that all subpackages share. `host` is what the worker provides to them.
 
 * `sessions`, `rooms`: the built-in objects.
-* `messaging`: operations between groups, including `ctx.call`.
 * `transactions`: handlers that borrow objects of other partitions.
 * `inputs`, `sync`: the real-time path, from a player's input to state updates.
 * `worlds`: zones and entities.
-* `scheduling`: timers and periodic tasks.
+* `scheduling`: periodic tasks, sweeps, and the order of timed work.
+* `background`: functions on threads, and durable jobs.
 * `http`, `administration`: requests from HTTP clients and from operators.
 * `faults`: quarantine for code that crashes or hangs workers.
 
@@ -18,9 +18,9 @@ Requests and calls take effect exactly once:
   effects, so a duplicate is answered without running again (`sessions.reply_cache`).
 * Messages to another group are numbered without gaps in the source's log entry. The target accepts only the
   next number, and stores it in the entry with the effects. The source deletes the message after that entry
-  has committed (`messaging.outbox`).
+  has committed (`partition.kernel.outbox`).
 * A join, the replay of the room's history and the subscription are one log entry (`rooms.joins`).
-* A request that was running during two worker crashes is not run again (`faults.suspects`).
+* A request that was running during two worker crashes is not run again (`partition.kernel.suspects`).
 * A resume that the client may have abandoned runs only after the gateway confirms that the client is still
   waiting. Otherwise it would take the session from the client's newer connection (`sessions.connections`).
 """

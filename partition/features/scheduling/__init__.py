@@ -1,1 +1,1 @@
-"""Time-driven work of a group: durable timers, periodic tasks, `ctx.each` sweeps and housekeeping."""
+"""Time-driven work of a group: periodic tasks, `ctx.each` sweeps and housekeeping."""

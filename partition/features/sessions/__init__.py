@@ -6,5 +6,6 @@
 * `client_calls` runs their requests, which `reply_cache` deduplicates.
 * `memberships` tracks their rooms, and `presence` tells plugins when users come and go.
 * `roles` holds the roles that operators grant, and `token_roles` those that expire with a token.
+* `erasures` removes a user and everything that is stored about it.
 * `bots` are sessions that plugins control.
 """

@@ -18,9 +18,10 @@ returns its own loans (wait-die), so there is no deadlock. It keeps its ticket, 
 
 * `borrowers`: the journey of a `Borrow`.
 * `lending`: making copies and applying write-backs.
-* `loans`: the loans of a group, and the work that waits for them.
 * `addresses`: finding an object that may be a moving entity.
 * `chunk_loans`: borrowing the tiles of a world.
 * `waits`: what operators see.
 * `recall`: ending the loans that a recovery has orphaned.
+
+`partition.kernel.loans` holds the loans of a group, and the work that waits for them.
 """
