@@ -21,8 +21,12 @@ from connserver.protocol.model import pack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.plugin_table import PluginTable
-from partition.group import Group
 from partition.objects.store import Store
+
+try:
+    from partition.group import Group
+except ImportError:  # the layout up to d01fa02a
+    from partition.group.group import Group
 
 GATEWAY = 1
 plugin = Plugin("bench", version="1")
