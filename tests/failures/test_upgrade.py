@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 
+from connserver.client import Client, ClientError
 from connserver.cluster.admin_api.status import UPGRADE_RESTARTS
 from connserver.cluster.release import release
 from connserver.supervisor.task_file import running_task
@@ -19,9 +22,10 @@ from tests.compatibility.releases import RELEASES, Release
 from tests.failures import trial
 from tests.failures.faults import Fault
 from tests.failures.judge import Thresholds
-from tests.failures.nodes import Node, World, new_world
+from tests.failures.nodes import ROOT, Node, World, new_world, until
 from tests.failures.releases import NEXT_FORMAT, NEXT_SCHEMA, make_next, run, start, upgrade
 from tests.support.cluster import wait_for
+from tests.support.voices import login, names_in_groups
 
 pytestmark = pytest.mark.integration
 
@@ -129,13 +133,63 @@ def formats(node: Node) -> Any:
     return max(node.folder.glob("log/*.wal")).read_bytes()[7]
 
 
+def running_last_release(folder: Path, plugin: Path) -> AbstractContextManager[World]:
+    (folder / "venv").symlink_to(sys.prefix)  # `upgrade` tells installations apart by their path
+    python = str(folder / "venv/bin/python")
+    return running(python, environment=Release.shared(RELEASES[-1]).environment, plugin=plugin)
+
+
 @pytest.mark.ci
 def test_an_upgrade_from_the_last_release_under_load_loses_nothing(tmp_path: Path) -> None:
-    last = Release.shared(RELEASES[-1])
-    (tmp_path / "venv").symlink_to(sys.prefix)  # `upgrade` tells installations apart by their path
-    python = str(tmp_path / "venv/bin/python")
-    with running(python, environment=last.environment, plugin=last.folder / "tests/failures/plugin") as world:
+    plugin = Release.shared(RELEASES[-1]).folder / "tests/failures/plugin"
+    with running_last_release(tmp_path, plugin) as world:
         loses_nothing(world, UpgradeFromRelease({}))
+
+
+async def trade_during_upgrade(world: World, gate: Path) -> dict[str, Counter[str]]:
+    """Let users of alternating groups pay each other in a ring, and return what each must have counted."""
+    names = [name for prefix in "abc" for name in names_in_groups("user", prefix, world.groups)]
+    expected = {name: Counter[str]() for name in names}
+    gateways = [f"{host}:{port}" for host, port in world.gateways]
+
+    async def pay(client: Client[Any], name: str, receiver: str) -> None:
+        amount = 0
+        while not upgrading.done():
+            amount += 1
+            try:
+                await client.call("ledger.pay", to=f"user:{receiver}", amount=amount)
+            except ClientError as error:
+                assert error.code == "busy", error
+            else:
+                expected[name].update(paid=amount, timer=amount, returned=amount)
+                expected[receiver].update(received=amount, called=amount)
+        assert amount > 50, "too little load"
+
+    async with AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(Client(*gateways, user=name)) for name in names]
+        for name, client in zip(names, clients, strict=True):
+            for amount in (1, 10, 100):
+                await client.call("ledger.order", gate=str(gate), amount=amount)
+                expected[name].update(delivered=amount)
+        upgrading = asyncio.create_task(asyncio.to_thread(UpgradeFromRelease({}).strike, world))
+        await asyncio.gather(upgrading, *map(pay, clients, names, [*names[1:], names[0]]))
+    return expected
+
+
+def test_pending_timers_jobs_and_loans_of_the_last_release_complete_once(tmp_path: Path) -> None:
+    gate = tmp_path / "gate"
+    with running_last_release(tmp_path, ROOT / "tests/compatibility/ledger") as world, ExitStack() as stack:
+        expected = asyncio.run(trade_during_upgrade(world, gate))
+        readers = {name: stack.enter_context(login(world.gateways[0], name)) for name in expected}
+
+        def counted() -> dict[str, dict[str, int]]:
+            return {name: reader.good("ledger.read")["counts"] for name, reader in readers.items()}
+
+        assert not any("delivered" in counts for counts in counted().values())
+        gate.touch()
+        until("the timers and jobs", lambda: counted() == expected, 120)
+        assert counted() == expected
+        assert not world.bugs()
 
 
 @pytest.mark.timeout(600)
