@@ -363,6 +363,7 @@ class Group:
         self.sync.room_states.gateway_connected(gateway)
         self.room_services.downtime.gateway_connected(gateway)
         self._logins.drop_gateway(gateway)
+        self.held.drop_gateway(gateway)
         self.inputs.gateway_connected(gateway)
         self.worlds.gateway_connected(gateway)
 

@@ -142,6 +142,10 @@ class TurnBuilder(Struct):
         )
         return bool(sends or self._after_commit or self.is_due)
 
+    def outputs_for(self, gateway: int) -> OutputBatch | None:
+        """The turn's outputs to a gateway so far."""
+        return self._outputs.get(gateway)
+
     def postpone(self, send: Callable[[], None], size: int) -> None:
         """Call `send` just before the next output, or at the end of the turn.
 

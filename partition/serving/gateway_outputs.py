@@ -101,7 +101,6 @@ class GatewayOutputs:
         if stream.attempt > 1:
             self.resending[boot] = ResentRequests(boot, self._group.turn, now)
         self._group.gateway_connected(boot)
-        self._group.held.drop_gateway(boot)
         if received <= self._queue.commit and not self._group.session_services.missed_outputs.has_missed(
             boot, received
         ):

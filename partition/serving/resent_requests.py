@@ -45,7 +45,7 @@ class ResentRequests:
     def unanswered(self, rows: Iterable[RequestRow]) -> Iterator[RequestRow]:
         """Yield the requests to execute. It is lazy, because executing one can answer a later one."""
         for row in rows:
-            if (batch := self._turn._outputs.get(self._boot)) is not None:
+            if (batch := self._turn.outputs_for(self._boot)) is not None:
                 self.add_replies(batch)
             connection, kind, sequence, _ = row
             reply = self._replies.get((connection, sequence))
