@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from connserver import ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result, sensitive
 from connserver.parts import part
+from connserver.parts.lost_timers import TimerOwner, restart_lost_timers
 from connserver.parts.part import Part
 from connserver.parts.passwords import (
     HASHING_QUEUE,
@@ -68,12 +69,13 @@ class Invitations(Part):
     """
 
     @part.kind("code", undo="skip")
-    class _Code(PasswordProtected):
+    class _Code(PasswordProtected, TimerOwner):
         room: str = ""
 
     def __init__(self, plugin: Plugin, name: str, room: str) -> None:
         self._room_kind = room
         super().__init__(plugin, name)
+        restart_lost_timers(plugin, name, self._Code, self._schedule_check)
 
     # --- opening a room ---
 
@@ -112,7 +114,7 @@ class Invitations(Part):
         if me.room:
             raise Refused("taken", "the generated code is already in use: try again")
         me.room, me.proof = f"{self._room_kind}:{_random_letters(ctx, ROOM_NAME_LENGTH).lower()}", proof
-        ctx.timer("look").set(self._check_room, after_s=CHECK_INTERVAL_S)
+        self._schedule_check(ctx, me)
         return {"invitation": me.named, "room": me.room}
 
     @part.internal("taken")
@@ -204,6 +206,10 @@ class Invitations(Part):
     def _probe(self, ctx: Context, me: Object) -> None:
         """Do nothing. The caller gets `not_found` if the object does not exist."""
 
+    def _schedule_check(self, ctx: Context, code: _Code) -> None:
+        code.timer_level = int(ctx.level)
+        ctx.timer("look").set(self._check_room, after_s=CHECK_INTERVAL_S)
+
     @part.internal("look")
     def _check_room(self, ctx: Context, me: _Code) -> None:
         ctx.call(self._room_object(ctx, me.room), self._probe, then=self._on_room_checked)
@@ -213,7 +219,7 @@ class Invitations(Part):
         if result.error == "not_found":
             ctx.objects.delete(me)
         else:
-            ctx.timer("look").set(self._check_room, after_s=CHECK_INTERVAL_S)
+            self._schedule_check(ctx, me)
 
     @part.internal("forget")
     def _delete_code(self, ctx: Context, me: _Code) -> None:

@@ -22,6 +22,7 @@ from connserver import Bounds, ClientError, Context, Object, Plugin, Ref, Reply,
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import USER_NAME_CHARS
 from connserver.parts import part
+from connserver.parts.lost_timers import TimerOwner, restart_lost_timers
 from connserver.parts.part import Part
 from connserver.protocol.ids import format_oid, named_id
 from connserver.util.backoff import Backoff
@@ -101,7 +102,7 @@ class Mentions(Part):
             self.incomplete = sorted({*self.incomplete, *other.incomplete})
 
     @part.kind("eraser", undo="skip")
-    class Eraser(Object):
+    class Eraser(TimerOwner):
         """Makes the calls of erasures and receives their results, which a deleted user cannot."""
 
         has_backfilled: bool = False
@@ -113,6 +114,7 @@ class Mentions(Part):
     def __init__(self, plugin: Plugin, name: str) -> None:
         self._holder_kinds: dict[str, type[Holder]] = {}
         super().__init__(plugin, name)
+        restart_lost_timers(plugin, name, self.Eraser, self._set_retry_timer)
 
     def track(self, *kinds: type[Holder]) -> None:
         """Include these kinds in backfills, and in erasures whose index is incomplete."""
@@ -348,4 +350,9 @@ class Mentions(Part):
     def _schedule_retry(self, ctx: Context, me: Eraser) -> None:
         if not me.is_retry_due:
             me.retries, me.is_retry_due = me.retries + 1, True
-            ctx.timer("backfill").set(self._backfill, after_s=BACKFILL_BACKOFF.delay(me.retries))
+            self._set_retry_timer(ctx, me)
+
+    def _set_retry_timer(self, ctx: Context, eraser: Eraser) -> None:
+        eraser.timer_level = int(ctx.level)
+        if eraser.is_retry_due:
+            ctx.timer("backfill").set(self._backfill, after_s=BACKFILL_BACKOFF.delay(eraser.retries))

@@ -12,6 +12,7 @@ from typing import Final
 
 from connserver import Context, Object, Plugin
 from connserver.parts import part
+from connserver.parts.lost_timers import TimerOwner, restart_lost_timers
 from connserver.parts.part import Part
 from connserver.parts.schedules import DAY_S, Schedule, local_date, occurrence_in_period, period_s
 
@@ -38,7 +39,7 @@ class Recurring(Part):
     """
 
     @part.kind("clock", undo="skip")
-    class _Clock(Object):
+    class _Clock(TimerOwner):
         form: str = ""  # the schedule from which `due` was computed
         due: float = 0.0
         last_run: float = 0.0  # when the last run was due
@@ -59,6 +60,7 @@ class Recurring(Part):
         self._schedule_key = f"{schedule.when} {schedule.zone}"
         self._run = run
         super().__init__(plugin, name)
+        restart_lost_timers(plugin, name, self._Clock, self._set_timers)
 
     @part.hook("logged-in", "on_join")
     def _start_on_login(self, ctx: Context, me: Object) -> None:
@@ -107,6 +109,7 @@ class Recurring(Part):
         clock.form, clock.due = self._schedule_key, due
 
     def _set_timers(self, ctx: Context, clock: _Clock) -> None:
+        clock.timer_level = int(ctx.level)
         ctx.timer("due").set(self._fire, at=clock.due)
         if clock.due - ctx.now > DAY_S + CHECK_INTERVAL_S:
             ctx.timer("check").set(self._start, after_s=CHECK_INTERVAL_S)

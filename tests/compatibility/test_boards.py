@@ -86,8 +86,7 @@ def test_a_streak_continues_even_with_another_schedule(stored: Path, reward_at: 
 
 
 def test_the_release_continues_after_a_rollback(release: Release, stored: Path, tmp_path: Path) -> None:
-    world = load(game(), stored)
-    world._cluster.set_level(FeatureLevel.SPLIT)
+    world = load(game(), stored, FeatureLevel.SPLIT)
     start = len(world.steps)
     call(world, "player-9", "game.score", points=100)
     call(world, "player-1", "profile.set", name="Renamed")

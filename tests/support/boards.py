@@ -99,9 +99,11 @@ def save(world: TestWorld, file: Path) -> None:
     file.write_bytes(msgpack.packb([world.now, groups]))
 
 
-def load(plugin: Plugin, file: Path) -> TestWorld:
+def load(plugin: Plugin, file: Path, level: int = 0, **options: Any) -> TestWorld:
     now, groups = msgpack.unpackb(file.read_bytes())
-    world = TestWorld([plugin], partitions=len(groups), now=now)
+    world = TestWorld([plugin], partitions=len(groups), now=now, **options)
+    if level:
+        world._cluster.set_level(level)
     for number, rows in enumerate(groups):
         world._cluster._replace(number, [Image(*row) for row in rows])
     world.restart(1)

@@ -205,10 +205,14 @@ class Checkout(part.Part):
         return ctx.call(records[0], self._fulfillment.advance)
 
     def _count_request(self, ctx: Context, me: Object, weight: int) -> None:
-        if not (throttles := ctx.objects.where(self._Throttle, player=me.named)):
-            throttles = [ctx.objects.create(self._Throttle, player=me.named, until=ctx.now + THROTTLE_S)]
-            ctx.timer("end", on=throttles[0]).set(self._end_throttle, after_s=THROTTLE_S)
-        throttles[0].count += weight
+        throttles = ctx.objects.where(self._Throttle, player=me.named)
+        throttle = (
+            throttles[0] if throttles else ctx.objects.create(self._Throttle, player=me.named, until=0.0)
+        )
+        if throttle.until <= ctx.now:  # it is new, or its timer has failed
+            throttle.until, throttle.count = ctx.now + THROTTLE_S, 0
+            ctx.timer("end", on=throttle).set(self._end_throttle, after_s=THROTTLE_S)
+        throttle.count += weight
 
     @part.internal("end-throttle")
     def _end_throttle(self, ctx: Context, me: Throttle) -> None:

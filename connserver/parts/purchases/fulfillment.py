@@ -12,6 +12,7 @@ from typing import Any, Final
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
+from connserver.parts.lost_timers import restart_lost_timers
 from connserver.parts.purchases.kinds import (
     UNFINISHED,
     UNPAID,
@@ -75,6 +76,10 @@ class Fulfillment(part.Part):
         self._stores, self._deliver_goods, self._on_refund = stores, deliver, on_refund
         self._feeds = RefundFeeds(plugin, name, stores, self._report_refund)
         super().__init__(plugin, name)
+        restart_lost_timers(plugin, name, self._feeds.Feed, self._advance_all)
+
+    def _advance_all(self, ctx: Context, feed: Object) -> None:
+        ctx.each(self.Record, self.advance)
 
     def _owner(self, ctx: Context, store: str, transaction: str) -> Ref[PurchaseOwner]:
         return ctx.objects.named(self._Owner, digest(f"{store} {transaction}"))

@@ -8,6 +8,7 @@ from typing import Any, Final, Literal
 
 from connserver import Object, Ref, sensitive
 from connserver.parts import part
+from connserver.parts.lost_timers import TimerOwner
 
 State = Literal["pending", "paid", "delivered", "cancelled", "refunded"]
 UNPAID: Final[tuple[State, ...]] = ("pending", "cancelled")
@@ -57,7 +58,7 @@ class PurchaseOwner(Object):
 
 
 @part.kind("refund-feed", undo="skip")
-class RefundFeed(Object):
+class RefundFeed(TimerOwner):
     """How far a store's refunds have been read. `swept_at`: when those of the last month were read again."""
 
     store: str = ""

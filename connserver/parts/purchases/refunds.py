@@ -22,7 +22,7 @@ SWEEP_S: Final = 29 * DAY_S
 class RefundFeeds(part.Part):
     """Passes each refund to `report` at least once, with the name of its store."""
 
-    _Feed = RefundFeed
+    Feed = RefundFeed
 
     def __init__(
         self,
@@ -33,17 +33,18 @@ class RefundFeeds(part.Part):
     ) -> None:
         self._stores, self._report = stores, report
         super().__init__(plugin, name)
-        plugin.every(hz=1 / OVERLAP_S, kind=self._Feed)(self._repair)
+        plugin.every(hz=1 / OVERLAP_S, kind=self.Feed)(self._repair)
 
     def watch(self, ctx: Context, store: str, is_sandbox: bool) -> None:
         """Start polling a store, if this is its first purchase."""
-        feed = ctx.objects.named(self._Feed, f"{store}.sandbox" if is_sandbox else store)
+        feed = ctx.objects.named(self.Feed, f"{store}.sandbox" if is_sandbox else store)
         ctx.call(feed, self._start, store=store, is_sandbox=is_sandbox)
 
     @part.internal("watch-refunds", create=True)
     def _start(self, ctx: Context, me: RefundFeed, store: str, is_sandbox: bool) -> None:
         if not me.store:
             me.store, me.is_sandbox, me.read_until = store, is_sandbox, ctx.now
+            me.timer_level = int(ctx.level)
         self._repair(ctx, me)
 
     @part.internal("repair-feed")

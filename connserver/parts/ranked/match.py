@@ -236,6 +236,9 @@ class RankedMatch(RoomObject):
                 ctx.timer("ranked").set(self._check_attendance, at=min(self.away.values()))
             else:
                 ctx.timer("ranked").cancel()
+        elif search:  # a record's probe, which also replaces a timer that an earlier release has lost
+            delay_s = CLOSE_DELAY_S if self.places else START_TIMEOUT_S
+            ctx.timer("ranked").set(self._close_match, after_s=delay_s, requeue=True)
         return any(seat["search"] == search for seat in self.ranked_seats.values())
 
     def _forfeit_absent(self, ctx: Context) -> None:

@@ -142,8 +142,8 @@ class Queues(Part):
 
     @part.internal("repair-queue")
     def _repair(self, ctx: Context, me: Queue) -> None:
-        """Set the timer again if the Unix time was set back."""
-        if me.is_sweeping and me.woke_at > ctx.now:
+        """Set the timer again if it is parked or lost, or if the Unix time was set back."""
+        if me.is_sweeping and not 0 <= ctx.now - me.woke_at < REPAIR_INTERVAL_S:
             self._schedule(ctx, me)
 
     @part.internal("wake")

@@ -16,6 +16,7 @@ from connserver import Context, Plugin, Ref, Refused
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.board_rows import window_around
+from connserver.parts.lost_timers import TimerOwner
 from connserver.parts.part import Part
 from connserver.parts.ranking.order import Key, Page, PagedOrder, Root
 from connserver.parts.ranking.seasons import Seasons
@@ -50,7 +51,7 @@ class Boards(Part):
         pass
 
     @part.kind("ranking", undo="skip", fixed=lambda self: {"lowest": self._lowest, "season": self._seasons})
-    class Board(Root):
+    class Board(Root, TimerOwner):
         season: float = 0.0  # when it began; 0 without seasons
         epoch: int = 0
         paid: int = -1  # the number of rows whose prizes were sent; -1 until the first is
@@ -108,10 +109,10 @@ class Boards(Part):
         if epoch != me.epoch or me.paid >= 0:
             return me.epoch
         if self._is_blank(me):
-            me.tracked = ctx.level >= FeatureLevel.PRIVACY
+            me.tracked, me.timer_level = ctx.level >= FeatureLevel.PRIVACY, int(ctx.level)
         if self._seasons is not None and not me.season:
             me.season = season
-            ctx.timer("end").set(self._end_season, at=self._seasons.end(season) + GRACE_S)
+            self.set_timers(ctx, me)
         order = self._order(ctx, me)
         if former is not None:
             order.remove(former)
@@ -212,6 +213,14 @@ class Boards(Part):
             ctx.objects.delete(board)
 
     # --- the end of a season ---
+
+    def set_timers(self, ctx: Context, board: Board) -> None:
+        """Schedule the end of a board's season, and the deletion of its unused pages."""
+        # A board that has paid without storing `prizes` would pay again if `winners` was raised since.
+        if self._seasons is not None and board.season and not board.prizes < 0 <= board.paid:
+            ctx.timer("end").set(self._end_season, at=self._seasons.end(board.season) + GRACE_S)
+        if board.unused:
+            ctx.timer("sweep").set(self._sweep, after_s=0)
 
     @part.internal("end")
     def _end_season(self, ctx: Context, me: Board) -> None:

@@ -18,12 +18,15 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import check_player, clamp_count, clamp_score, name_and_picture
+from connserver.parts.lost_timers import restart_lost_timers
 from connserver.parts.part import Part
 from connserver.parts.ranking.boards import SCAN_PAGES, UNKNOWN_EPOCH, Boards
 from connserver.parts.ranking.order import Key, sort_key
 from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import Schedule, period_s
 
+ALL_PRIZES: Final = "all"
+"""A prize ID that earlier releases ignore."""
 MIN_RETRY_DELAY_S: Final = 60.0
 MAX_RETRY_DELAY_S: Final = 3600.0
 """The delay before a failed prize is sent again doubles from the first to the longest."""
@@ -134,6 +137,12 @@ class Ranking(Part):
             award=self._award,
         )
         super().__init__(plugin, name)
+        restart_lost_timers(plugin, name, self._boards.Board, self._restart_timers)
+
+    def _restart_timers(self, ctx: Context, board: Boards.Board) -> None:
+        self._boards.set_timers(ctx, board)
+        if self._prize is not None and ctx.level >= FeatureLevel.PRIVACY:
+            ctx.each(self._Standing, self._send_prize, prize_id=ALL_PRIZES, failures=0)
 
     # --- for the game ---
 
@@ -375,6 +384,10 @@ class Ranking(Part):
 
     @part.internal("send-prize")
     def _send_prize(self, ctx: Context, me: _Standing, prize_id: str, failures: int) -> None:
+        if prize_id == ALL_PRIZES:
+            for unpaid in me.prizes:
+                self._retry_later(ctx, unpaid, failures)
+            return
         ctx.timer(f"prize-{prize_id}").cancel()
         prize = me.prizes.get(prize_id)
         if prize is None or prize["in_flight"]:

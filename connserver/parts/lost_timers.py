@@ -1,0 +1,38 @@
+"""Restarts the timer chains that an earlier release has broken.
+
+Before `FeatureLevel.RETRIES`, a timer whose handler failed was deleted. A worker of such a release can become
+primary until the upgrade is finished, so a chain is restarted once before that and once afterwards.
+"""
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from connserver import Context, Object, Plugin
+from connserver.cluster.feature_levels import FeatureLevel
+
+CHECK_INTERVAL_S: Final = 3600.0
+"""A new primary also checks at once."""
+
+
+class TimerOwner(Object):
+    """The base class of kinds with a timer chain. `timer_level`: the feature level at its last start."""
+
+    timer_level: int = 0
+
+
+T = TypeVar("T", bound=TimerOwner)
+
+
+def restart_lost_timers(
+    plugin: Plugin, name: str, kind: type[T], restart: Callable[[Context, T], None]
+) -> None:
+    """Run `restart` on each object that may have lost a timer. It must be harmless if none was lost."""
+
+    def check(ctx: Context, me: T) -> None:
+        if me.timer_level < min(ctx.level, FeatureLevel.RETRIES):
+            me.timer_level = int(ctx.level)
+            restart(ctx, me)
+
+    check.__name__ = f"{name}.restart-{kind.__name__.strip('_').lower()}"
+    check.__annotations__["me"] = kind
+    plugin.every(hz=1 / CHECK_INTERVAL_S, kind=kind)(check)
