@@ -197,19 +197,37 @@ class Chat(Moderation):
         elif profile and index.copied != [name, picture]:
             index.copied = [name, picture]
             for channel in self._mentions.holders_of(ctx, me.named, self.PublicChannel, self.PrivateChannel):
-                arguments = {"player": me.named, "name": name, "picture": picture, "channel": channel}
-                ctx.call(channel, self._rename, then=self._confirm_rename, **arguments)
+                self._request_rename(ctx, me, channel, name, picture)
+
+    def _request_rename(self, ctx: Context, me: Object, channel: str, name: str, picture: str) -> None:
+        arguments: dict[str, Any] = {"player": me.named, "name": name, "picture": picture, "channel": channel}
+        ctx.call(channel, self._rename, then=self._confirm_rename, sent_at=ctx.now, **arguments)
 
     @part.internal("rename")
     def _rename(self, ctx: Context, me: Channel, player: str, name: str, picture: str) -> None:
         me.rename(player, name, picture)
 
     @part.internal("confirm-rename")
-    def _confirm_rename(self, ctx: Context, me: Object, result: Result, channel: str) -> None:
+    def _confirm_rename(
+        self,
+        ctx: Context,
+        me: Object,
+        result: Result,
+        channel: str,
+        name: str,
+        picture: str,
+        sent_at: float = 0.0,
+    ) -> None:
         if result.error == "not_found":
-            self._mentions.remove_from_index(ctx, me, channel)
+            self._mentions.remove_from_index(ctx, me, channel, sent_at)
         elif not result.ok:
             self._mentions.report_failure(ctx)
+        elif (index := self._mentions.index_of(ctx, me.named)) and index.copied != [name, picture]:
+            # This call may have run after a newer one.
+            if index.copied:
+                self._request_rename(ctx, me, channel, *index.copied)
+            else:
+                ctx.update_profile(me)
 
     # --- export ---
 

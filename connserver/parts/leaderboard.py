@@ -30,6 +30,7 @@ from connserver.parts.board_rows import (
     name_and_picture,
     window_around,
 )
+from connserver.parts.ordering import Stamps, is_overtaken, profile_of, removal_of
 from connserver.parts.part import Part
 
 FILTERS: Final = 16
@@ -61,7 +62,7 @@ class Leaderboard(Part):
     A row under a login name follows that user: it shows their new profile, is part of their export, and is
     removed when they are deleted.
 
-    The stored kinds are `NAME-board` and `NAME-door`.
+    The stored kinds are `NAME-board`, `NAME-door` and `NAME-stamp`.
     """
 
     @part.kind("board", undo="skip", fixed=lambda self: {"lowest": self._lowest})
@@ -79,6 +80,7 @@ class Leaderboard(Part):
         places: int = 0  # the size of the board when `last` was learned
         checksums: list[int] | None = None
         is_fetching: bool = False
+        cleared_at: float = 0.0  # when `last` was cleared
 
     def __init__(self, plugin: Plugin, name: str, *, places: int = 1000, lowest: bool = False) -> None:
         if not 1 <= places <= MAX_PLACES:
@@ -86,6 +88,7 @@ class Leaderboard(Part):
         self._places = places
         self._lowest = lowest
         super().__init__(plugin, name)
+        self._stamps = Stamps(plugin, name)
 
     # --- for the game ---
 
@@ -103,19 +106,29 @@ class Leaderboard(Part):
         check_player(player)
         shown, picture = name_and_picture(profile)
         score_filter, score = self._filter(ctx, _checksum(player)), clamp_score(score)
-        ctx.call(score_filter, self._filter_score, player=player, score=score, shown=shown, picture=picture)
+        ctx.call(
+            score_filter,
+            self._filter_score,
+            player=player,
+            score=score,
+            shown=shown,
+            picture=picture,
+            sent_at=ctx.now,
+        )
 
     def remove(self, ctx: Context, player: str) -> None:
         """Remove a player from the board, for example for cheating."""
         if ctx.level >= FeatureLevel.PRIVACY:
             # Going through the filter keeps the removal from overtaking a score that was just submitted.
-            ctx.call(self._filter(ctx, _checksum(player)), self._filter_removal, player=player)
+            ctx.call(
+                self._filter(ctx, _checksum(player)), self._filter_removal, player=player, sent_at=ctx.now
+            )
         else:
             ctx.call(self._board(ctx), self._remove_rows, player=player)
 
     def clear(self, ctx: Context) -> None:
         """Remove all players, for example to start a new season."""
-        ctx.call(self._board(ctx), self._remove_rows, player=None)
+        ctx.call(self._board(ctx), self._remove_rows, player=None, sent_at=ctx.now)
 
     # --- on the user object ---
 
@@ -142,43 +155,84 @@ class Leaderboard(Part):
         shown, picture = name_and_picture(profile)
         if shown and ctx.level >= FeatureLevel.PRIVACY:
             score_filter = self._filter(ctx, _checksum(me.named))
-            ctx.call(score_filter, self._filter_profile, player=me.named, shown=shown, picture=picture)
+            ctx.call(
+                score_filter,
+                self._filter_profile,
+                player=me.named,
+                shown=shown,
+                picture=picture,
+                sent_at=ctx.now,
+            )
 
     # --- on a filter ---
 
     @part.internal("submit", create=True)
     def _filter_score(
-        self, ctx: Context, me: _Filter, player: str, score: int, shown: str = "", picture: str = ""
+        self,
+        ctx: Context,
+        me: _Filter,
+        player: str,
+        score: int,
+        shown: str = "",
+        picture: str = "",
+        sent_at: float = 0.0,
     ) -> None:
         last = me.last if me.places == self._places else None
         if last is not None and self._sort_key(score) >= self._sort_key(last):
             return
+        if not self._stamps.admits_score(ctx, sent_at, player):
+            return
         row: dict[str, Any] = {"player": player, "score": score, "shown": shown, "picture": picture}
-        ctx.call(self._board(ctx), self._insert_score, then=self._store_cutoff, **row)
+        ctx.call(self._board(ctx), self._insert_score, then=self._store_cutoff, sent_at=sent_at, **row)
         if me.checksums is not None and _checksum(player) not in me.checksums:
             me.checksums.append(_checksum(player))
             if len(me.checksums) > self._places + MAX_STALE_CHECKSUMS and not me.is_fetching:
                 me.checksums = None
 
     @part.internal("learn")
-    def _store_cutoff(self, ctx: Context, me: _Filter, result: Result) -> None:
+    def _store_cutoff(
+        self,
+        ctx: Context,
+        me: _Filter,
+        result: Result,
+        player: str,
+        score: int,
+        shown: str = "",
+        picture: str = "",
+        sent_at: float = 0.0,
+    ) -> None:
+        if not result.ok:  # without a `then`, the score is parked if it fails again
+            row: dict[str, Any] = {"player": player, "score": score, "shown": shown, "picture": picture}
+            ctx.call(self._board(ctx), self._insert_score, sent_at=sent_at, **row)
+            return
+        if is_overtaken(ctx, sent_at, me.cleared_at):
+            return  # the cutoff may be from before a removal
         # During a reload, the board's size can differ from the filter's. Earlier releases omit `places`.
         answer: Any = result.value or {}
         me.last, me.places = answer.get("result"), answer.get("places", self._places)
 
     @part.internal("forget", create=True)
     def _clear_cutoff(self, ctx: Context, me: _Filter) -> None:
-        me.last = None
+        me.last, me.cleared_at = None, ctx.now
 
     @part.internal("filter-removal", create=True)
-    def _filter_removal(self, ctx: Context, me: _Filter, player: str) -> None:
-        if self._may_be_on_board(ctx, me, player):
-            ctx.call(self._board(ctx), self._remove_rows, player=player)
+    def _filter_removal(self, ctx: Context, me: _Filter, player: str, sent_at: float = 0.0) -> None:
+        if self._stamps.accept(ctx, sent_at, removal_of(player)) and self._may_be_on_board(ctx, me, player):
+            ctx.call(self._board(ctx), self._remove_rows, player=player, sent_at=sent_at)
 
     @part.internal("filter-profile", create=True)
-    def _filter_profile(self, ctx: Context, me: _Filter, player: str, shown: str, picture: str) -> None:
-        if self._may_be_on_board(ctx, me, player):
-            ctx.call(self._board(ctx), self._set_profile, player=player, shown=shown, picture=picture)
+    def _filter_profile(
+        self, ctx: Context, me: _Filter, player: str, shown: str, picture: str, sent_at: float = 0.0
+    ) -> None:
+        if self._stamps.accept(ctx, sent_at, profile_of(player)) and self._may_be_on_board(ctx, me, player):
+            ctx.call(
+                self._board(ctx),
+                self._set_profile,
+                player=player,
+                shown=shown,
+                picture=picture,
+                sent_at=sent_at,
+            )
 
     def _may_be_on_board(self, ctx: Context, score_filter: _Filter, player: str) -> bool:
         """Look a player up in the filter's checksums, and start fetching them if it has none."""
@@ -198,12 +252,20 @@ class Leaderboard(Part):
 
     @part.internal("enter", create=True)
     def _insert_score(
-        self, ctx: Context, me: _Board, player: str, score: int, shown: str = "", picture: str = ""
+        self,
+        ctx: Context,
+        me: _Board,
+        player: str,
+        score: int,
+        shown: str = "",
+        picture: str = "",
+        sent_at: float = 0.0,
     ) -> dict[str, int | None]:
         """Insert a score. Returns the new cutoff as `result`, which is None unless the board is full."""
         players, scores = me.players, me.scores
         old_index = players.index(player) if player in players else None
-        if old_index is None or self._sort_key(score) < self._sort_key(scores[old_index]):
+        is_better = old_index is None or self._sort_key(score) < self._sort_key(scores[old_index])
+        if is_better and self._stamps.admits_score(ctx, sent_at, player):
             columns = self._columns(me)
             if old_index is not None:
                 for column in columns:
@@ -213,12 +275,13 @@ class Leaderboard(Part):
                 column.insert(index, value)
             self._trim(me)
         last = scores[self._places - 1] if len(scores) >= self._places else None
+        self._delete_if_empty(ctx, me)
         return {"result": last, "places": self._places}
 
     @part.internal("remove", create=True)
-    def _remove_rows(self, ctx: Context, me: _Board, player: str | None) -> None:
+    def _remove_rows(self, ctx: Context, me: _Board, player: str | None, sent_at: float = 0.0) -> None:
         """Remove a player's row, or all rows."""
-        if player is None or player in me.players:
+        if self._stamps.accept(ctx, sent_at, removal_of(player)) and (player is None or player in me.players):
             rows = slice(None) if player is None else me.players.index(player)
             for column in self._columns(me):
                 del column[rows]
@@ -227,9 +290,16 @@ class Leaderboard(Part):
         self._delete_if_empty(ctx, me)
 
     @part.internal("set-profile", create=True)
-    def _set_profile(self, ctx: Context, me: _Board, player: str, shown: str, picture: str) -> None:
+    def _set_profile(
+        self, ctx: Context, me: _Board, player: str, shown: str, picture: str, sent_at: float = 0.0
+    ) -> None:
         """Replace the profile in a player's row, if the row has one."""
-        if player in me.players[: len(me.shown)] and me.shown[index := me.players.index(player)]:
+        is_latest = self._stamps.accept(ctx, sent_at, profile_of(player))
+        if (
+            is_latest
+            and player in me.players[: len(me.shown)]
+            and me.shown[index := me.players.index(player)]
+        ):
             me.shown[index], me.pictures[index] = shown, picture
             self._trim(me)
         self._delete_if_empty(ctx, me)

@@ -23,6 +23,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import USER_NAME_CHARS
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner, restart_lost_timers
+from connserver.parts.ordering import is_overtaken
 from connserver.parts.part import Part
 from connserver.protocol.ids import format_oid, named_id
 from connserver.util.backoff import Backoff
@@ -90,6 +91,7 @@ class Mentions(Part):
         lasting: list[str] = []  # noqa: RUF012  # the IDs of the holders that outlast an erasure
         incomplete: list[str] = []  # noqa: RUF012  # class names of dropped entries
         copied: list[str] = []  # noqa: RUF012  # the profile last copied to all of these holders
+        added_at: float = 0.0  # when a holder last registered
 
         def remove(self, holder: str) -> None:
             self.holders.pop(holder, None)
@@ -166,7 +168,7 @@ class Mentions(Part):
             index = ctx.objects.create(self.MentionIndex, near=me, player=me.named)
             self.request_backfill(ctx)
         index.holders[holder] = kind
-        index.copied = []
+        index.copied, index.added_at = [], ctx.now
         if is_lasting and holder not in index.lasting:
             index.lasting.append(holder)
         if len(index.holders) > MAX_HOLDERS:
@@ -191,13 +193,17 @@ class Mentions(Part):
         if ctx.level >= FeatureLevel.PRIVACY:
             for player in dict.fromkeys(holder.mentioned_players()):
                 ctx.call(
-                    ctx.objects.user(player), self.remove_from_index, then=self._ignore, holder=holder.ref
+                    ctx.objects.user(player),
+                    self.remove_from_index,
+                    then=self._ignore,
+                    holder=holder.ref,
+                    sent_at=ctx.now,
                 )
 
     @part.internal("remove-mention")
-    def remove_from_index(self, ctx: Context, me: Object, holder: str) -> None:
-        """Remove a holder from the index of the player `me`."""
-        if (index := self.index_of(ctx, me.named)) is not None:
+    def remove_from_index(self, ctx: Context, me: Object, holder: str, sent_at: float = 0.0) -> None:
+        """Remove a holder from the index of the player `me`, unless it may have registered again since."""
+        if (index := self.index_of(ctx, me.named)) and not is_overtaken(ctx, sent_at, index.added_at):
             index.remove(holder)
 
     @part.internal("ignore-result")

@@ -3,6 +3,9 @@
 Each user's list is an object in the partition of the user object. A user who connects or disconnects notifies
 each friend with one call. Two users are friends only when each has added the other, so nobody can watch a
 user without consent.
+
+Calls can fail and overtake each other. The sender of a status therefore compares it with the current one once
+it has arrived, and sends another if they differ.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.blocks import ON_BLOCK
 from connserver.parts.mentions import Holder, LoginName, Mentions
+from connserver.parts.ordering import resend_later
 from connserver.parts.part import Part
 
 MAX_FRIENDS: Final = 2000
@@ -115,28 +119,33 @@ class Presence(Part):
         if self._is_blocked(ctx, me, friend):
             return {"online": None}  # like any request that is not returned, so the block stays private
         self._set_status(ctx, me, friend, online)
-        return {"online": ctx.online(me) if self._find(ctx, me, friend) else None}
+        if self._find(ctx, me, friend) and ctx.level >= FeatureLevel.RETRIES:
+            self._send_current(ctx, me, friend)  # the result is stale if the caller's `then` runs late
+        return {"online": self._status_for(ctx, me, friend)}
 
     @part.internal("answered")
-    def _finish_add(self, ctx: Context, me: Object, result: Result, name: str) -> Result:
+    def _finish_add(self, ctx: Context, me: Object, result: Result, name: str, online: bool) -> Result:
         if not result.ok:
             self._drop(ctx, me, name)
         elif (friend_list := self._friend_list(ctx, me.named)) is not None:
-            self._set_status(ctx, me, name, result["online"])
+            if ctx.level < FeatureLevel.RETRIES:
+                self._set_status(ctx, me, name, result["online"])
             self._mentions.register(ctx, friend_list, name)
+        if result.error != "not_found" and online != self._status_for(ctx, me, name):
+            self._send_current(ctx, me, name)
         return result
 
     @part.method("remove")
     def _remove(self, ctx: Context, me: Object, name: LoginName) -> None:
         if self._find(ctx, me, name):
             self._drop(ctx, me, name)
-            self._send_status(ctx, me, name, None)
+            self._send_current(ctx, me, name)
 
     @part.internal(ON_BLOCK)
     def _end_friendship(self, ctx: Context, me: Object, name: str) -> None:
         if (friend_list := self._friend_list(ctx, me.named)) is not None and self._find(ctx, me, name):
             friend_list.forget_player(ctx, name)
-            self._send_status(ctx, me, name, None)
+            self._send_current(ctx, me, name)
 
     def _is_blocked(self, ctx: Context, me: Object, name: str) -> bool:
         try:
@@ -144,6 +153,13 @@ class Presence(Part):
         except Refused:
             return True
         return False
+
+    def _status_for(self, ctx: Context, me: Object, name: str) -> bool | None:
+        return ctx.online(me) if self._find(ctx, me, name) else None
+
+    @part.internal("send-status")
+    def _send_current(self, ctx: Context, me: Object, name: str) -> None:
+        self._send_status(ctx, me, name, self._status_for(ctx, me, name))
 
     def _send_status(self, ctx: Context, me: Object, name: str, online: bool | None) -> None:
         recipient = ctx.objects.user(name)
@@ -153,26 +169,35 @@ class Presence(Part):
             ctx.call(
                 recipient,
                 self._receive_status,
-                then=self._drop_if_deleted,
+                then=self._on_status_sent,
                 friend=me.named,
                 online=online,
                 name=name,
             )
 
     @part.internal("drop-if-deleted")
-    def _drop_if_deleted(self, ctx: Context, me: Object, result: Result, name: str) -> None:
-        """Remove a friend who no longer exists.
-
-        Temporary users vanish without an erasure, and an erasure can overtake a status update.
-        """
-        if result.error == "not_found" and (friend_list := self._friend_list(ctx, me.named)) is not None:
-            friend_list.forget_player(ctx, name)
+    def _on_status_sent(
+        self, ctx: Context, me: Object, result: Result, name: str, online: bool | None
+    ) -> None:
+        if result.error == "not_found":
+            # Temporary users vanish without an erasure, and an erasure can overtake a status update.
+            if (friend_list := self._friend_list(ctx, me.named)) is not None:
+                friend_list.forget_player(ctx, name)
+        elif not result.ok:
+            resend_later(ctx, self._send_current, name=name)
+        elif online != self._status_for(ctx, me, name):
+            self._send_current(ctx, me, name)
 
     @part.internal("note")
     def _receive_status(self, ctx: Context, me: Object, friend: str, online: bool | None) -> None:
         entry = self._find(ctx, me, friend)
-        if entry is not None and entry["online"] is not None:
-            self._set_status(ctx, me, friend, online)
+        if entry is None:
+            return
+        if entry["online"] is None:
+            if online is None or self._is_blocked(ctx, me, friend):
+                return
+            self._send_current(ctx, me, friend)  # changes are announced only to mutual friends
+        self._set_status(ctx, me, friend, online)
 
     @part.hook("moved", "on_join", "on_leave", "on_expire", "on_lost", "on_back")
     def _announce_status(self, ctx: Context, me: Object) -> None:

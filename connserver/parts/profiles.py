@@ -89,6 +89,8 @@ class Profiles(Part):
 
     @part.hook("logged-in", "on_join")
     def _store_claims(self, ctx: Context, me: Object) -> None:
+        if not (ctx.claims or ctx.address):
+            return  # the hook is late, and its session has ended
         claimed_name, picture = (str(ctx.claims.get(claim) or "") for claim in ("name", "picture"))
         if not (claimed_name or picture or self._card(ctx, me)):
             return

@@ -12,6 +12,7 @@ from typing import Any, Final
 from connserver import Context, Object, Plugin, Ref, Reply, Result, RoomObject
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
+from connserver.parts.ordering import Stamps
 from connserver.parts.part import Part
 from connserver.protocol.model import pack
 
@@ -54,8 +55,8 @@ class RoomList(Part):
 
     The list holds 10,000 rooms, or fewer if the data averages more than 70 bytes per room. When it is full, a
     new room replaces the oldest. A room with more than 16,000 bytes of data is not listed. A room that ends
-    without `hide`, for example because its `on_end` failed, disappears some minutes later. The stored kind is
-    `NAME-rooms`.
+    without `hide`, for example because its `on_end` failed, disappears some minutes later. The stored kinds
+    are `NAME-rooms` and `NAME-stamp`.
     """
 
     @part.kind("rooms", undo="skip")
@@ -73,15 +74,16 @@ class RoomList(Part):
 
     def __init__(self, plugin: Plugin, name: str, *, by: str = "") -> None:
         self._by = by
+        self._stamps = Stamps(plugin, name)
         super().__init__(plugin, name)
 
     def show(self, ctx: Context, room: RoomObject, **about: Any) -> None:
         """Add a room to the list, or replace its data."""
-        ctx.call(self._rooms(ctx), self._put, room=room.named, about=about)
+        ctx.call(self._rooms(ctx), self._put, room=room.named, about=about, sent_at=ctx.now)
 
     def hide(self, ctx: Context, room: RoomObject) -> None:
         """Remove a room from the list. Does nothing if the room is not listed."""
-        ctx.call(self._rooms(ctx), self._put, room=room.named, about=None)
+        ctx.call(self._rooms(ctx), self._put, room=room.named, about=None, sent_at=ctx.now)
 
     @part.method("list")
     def _list(
@@ -91,7 +93,11 @@ class RoomList(Part):
         return ctx.call(self._rooms(ctx), self._read, count=count, after=after, only=only)
 
     @part.internal("put", create=True)
-    def _put(self, ctx: Context, me: _Rooms, room: str, about: dict[str, Any] | None) -> None:
+    def _put(
+        self, ctx: Context, me: _Rooms, room: str, about: dict[str, Any] | None, sent_at: float = 0.0
+    ) -> None:
+        if not self._stamps.accept(ctx, sent_at, room):
+            return
         self._reindex(me)
         if about is not None and (size := self._size(room, about)) > MAX_ENTRY_BYTES:
             ctx.log.warning("a room has too much data to be listed", list=self.name, room=room, bytes=size)
@@ -136,15 +142,23 @@ class RoomList(Part):
         rooms.probed_at = ctx.now
         for room in batch:
             if cls := classes.get(room.partition(":")[0]):
-                ctx.call(ctx.objects.named(cls, room), self._probe, then=self._on_room_probed, room=room)
+                ctx.call(
+                    ctx.objects.named(cls, room),
+                    self._probe,
+                    then=self._on_room_probed,
+                    room=room,
+                    sent_at=ctx.now,
+                )
 
     @part.internal("probe")
     def _probe(self, ctx: Context, me: Object) -> None:
         """Do nothing. The caller gets `not_found` if the room has ended."""
 
     @part.internal("probed")
-    def _on_room_probed(self, ctx: Context, me: _Rooms, result: Result, room: str) -> None:
-        if result.error == "not_found":
+    def _on_room_probed(
+        self, ctx: Context, me: _Rooms, result: Result, room: str, sent_at: float = 0.0
+    ) -> None:
+        if result.error == "not_found" and not self._stamps.is_overtaken(ctx, sent_at, room):
             self._drop(me, room)
 
     def _reindex(self, rooms: _Rooms) -> None:

@@ -57,8 +57,8 @@ class Accounts(Part):
 
     Guests who have been inactive for `guest_days` are deleted, unless they have paid, have a role, or a guard
     for the topic `"expiry"` objects, as it does for banned players. Use `@plugin.on_delete` to delete the
-    game's other data about them. The stored kinds are `NAME-record`, `NAME-name`, `NAME-identity` and
-    `NAME-decoy`. See [Players and accounts](../players.md).
+    game's other data about them. The stored kinds are `NAME-record`, `NAME-name`, `NAME-identity`,
+    `NAME-stamp` and `NAME-decoy`. See [Players and accounts](../players.md).
     """
 
     def __init__(
@@ -81,7 +81,9 @@ class Accounts(Part):
         self._expiry = GuestExpiry(plugin, name, self._records, guest_days)
         self._contacts: Contacts | None = None
         if mailer is not None:
-            self._contacts = Contacts(plugin, name, mailer, mail_texts or {"en": MailTexts()})
+            self._contacts = Contacts(
+                plugin, name, self._records.stamps, mailer, mail_texts or {"en": MailTexts()}
+            )
             limits = MailLimits(plugin, name, confirmations_per_hour)
             Addresses(plugin, name, self._records, self._passwords, self._contacts, limits)
             MailReset(plugin, name, self._records, self._credentials, self._contacts)
@@ -165,7 +167,7 @@ class Accounts(Part):
         if record is None:
             return
         if record.name:
-            ctx.call(self._credentials.account(ctx, record.name), self._records.release, player=user)
+            self._records.request_release(ctx, self._credentials.account(ctx, record.name), user)
         self._records.unlink(ctx, record, keep=())
         # The first device can come back as a new guest with this login name. Remaining sessions of other
         # devices would then act as that guest.

@@ -18,6 +18,7 @@ from connserver.parts.accounts.mail_limits import (
 )
 from connserver.parts.accounts.password_sign_in import PasswordSignIn, value_of, verified_player
 from connserver.parts.accounts.records import EMAIL, Records, calling_device, credential_revoked, has_password
+from connserver.parts.ordering import resend_later
 from connserver.parts.part import Part
 
 Language = Annotated[str, Bounds(max_length=35)]
@@ -111,12 +112,20 @@ class Addresses(Part):
             self._contacts.revoke_codes(ctx, contact)
             contact.pending_email = email
         # The reply does not wait for these limits: they show whether others have entered the address.
-        self._limits.take(ctx, recipient_buckets(email, network), then=self._send_code, epoch=contact.epoch)
+        self._check_recipient(ctx, me, network, contact.epoch)
+
+    @part.internal("check-recipient")
+    def _check_recipient(self, ctx: Context, me: Object, network: str, epoch: str) -> None:
+        if (contact := self._contacts.find(ctx, me.named)) is not None and contact.epoch == epoch:
+            buckets = recipient_buckets(contact.pending_email, network)
+            self._limits.take(ctx, buckets, then=self._send_code, network=network, epoch=epoch)
 
     @part.internal("send-confirmation")
-    def _send_code(self, ctx: Context, me: Object, result: Result, epoch: str) -> None:
+    def _send_code(self, ctx: Context, me: Object, result: Result, epoch: str, network: str = "") -> None:
         contact = self._contacts.find(ctx, me.named)
-        if value_of(result)["result"]:
+        if not result.ok:
+            resend_later(ctx, self._check_recipient, network=network, epoch=epoch)
+        elif result["result"]:
             ctx.log.info("a mail was not sent", purpose="confirm", reason="the mailbox is rate-limited")
         elif contact is not None and contact.epoch == epoch:
             self._contacts.send(ctx, contact, "confirm", CODE_LIFETIME_S)

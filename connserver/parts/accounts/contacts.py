@@ -26,6 +26,7 @@ from connserver.parts.accounts.mail import (
     new_code,
 )
 from connserver.parts.accounts.mail_limits import CODE_LIFETIME_S, RESETS
+from connserver.parts.ordering import Stamps
 from connserver.parts.part import Part
 from connserver.plugin.fixed_options import NEEDED_BY
 from connserver.util.deadlines import remaining_s
@@ -79,10 +80,13 @@ class Contacts(Part):
     _Contact = Contact
     _Key = MailKey
 
-    def __init__(self, plugin: Plugin, name: str, mailer: Mailer, texts: Mapping[str, MailTexts]) -> None:
+    def __init__(
+        self, plugin: Plugin, name: str, stamps: Stamps, mailer: Mailer, texts: Mapping[str, MailTexts]
+    ) -> None:
         if not isinstance(mailer, Mailer) or not all(isinstance(text, MailTexts) for text in texts.values()):
             raise TypeError(f"accounts {name}: pass a Mailer as `mailer`, and MailTexts in `mail_texts`")
         require_extra("providers", "accounts with a mailer", ("email_validator",))
+        self._stamps = stamps
         self._mailer = mailer
         self._texts = {language.lower(): text for language, text in texts.items()}
         plugin.new_features.append(f"{name} sends e-mail")
@@ -105,22 +109,32 @@ class Contacts(Part):
     def claim(self, ctx: Context, contact: Contact, key: str, **for_then: Any) -> Reply:
         """Make a key lead to the contact. The result is false if another player has it."""
         contact.claimed_keys = sorted({*contact.claimed_keys, key})
-        return ctx.call(self.key(ctx, key), self._take, player=contact.player, name=contact.name, **for_then)
+        return ctx.call(
+            self.key(ctx, key),
+            self._take,
+            player=contact.player,
+            name=contact.name,
+            sent_at=ctx.now,
+            **for_then,
+        )
 
     @part.internal("take-mail-key", create=True)
-    def _take(self, ctx: Context, me: MailKey, player: str, name: str) -> bool:
-        if not me.player:
+    def _take(self, ctx: Context, me: MailKey, player: str, name: str, sent_at: float = 0.0) -> bool:
+        if self._stamps.accept(ctx, sent_at, f"{me.ref} {player}") and not me.player:
             me.player, me.name = player, name
+        if not me.player:
+            ctx.objects.delete(me)
         return me.player == player
 
     def _release(self, ctx: Context, contact: Contact, keys: set[str]) -> None:
         for key in sorted(keys.intersection(contact.claimed_keys)):
             contact.claimed_keys.remove(key)
-            ctx.call(self.key(ctx, key), self._delete_key, player=contact.player)
+            ctx.call(self.key(ctx, key), self._delete_key, player=contact.player, sent_at=ctx.now)
 
     @part.internal("release-mail-key", create=True)
-    def _delete_key(self, ctx: Context, me: MailKey, player: str) -> None:
-        if me.player in ("", player):
+    def _delete_key(self, ctx: Context, me: MailKey, player: str, sent_at: float = 0.0) -> None:
+        is_latest = self._stamps.accept(ctx, sent_at, f"{me.ref} {player}")
+        if not me.player or (is_latest and me.player == player):
             ctx.objects.delete(me)
 
     def revoke_codes(self, ctx: Context, contact: Contact) -> None:

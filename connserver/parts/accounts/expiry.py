@@ -39,7 +39,10 @@ class GuestExpiry(Part):
 
     @part.hook("here", "on_join", "on_back")
     def _cancel_expiry(self, ctx: Context, me: Object) -> None:
-        ctx.timer(f"{self.name}.unused").cancel()
+        if ctx.online(me):
+            ctx.timer(f"{self.name}.unused").cancel()
+        else:  # the hook is late
+            self._start_expiry(ctx, me)
 
     @part.hook("http", "on_http")
     def _postpone_expiry(self, ctx: Context, me: Object) -> None:
@@ -56,16 +59,14 @@ class GuestExpiry(Part):
 
     @part.internal("unused")
     def _expire(self, ctx: Context, me: Object, active_at: float = 0.0, is_final: bool = False) -> None:
-        if ctx.online(me) or self._is_permanent(ctx, me):
+        """`is_final` marks a call of an earlier release, which a visit can overtake. Its timer is set."""
+        if is_final or ctx.online(me) or self._is_permanent(ctx, me):
             return
         record = self._records.find(ctx, me.named)
         active_at = max(active_at, record.http_active_until if record is not None else 0.0)
         if active_at + self._guest_days * DAY_S > ctx.now:  # for example, `guest_days` was raised
             self._schedule_expiry(ctx, active_at)
-        elif not is_final:
-            # Guards run in a second transaction, so that the next timer is set even if one of them fails.
-            self._schedule_expiry(ctx, ctx.now)
-            ctx.call(me, self._expire, is_final=True)
         elif not ctx.roles_of(me) and may_expire(ctx, me):
-            self._cancel_expiry(ctx, me)
             ctx.objects.delete(me)
+        else:
+            self._schedule_expiry(ctx, ctx.now)

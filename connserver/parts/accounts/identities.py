@@ -96,6 +96,7 @@ class Identities(Part):
             named.oid if remaining else named,  # a call to a bare ID creates nothing
             self._records.take_identity,
             then=self._finish_claim,
+            sent_at=ctx.now,
             player=me.named,
             identity=identity,
             remaining=remaining,
@@ -140,9 +141,12 @@ class Identities(Part):
             )
         if identity not in record.identities:
             if not is_claimed:  # a sign-out or deletion has released it meanwhile
-                raise credential_revoked()
+                if identity not in record.linking:  # that release may have overtaken the claim
+                    self._records.request_release(ctx, self._records.identity(ctx, identity), me.named)
+                self._records.drop_if_empty(ctx, record)
+                return Result.of(None, credential_revoked())
             if len(record.identities) >= MAX_IDENTITIES:
-                ctx.call(self._records.identity(ctx, identity), self._records.release, player=me.named)
+                self._records.request_release(ctx, self._records.identity(ctx, identity), me.named)
                 record.linking = [other for other in record.linking if other != identity]
                 reason = f"an account can have {MAX_IDENTITIES} identities: unlink one first"
                 return Result.of(None, Refused("too_many", reason))

@@ -19,6 +19,7 @@ from connserver.parts.accounts.kinds import (
     with_device,
 )
 from connserver.parts.accounts.progress import new_guest_claims
+from connserver.parts.ordering import Stamps
 from connserver.parts.part import Part
 
 EMAIL: Final = "email"
@@ -37,6 +38,7 @@ class Records(Part):
 
     def __init__(self, plugin: Plugin, name: str) -> None:
         self.on_new_password: PasswordListener = lambda ctx, record, device, keep: []
+        self.stamps = Stamps(plugin, name)
         super().__init__(plugin, name)
 
     def identity(self, ctx: Context, identity: str) -> Ref[LinkedIdentity]:
@@ -141,21 +143,29 @@ class Records(Part):
         remaining = [identity for identity in record.identities if identity in keep]
         unlinked = [identity for identity in record.identities if identity not in keep]
         for identity in sorted({*unlinked, *record.linking} - {*remaining}):
-            ctx.call(self.identity(ctx, identity), self.release, player=record.player)
+            self.request_release(ctx, self.identity(ctx, identity), record.player)
         remaining_ids = {identity_id(identity) for identity in remaining}
         record.identities, record.linking = remaining, []
         record.links = {key: link for key, link in record.links.items() if key in remaining_ids}
         return unlinked
 
     @part.internal("take-identity", create=True)
-    def take_identity(self, ctx: Context, me: LinkedIdentity, player: str) -> str:
+    def take_identity(self, ctx: Context, me: LinkedIdentity, player: str, sent_at: float = 0.0) -> str:
         """Link an identity to the player unless it has an owner, and return its owner."""
+        if me.player == player:  # a release that has failed must not undo this claim
+            self.stamps.accept(ctx, sent_at, f"{me.ref} {player}")
         me.player = me.player or player
         return me.player
 
+    def request_release(self, ctx: Context, claimed: Ref[Object], player: str) -> None:
+        """Give up a player's claim to a name or an identity."""
+        ctx.call(claimed, self.release, player=player, sent_at=ctx.now)
+
     @part.internal("release")
-    def release(self, ctx: Context, me: Object, player: str = "") -> None:
-        """Delete a name or an identity, unless the player's claim to it has failed."""
+    def release(self, ctx: Context, me: Object, player: str = "", sent_at: float = 0.0) -> None:
+        """Delete a name or an identity, unless the player's claim to it has failed or was renewed."""
+        if self.stamps.is_overtaken(ctx, sent_at, f"{me.ref} {player}"):
+            return
         if isinstance(me, (AccountName, LinkedIdentity)) and player in ("", me.player):
             ctx.objects.delete(me)
 

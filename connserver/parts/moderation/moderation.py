@@ -75,7 +75,13 @@ class Moderation(Part):
         this way neither shortens one from a moderator or an operator, nor dismisses reports.
         """
         return ctx.call(
-            player, self._penalties.set_penalty, penalty="mute", for_s=for_s, because=because, by=BY_GAME
+            player,
+            self._penalties.set_penalty,
+            penalty="mute",
+            for_s=for_s,
+            because=because,
+            by=BY_GAME,
+            sent_at=ctx.now,
         )
 
     def ban(self, ctx: Context, player: Any, *, for_s: float | None = None, because: str = "") -> Reply:
@@ -84,7 +90,13 @@ class Moderation(Part):
         None is permanent, and 0 lifts the ban.
         """
         return ctx.call(
-            player, self._penalties.set_penalty, penalty="ban", for_s=for_s, because=because, by=BY_GAME
+            player,
+            self._penalties.set_penalty,
+            penalty="ban",
+            for_s=for_s,
+            because=because,
+            by=BY_GAME,
+            sent_at=ctx.now,
         )
 
     def check_speech(self, ctx: Context, me: Any, text: str) -> None:

@@ -25,6 +25,7 @@ from connserver.parts.mentions import (
     is_pseudonym,
     pseudonym_of,
 )
+from connserver.parts.ordering import is_overtaken
 from connserver.parts.part import Part
 from connserver.parts.visible_text import visible_text
 from connserver.protocol.names import CONDUCT, FIND_REMNANT, JUDGE, JUDGE_REMNANT, TOMBSTONE
@@ -78,6 +79,7 @@ class Penalties(Part):
         said: list[str] = []  # noqa: RUF012  # evidence from before `FeatureLevel.PRIVACY`
         speaks_at: float = 0.0  # when the waiting time for new players ends
         waits_since: float = 0.0
+        judged_at: dict[str, float] = {}  # noqa: RUF012  # when each penalty was last imposed or lifted
 
         def mentioned_players(self) -> list[str]:
             names = (penalty["by"] for penalty in (self.mute, self.ban) if penalty)
@@ -93,6 +95,7 @@ class Penalties(Part):
         """Points to an erased player's remnant, so that moderators can still reach it. Named by pseudonym."""
 
         remnant: str = ""
+        sent_at: float = 0.0
 
     def conduct(self, ctx: Context, player: str) -> Conduct | None:
         """Return the conduct of a player in this partition, or else its remnant, or None."""
@@ -104,7 +107,7 @@ class Penalties(Part):
         conduct = self.conduct(ctx, me.named) or ctx.objects.create(self.Conduct, near=me, player=me.named)
         if is_pseudonym(conduct.player):
             ctx.timer("expiry", on=conduct).cancel()
-            ctx.call(self._tombstone(ctx, conduct.player), self._set_tombstone, remnant="")
+            ctx.call(self._tombstone(ctx, conduct.player), self._set_tombstone, sent_at=ctx.now, remnant="")
             conduct.player = me.named
         return conduct
 
@@ -165,6 +168,7 @@ class Penalties(Part):
         because: str = "",
         by: str = "operator",
         spare: str = "",
+        sent_at: float = 0.0,
     ) -> dict[str, Any]:
         """Set a penalty of the player `me`. Returns it, and whether the player already `had` one.
 
@@ -172,7 +176,11 @@ class Penalties(Part):
         """
         if spare and spare in ctx.roles_of(me):
             raise Refused("is_moderator", f"{me.named} is a {spare}, too: ask an operator")
-        return self._impose(ctx, self.ensure_conduct(ctx, me), me.named, penalty, for_s, because, by, spare)
+        conduct = self.ensure_conduct(ctx, me)
+        if is_overtaken(ctx, sent_at, conduct.judged_at.get(penalty, 0.0)):
+            raise Refused("overtaken", f"a later decision about this {penalty} has taken effect")
+        conduct.judged_at[penalty] = sent_at or ctx.now
+        return self._impose(ctx, conduct, me.named, penalty, for_s, because, by, spare)
 
     def _impose(
         self,
@@ -231,7 +239,12 @@ class Penalties(Part):
             self._schedule_remnant_expiry(
                 ctx, remnant, inf if has_case else max(map(_end_of, penalties.values()))
             )
-            ctx.call(self._tombstone(ctx, remnant.player), self._set_tombstone, remnant=remnant.ref)
+            ctx.call(
+                self._tombstone(ctx, remnant.player),
+                self._set_tombstone,
+                sent_at=ctx.now,
+                remnant=remnant.ref,
+            )
 
     def _schedule_remnant_expiry(self, ctx: Context, remnant: Conduct, until: float) -> None:
         ctx.timer("expiry", on=remnant).set(
@@ -240,15 +253,17 @@ class Penalties(Part):
 
     @part.internal("delete-remnant")
     def _delete_remnant(self, ctx: Context, me: Conduct) -> None:
-        ctx.call(self._tombstone(ctx, me.player), self._set_tombstone, remnant="")
+        ctx.call(self._tombstone(ctx, me.player), self._set_tombstone, sent_at=ctx.now, remnant="")
         ctx.objects.delete(me)
 
     def _tombstone(self, ctx: Context, pseudonym: str) -> Ref[Tombstone]:
         return ctx.objects.named(self.Tombstone, pseudonym.strip())
 
     @part.internal("set-tombstone", create=True)
-    def _set_tombstone(self, ctx: Context, me: Tombstone, remnant: str) -> None:
-        me.remnant = remnant
+    def _set_tombstone(self, ctx: Context, me: Tombstone, remnant: str, sent_at: float = 0.0) -> None:
+        if is_overtaken(ctx, sent_at, me.sent_at):
+            return
+        me.remnant, me.sent_at = remnant, sent_at
         if not remnant:
             ctx.objects.delete(me)
 

@@ -108,7 +108,7 @@ class Checkout(part.Part):
 
     def _create(self, ctx: Context, me: Object, store: str, product: str, **fields: Any) -> PurchaseRecord:
         entry = self._catalog[product]
-        return ctx.objects.create(
+        record = ctx.objects.create(
             self._fulfillment.Record,
             player=me.named,
             store=store,
@@ -119,6 +119,8 @@ class Checkout(part.Part):
             at=ctx.now,
             **fields,
         )
+        self._fulfillment.watch(ctx, record)
+        return record
 
     @part.method("catalog")
     def _list(self, ctx: Context, me: Object, store: str) -> dict[str, Any]:

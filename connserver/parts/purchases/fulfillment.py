@@ -29,6 +29,7 @@ from connserver.protocol.ids import named_id
 
 Handler = Callable[[Context, Any, dict[str, Any]], None]
 
+FIRST_STEP_S: Final = 300.0
 FIRST_RETRY_S: Final = 10.0
 MAX_RETRY_S: Final = 3600.0
 MAX_RUNNING_CHECKS: Final = 2
@@ -102,6 +103,10 @@ class Fulfillment(part.Part):
             job = self._stores[me.store].check
             return ctx.background(job, then=self._on_checked, receipt=me.receipt, sandbox=me.is_sandbox)
         return Result.of(None, _state_error(me))
+
+    def watch(self, ctx: Context, record: PurchaseRecord) -> None:
+        """Advance a new record later, in case its first step fails, which only its client would learn."""
+        ctx.timer("next", on=record).set(self._on_timer, after_s=FIRST_STEP_S)
 
     def _retry_later(self, ctx: Context, record: PurchaseRecord, problem: str = "") -> None:
         record.problem = problem[:500]

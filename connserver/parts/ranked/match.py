@@ -182,7 +182,8 @@ class RankedMatch(RoomObject):
                 _, (loss,) = self.RULES.model.rate([[(seat["mu"], seat["sigma"])]] * 2, [1, 2])
                 self._settle_seat(ctx, key, "forfeit", self.RULES.teams, *loss)
 
-    def _begin_match(self, ctx: Context) -> None:
+    def _begin_match(self, ctx: Context) -> bool:
+        """Return whether to skip the game's `on_start`, because it is late and the match was aborted."""
         if self.phase == "starting":
             self.phase, self.places = "playing", [0] * len(self._lineup())
             for key in self.ranked_seats:
@@ -190,6 +191,7 @@ class RankedMatch(RoomObject):
             ctx.timer("ranked").cancel()
             if self.ranked_seats.keys() - {member.key for member in ctx.room().members() if member.online}:
                 self._check_attendance_soon(ctx)
+        return not self.places
 
     # --- forfeits ---
 

@@ -18,6 +18,7 @@ from typing import Final, TypedDict
 
 from connserver import Context, Object, Plugin, Ref
 from connserver.parts import part
+from connserver.parts.ordering import is_overtaken
 from connserver.parts.part import Part
 from connserver.parts.ranked.matching import Party, Pool
 
@@ -74,6 +75,7 @@ class Queues(Part):
         expires: float | None = None
         rating: float | None = None  # None hides the ticket from sweeps while a player is missing
         entrants: list[Entrant] = []  # noqa: RUF012  # copied for each object
+        reported_at: dict[str, float] = {}  # noqa: RUF012  # of each search's last `set_online`
 
     def __init__(
         self,
@@ -105,9 +107,14 @@ class Queues(Part):
         self._update(ctx, me, ticket)
 
     @part.internal("set-online", create=True)
-    def set_online(self, ctx: Context, me: Queue, key: str, search: str, online: bool) -> None:
+    def set_online(
+        self, ctx: Context, me: Queue, key: str, search: str, online: bool, sent_at: float = 0.0
+    ) -> None:
         """Pause or resume a player's ticket, which keeps its waiting time."""
         for ticket in ctx.objects.where(self.Ticket, key=key):
+            if is_overtaken(ctx, sent_at, ticket.reported_at.get(search, 0.0)):
+                return
+            ticket.reported_at[search] = sent_at
             for entrant in ticket.entrants:
                 if entrant["search"] == search and entrant["online"] != online:
                     entrant["online"] = online
@@ -148,11 +155,11 @@ class Queues(Part):
 
     @part.internal("wake")
     def _wake(self, ctx: Context, me: Queue, after: tuple[float, str] | None, carried: list[str]) -> None:
-        # The page is a separate transaction, so sweeps continue even if it exceeds its time limit.
+        # One transaction, so that a page which keeps failing parks one timer, and not a call per sweep.
         self._schedule(ctx, me)
         if me.has_paused:
-            ctx.call(me, self._drop_expired)
-        ctx.call(me, self._match_page, after=after, carried=carried)
+            self._drop_expired(ctx, me)
+        self._match_page(ctx, me, after, carried)
 
     @part.internal("drop-expired")
     def _drop_expired(self, ctx: Context, me: Queue) -> None:

@@ -1,7 +1,7 @@
 """The `Ranked` part, whose handlers take a player's record through a search.
 
 Invariant: a record has at most one search, from the request until the match is rated. Every message about it
-carries its ID, so one that arrives late or twice changes nothing.
+carries its ID, so one that arrives late or twice changes nothing. Only a late rating still counts, once.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ RoomName = Annotated[str, Bounds(max_length=ROOM_NAME_CHARS)]
 
 MAX_TEAM_SIZE: Final = 16
 MAX_PLAYERS: Final = 100
+MAX_ABANDONED: Final = 32
 
 
 class Ranked(Part):
@@ -220,7 +221,7 @@ class Ranked(Part):
     @part.hook("presence", "on_join", "on_leave", "on_expire", "on_lost", "on_back")
     def _report_presence(self, ctx: Context, me: Object) -> None:
         if (record := self._record(ctx, me.named)) and record.ticket:
-            self._call_queue(ctx, record, self._queues.set_online, online=ctx.online(me))
+            self._call_queue(ctx, record, self._queues.set_online, online=ctx.online(me), sent_at=ctx.now)
 
     @part.hook("rejoin", "on_join")
     def _rejoin(self, ctx: Context, me: Object) -> None:
@@ -315,6 +316,8 @@ class Ranked(Part):
     @part.internal("seat-checked")
     def _on_seat_checked(self, ctx: Context, me: _Record, result: Result, search: str) -> None:
         if result.error == "not_found" or (result.ok and not result["result"]):
+            if me.search == search:
+                me.abandoned = [*me.abandoned, search][-MAX_ABANDONED:]
             self._settle(ctx, me, search, "aborted")
         elif me.search == search:
             ctx.timer("probe").set(self._probe, after_s=PROBE_INTERVAL_S)
@@ -336,6 +339,11 @@ class Ranked(Part):
         requeue: bool = False,
     ) -> None:
         if me.search != search:
+            if rated is not None and search in me.abandoned:
+                me.abandoned.remove(search)
+                self._apply_rating(ctx, me, {**rated, "sigma": min(me.sigma, rated["sigma"])})
+                ctx.update_profile(ctx.objects.user(me.player))  # the one in `rated` may be outdated
+                self._tell(ctx, me)
             return
         ctx.timer("probe", on=me).cancel()
         if requeue and me.may_requeue:
@@ -347,10 +355,13 @@ class Ranked(Part):
             self._tell(ctx, me, outcome=outcome)
             return
         former = round(me.mu)
+        self._apply_rating(ctx, me, rated)
+        self._tell(ctx, me, outcome=outcome, place=rated["place"], change=round(me.mu) - former)
+
+    def _apply_rating(self, ctx: Context, me: _Record, rated: Rated) -> None:
         me.mu, me.sigma, me.matches = me.mu + rated["change"], rated["sigma"], me.matches + 1
         if me.matches >= self._min_matches:
             self._board.submit(ctx, me.player, round(me.mu), profile=rated["profile"])
-        self._tell(ctx, me, outcome=outcome, place=rated["place"], change=round(me.mu) - former)
 
     # --- records ---
 

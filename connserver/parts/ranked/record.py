@@ -35,6 +35,7 @@ class Record(Object):
     party: Ref[Object] | None = None
     ticket: str = ""  # empty until the party's room has answered
     room: str = ""
+    abandoned: list[str] = []  # noqa: RUF012  # searches whose room has ended, and whose rating may be parked
 
 
 def status_of(record: Record | None) -> RankedStatus:

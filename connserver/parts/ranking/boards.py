@@ -17,6 +17,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.board_rows import window_around
 from connserver.parts.lost_timers import TimerOwner
+from connserver.parts.ordering import Stamps, profile_of
 from connserver.parts.part import Part
 from connserver.parts.ranking.order import Key, Page, PagedOrder, Root
 from connserver.parts.ranking.seasons import Seasons
@@ -69,12 +70,15 @@ class Boards(Part):
         winners: int,
         review_s: float,
         award: Award,
+        start_over: Callable[..., None],
     ) -> None:
         self._lowest = lowest
         self._seasons = seasons
         self._winners = winners
         self._review_s = review_s
         self._award = award
+        self._start_over = start_over
+        self.stamps = Stamps(plugin, name)
         super().__init__(plugin, name)
 
     def season(self, ctx: Context, *, previous: bool = False) -> float:
@@ -104,16 +108,33 @@ class Boards(Part):
         score: int,
         shown: str,
         picture: str,
+        given: int = 0,
+        sent_at: float = 0.0,
+        has_then: bool = True,
     ) -> int:
-        """Move a player's row from the key `former` to the key `place`, and return the board's epoch."""
-        if epoch != me.epoch or me.paid >= 0:
+        """Move a player's row from the key `former` to the key `place`, and return the board's epoch.
+
+        The moves and removals of a row have the same result in any order.
+        """
+        if season < self.season(ctx, previous=True) and not me.season:
+            ctx.objects.delete(me)  # the board has expired, and a new one would pay prizes again
+            return epoch
+        if epoch != me.epoch:
+            if not has_then:
+                submitted = {"given": given, "shown": shown, "picture": picture, "sent_at": sent_at}
+                self._start_over(ctx, place[2], season=season, epoch=epoch, new_epoch=me.epoch, **submitted)
             return me.epoch
+        order = self._order(ctx, me)
+        if me.paid >= 0:
+            if former is not None and order.is_cancelled(place):
+                self.drop(ctx, me, epoch, former)
+            return epoch
+        self.stamps.refresh_profile(ctx, sent_at, place[2])
         if self._is_blank(me):
             me.tracked, me.timer_level = ctx.level >= FeatureLevel.PRIVACY, int(ctx.level)
         if self._seasons is not None and not me.season:
             me.season = season
             self.set_timers(ctx, me)
-        order = self._order(ctx, me)
         if former is not None:
             order.remove(former)
         order.insert(place, score, shown, picture)
@@ -123,9 +144,11 @@ class Boards(Part):
     def drop(self, ctx: Context, me: Board, epoch: int, place: Key, scan: int = 0) -> None:
         """Remove a player's row. For the arguments, see `_resolve_key`."""
         order, key = self._order(ctx, me), self._resolve_key(ctx, me, self.drop, epoch, place, scan)
-        if key is not None and (index := order.index(key)) is not None:
+        if key is not None:
+            index = order.index(key)
             order.remove(key)
-            if index < me.paid < me.prizes:  # the unpaid rows move up between two batches of prizes
+            # The unpaid rows move up between two batches of prizes.
+            if index is not None and index < me.paid < me.prizes:
                 me.paid, me.prizes = me.paid - 1, me.prizes - 1
         if not me.tracked:
             order.replace_stale_keys(place[2])
@@ -133,11 +156,21 @@ class Boards(Part):
 
     @part.internal("set-profile", create=True)
     def set_profile(
-        self, ctx: Context, me: Board, epoch: int, place: Key, scan: int, shown: str, picture: str
+        self,
+        ctx: Context,
+        me: Board,
+        epoch: int,
+        place: Key,
+        scan: int,
+        shown: str,
+        picture: str,
+        sent_at: float = 0.0,
     ) -> None:
         """Replace the profile in a player's row. For the other arguments, see `_resolve_key`."""
-        key = self._resolve_key(ctx, me, self.set_profile, epoch, place, scan, shown=shown, picture=picture)
-        if key is not None:
+        key = self._resolve_key(
+            ctx, me, self.set_profile, epoch, place, scan, shown=shown, picture=picture, sent_at=sent_at
+        )
+        if key is not None and self.stamps.accept(ctx, sent_at, profile_of(key[2])):
             self._order(ctx, me).set_profile(key, shown, picture)
         self._delete_if_blank(ctx, me)
 
@@ -209,7 +242,7 @@ class Boards(Part):
 
     def _delete_if_blank(self, ctx: Context, board: Board) -> None:
         """Delete a board that holds nothing, such as one that exists only because it was called."""
-        if self._is_blank(board):
+        if self._is_blank(board) and not board.cancelled:
             ctx.objects.delete(board)
 
     # --- the end of a season ---
@@ -259,7 +292,7 @@ class Boards(Part):
 
     def _discard_rows(self, ctx: Context, board: Board) -> None:
         board.unused = [*board.unused, *board.pages]
-        board.pages, board.counts, board.firsts = [], [], []
+        board.pages, board.counts, board.firsts, board.cancelled = [], [], [], []
         self._sweep(ctx, board)
 
     @part.internal("sweep")

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from typing import Any, Final
+from zlib import crc32
 
 from connserver import Context, Object, Ref
 from connserver.parts.board_rows import client_row
@@ -19,6 +20,7 @@ MAX_PAGE_ROWS: Final = 1000
 LARGE_ROW_BYTES: Final = 400
 MAX_PAGE_BYTES: Final = 500_000
 """A page is also split when a large row brings its text above this size, so that it fits into an object."""
+MAX_CANCELLED: Final = 1000
 COLUMNS: Final = ("players", "scores", "times", "shown", "pictures")
 
 Key = list[Any]
@@ -46,6 +48,7 @@ class Root(Object):
     pages: list[Ref[Page]] = []  # noqa: RUF012  # copied for each object
     counts: list[int] = []  # noqa: RUF012  # the number of rows on each page
     firsts: list[list[Any]] = []  # noqa: RUF012  # the key of each page's first row
+    cancelled: list[int] = []  # noqa: RUF012  # the checksums of keys that were removed, but not found
 
 
 class PagedOrder:
@@ -83,9 +86,16 @@ class PagedOrder:
             skipped += size
         return rows
 
+    def is_cancelled(self, key: Key) -> bool:
+        """Whether the row with this key was removed before it was inserted."""
+        return bool(self._root.cancelled) and _checksum(key) in self._root.cancelled
+
     def insert(self, key: Key, score: int, shown: str, picture: str) -> None:
-        """Add a row."""
+        """Add a row, unless its removal has come first."""
         root = self._root
+        if self.is_cancelled(key):
+            root.cancelled.remove(_checksum(key))
+            return
         if not root.pages:
             root.pages.append(self._ctx.objects.create(self._page_kind, near=root).ref)
             root.counts.append(0)
@@ -129,9 +139,10 @@ class PagedOrder:
                 self._root.firsts[number] = self._key_at(self._page(number), 0)
 
     def remove(self, key: Key) -> None:
-        """Remove the row with this key, if there is one."""
+        """Remove the row with this key. If there is none, its insertion may be late, and is cancelled."""
         position = self._find(key)
         if position is None:
+            self._root.cancelled = [*self._root.cancelled, _checksum(key)][-MAX_CANCELLED:]
             return
         root, (number, offset) = self._root, position
         page = self._page(number)
@@ -168,7 +179,8 @@ class PagedOrder:
         if not self._root.pages:
             return None
         number, offset = self._bisect(key)
-        return (number, offset) if self._page(number).players[offset : offset + 1] == [key[2]] else None
+        page = self._page(number)
+        return (number, offset) if offset < len(page.players) and self._key_at(page, offset) == key else None
 
     def _bisect(self, key: Key) -> tuple[int, int]:
         """Return the page number and offset at which a row with this key belongs."""
@@ -185,6 +197,11 @@ class PagedOrder:
         page = self._ctx.objects.get(self._root.pages[number], self._page_kind)
         assert page is not None
         return page
+
+
+def _checksum(key: Key) -> int:
+    score, time, player = key
+    return crc32(f"{score} {float(time)} {player}".encode())
 
 
 def _text_bytes(*texts: str) -> int:

@@ -3,7 +3,7 @@
 Each player has a *standing*, an object in any partition that holds their scores of two seasons. The standing
 knows the keys of the player's rows, so a board (see `boards`) needs no index of names, and only a score
 that changes the standing reaches it. Everything else that concerns one player also passes through the
-standing, and so reaches the board in order.
+standing.
 
 Invariant: a prize stays in the winner's standing until its handler has succeeded or refused it.
 """
@@ -19,6 +19,7 @@ from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import check_player, clamp_count, clamp_score, name_and_picture
 from connserver.parts.lost_timers import restart_lost_timers
+from connserver.parts.ordering import is_overtaken, profile_of, removal_of
 from connserver.parts.part import Part
 from connserver.parts.ranking.boards import SCAN_PAGES, UNKNOWN_EPOCH, Boards
 from connserver.parts.ranking.order import Key, sort_key
@@ -85,7 +86,7 @@ class Ranking(Part):
     removed from all seasons when they are deleted.
 
     `Leaderboard` is cheaper if there are many players and only the top ones need a rank. The stored kinds are
-    `NAME-ranking`, `NAME-page` and `NAME-standing`.
+    `NAME-ranking`, `NAME-page`, `NAME-standing` and `NAME-stamp`.
     """
 
     @part.kind("standing", undo="skip")
@@ -94,6 +95,7 @@ class Ranking(Part):
         epoch: int = 0
         score: int | None = None
         time: float = 0.0
+        sent_at: float = 0.0  # when `score` was last submitted, with keep="latest"
         previous: Entry | None = None  # of the season before `season`
         prizes: dict[str, Prize] = {}  # noqa: RUF012  # by season
 
@@ -135,7 +137,9 @@ class Ranking(Part):
             winners=winners,
             review_s=review_s,
             award=self._award,
+            start_over=self._request_start_over,
         )
+        self._stamps = self._boards.stamps
         super().__init__(plugin, name)
         restart_lost_timers(plugin, name, self._boards.Board, self._restart_timers)
 
@@ -157,7 +161,7 @@ class Ranking(Part):
         check_player(player)
         shown, picture = name_and_picture(profile)
         standing, score = self._standing(ctx, player), clamp_score(score)
-        ctx.call(standing, self._add_score, score=score, shown=shown, picture=picture)
+        ctx.call(standing, self._add_score, score=score, shown=shown, picture=picture, sent_at=ctx.now)
 
     def top(
         self,
@@ -182,7 +186,7 @@ class Ranking(Part):
         (see `review_s`), the players below move up and receive them.
         """
         self._boards.check_season(ctx, previous=previous)
-        ctx.call(self._standing(ctx, player), self._remove_player, previous=previous)
+        ctx.call(self._standing(ctx, player), self._remove_player, previous=previous, sent_at=ctx.now)
 
     def clear(self, ctx: Context) -> None:
         """Remove all players from the current season."""
@@ -206,7 +210,9 @@ class Ranking(Part):
     @part.internal("located")
     def _on_located(
         self, ctx: Context, me: Object, result: Result, season: float, count: int
-    ) -> Reply | dict[str, Any]:
+    ) -> Reply | Result | dict[str, Any]:
+        if not result.ok:
+            return result
         if result.value is None:
             return {"rows": []}
         return ctx.call(
@@ -217,7 +223,7 @@ class Ranking(Part):
     def _erase(self, ctx: Context, user: str, temporary: bool) -> None:
         if not temporary:
             # Earlier releases ignore `erase`, and remove the player from one season.
-            ctx.call(self._standing(ctx, user), self._remove_player, erase=True)
+            ctx.call(self._standing(ctx, user), self._remove_player, erase=True, sent_at=ctx.now)
 
     @part.hook("export", "on_export")
     def _export(self, ctx: Context, me: Object) -> dict[str, Any]:
@@ -227,12 +233,27 @@ class Ranking(Part):
     def _on_profile_changed(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
         shown, picture = name_and_picture(profile)
         if shown and ctx.level >= FeatureLevel.PRIVACY:
-            ctx.call(self._standing(ctx, me.named), self._update_profile, shown=shown, picture=picture)
+            ctx.call(
+                self._standing(ctx, me.named),
+                self._update_profile,
+                shown=shown,
+                picture=picture,
+                sent_at=ctx.now,
+            )
 
     # --- scores, on a standing ---
 
     @part.internal("reach", create=True)
-    def _add_score(self, ctx: Context, me: _Standing, score: int, shown: str, picture: str) -> None:
+    def _add_score(
+        self, ctx: Context, me: _Standing, score: int, shown: str, picture: str, sent_at: float = 0.0
+    ) -> None:
+        if not self._stamps.admits_score(ctx, sent_at, me.named):
+            self._delete_if_unused(ctx, me)
+            return
+        if self._keep == "latest":
+            if is_overtaken(ctx, sent_at, me.sent_at):
+                return
+            me.sent_at = sent_at
         season = self._boards.season(ctx)
         if me.season != season:
             me.previous = self._entry(me, self._boards.season(ctx, previous=True))
@@ -241,10 +262,13 @@ class Ranking(Part):
         if total == me.score:
             return
         me.score, me.time = total, ctx.now
+        has_then = ctx.level < FeatureLevel.RETRIES  # without one, a move that fails is parked
         ctx.call(
             self._boards.board(ctx, season),
             self._boards.move,
-            then=self._on_moved,
+            then=self._on_moved if has_then else None,
+            has_then=has_then,
+            sent_at=sent_at,
             season=season,
             epoch=me.epoch,
             former=former,
@@ -273,12 +297,40 @@ class Ranking(Part):
         given: int,
         shown: str,
         picture: str,
+        former: Key | None,
+        place: Key,
+        score: int,
+        sent_at: float = 0.0,
     ) -> None:
-        """If the board was cleared before the score arrived, start over with that score."""
-        if result.ok and result["result"] != epoch and season == me.season:
-            if me.epoch != result["result"]:
-                me.epoch, me.score = result["result"], None
-            self._add_score(ctx, me, given, shown, picture)
+        """Receive the outcome of a move below `FeatureLevel.RETRIES`."""
+        if not result.ok:
+            board = self._boards.board(ctx, season)
+            row: dict[str, Any] = {"place": place, "score": score, "shown": shown, "picture": picture}
+            ctx.call(board, self._boards.move, season=season, epoch=epoch, former=former, **row)
+        elif result["result"] != epoch:
+            self._start_over(ctx, me, season, epoch, result["result"], given, shown, picture, sent_at)
+
+    def _request_start_over(self, ctx: Context, player: str, **arguments: Any) -> None:
+        ctx.call(self._standing(ctx, player), self._start_over, **arguments)
+
+    @part.internal("start-over")
+    def _start_over(
+        self,
+        ctx: Context,
+        me: _Standing,
+        season: float,
+        epoch: int,
+        new_epoch: int,
+        given: int,
+        shown: str,
+        picture: str,
+        sent_at: float,
+    ) -> None:
+        """Submit a score again, because the board was cleared before it arrived."""
+        if season == me.season:
+            if me.epoch == epoch or me.epoch < new_epoch:
+                me.epoch, me.score, me.sent_at = new_epoch, None, 0.0
+            self._add_score(ctx, me, given, shown, picture, sent_at)
 
     @part.internal("locate", create=True)
     def _locate(self, ctx: Context, me: _Standing, season: float) -> Key | None:
@@ -300,8 +352,11 @@ class Ranking(Part):
         }
 
     @part.internal("update-profile", create=True)
-    def _update_profile(self, ctx: Context, me: _Standing, shown: str, picture: str) -> None:
-        for season in self._stored_seasons(ctx):
+    def _update_profile(
+        self, ctx: Context, me: _Standing, shown: str, picture: str, sent_at: float = 0.0
+    ) -> None:
+        is_latest = self._stamps.accept(ctx, sent_at, profile_of(me.named))
+        for season in self._stored_seasons(ctx) if is_latest else ():
             if self._entry(me, season) is not None or me.season > season:
                 row = self._row_address(ctx, me, season)
                 ctx.call(
@@ -309,15 +364,18 @@ class Ranking(Part):
                     self._boards.set_profile,
                     shown=shown,
                     picture=picture,
+                    sent_at=sent_at,
                     **row,
                 )
         self._delete_if_unused(ctx, me)
 
     @part.internal("leave", create=True)
     def _remove_player(
-        self, ctx: Context, me: _Standing, previous: bool = False, erase: bool = False
+        self, ctx: Context, me: _Standing, previous: bool = False, erase: bool = False, sent_at: float = 0.0
     ) -> None:
         """Remove the player from one season or, with `erase`, delete everything about them."""
+        if not previous:
+            self._stamps.accept(ctx, sent_at, removal_of(me.named))
         for season in self._stored_seasons(ctx) if erase else [self._boards.season(ctx, previous=previous)]:
             row = self._row_address(ctx, me, season)
             if erase and not me.season:

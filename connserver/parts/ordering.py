@@ -1,0 +1,92 @@
+"""Helps parts with calls that run out of order: a call that has failed is overtaken by later ones.
+
+A call that must not undo a later one carries `sent_at`, its sender's `ctx.now`. That is 0 in the calls of
+earlier releases, which always apply. Calls of the same instant apply in the order in which they run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from hashlib import blake2b
+from typing import Any, Final
+from zlib import crc32
+
+from connserver import Context, Object
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.parts import part
+from connserver.parts.schedules import DAY_S
+
+MAX_STAMPS: Final = 500
+RETENTION_S: Final = 7 * DAY_S
+RESEND_DELAY_S: Final = 10.0
+
+
+def is_overtaken(ctx: Context, sent_at: float, latest: float) -> bool:
+    """Whether a call is older than the change at `latest`. A future one means a clock was set back."""
+    return 0 < sent_at < latest <= ctx.now
+
+
+def resend_later(ctx: Context, handler: Callable[..., None], **arguments: Any) -> None:
+    """Run a handler on `me` soon, to repeat a call that is not parked because its `then` got the failure."""
+    if ctx.level >= FeatureLevel.RETRIES:
+        key = blake2b(f"{handler.__name__} {arguments}".encode(), digest_size=8).hexdigest()
+        ctx.timer(f"resend-{key}").set(handler, after_s=RESEND_DELAY_S, **arguments)
+
+
+class Stamps(part.Part):
+    """Remembers when subjects last changed, for objects that are deleted or have no space for that.
+
+    Each partition keeps its `MAX_STAMPS` latest subjects, as checksums, until a week after the last change.
+    """
+
+    @part.kind("stamp", undo="skip")
+    class _Table(Object):
+        times: dict[str, float] = {}  # noqa: RUF012  # copied for each object
+
+    def is_overtaken(self, ctx: Context, sent_at: float, *subjects: str) -> bool:
+        """Whether a call that was sent later has changed any of these subjects in this partition."""
+        return any(
+            is_overtaken(ctx, sent_at, table.times.get(_checksum(subject), 0.0))
+            for table in ctx.objects.where(self._Table)
+            for subject in subjects
+        )
+
+    def accept(self, ctx: Context, sent_at: float, subject: str) -> bool:
+        """Record a change of the subject, or return False if it is overtaken."""
+        if self.is_overtaken(ctx, sent_at, subject):
+            return False
+        if sent_at and ctx.level >= FeatureLevel.RETRIES:
+            table = next(iter(ctx.objects.where(self._Table)), None) or ctx.objects.create(self._Table)
+            table.times[_checksum(subject)] = sent_at
+            if len(table.times) > MAX_STAMPS:
+                del table.times[min(table.times, key=table.times.__getitem__)]
+            ctx.timer("expiry", on=table).set(self._delete, after_s=RETENTION_S)
+        return True
+
+    def refresh_profile(self, ctx: Context, sent_at: float, player: str) -> None:
+        """Have a player's profile sent again if it has overtaken a score, which carries the former one."""
+        if self.is_overtaken(ctx, sent_at, profile_of(player)):
+            ctx.update_profile(ctx.objects.user(player))
+
+    def admits_score(self, ctx: Context, sent_at: float, player: str) -> bool:
+        """Refresh a score's profile, and return whether no removal has overtaken the score."""
+        self.refresh_profile(ctx, sent_at, player)
+        return not self.is_overtaken(ctx, sent_at, removal_of(player), removal_of(None))
+
+    @part.internal("delete-stamps")
+    def _delete(self, ctx: Context, me: _Table) -> None:
+        ctx.objects.delete(me)
+
+
+def profile_of(player: str) -> str:
+    """Return the subject for a player's profile on a board."""
+    return f"profile {player}"
+
+
+def removal_of(player: str | None) -> str:
+    """Return the subject for the removal of a player, or of all players, from a board."""
+    return f"removal {player or ''}"
+
+
+def _checksum(subject: str) -> str:
+    return f"{crc32(subject.encode()):x}"
