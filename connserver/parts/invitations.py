@@ -133,7 +133,7 @@ class Invitations(Part):
     ) -> Result | dict[str, str]:
         if result.ok:
             return {"room": result["room"], "invitation": invitation}
-        ctx.call(self._code(ctx, invitation), self._delete_code)
+        ctx.call(self._code(ctx, invitation), self._delete_code, missing_ok=True)
         return result
 
     # --- entering a code ---

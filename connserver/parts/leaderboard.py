@@ -30,7 +30,7 @@ from connserver.parts.board_rows import (
     name_and_picture,
     window_around,
 )
-from connserver.parts.ordering import Stamps, is_overtaken, profile_of, removal_of
+from connserver.parts.ordering import Stamps, is_overtaken, profile_of, removal_of, resend_later
 from connserver.parts.part import Part
 
 FILTERS: Final = 16
@@ -182,6 +182,8 @@ class Leaderboard(Part):
             return
         if not self._stamps.admits_score(ctx, sent_at, player):
             return
+        if ctx.level >= FeatureLevel.RETRIES:
+            self._may_be_on_board(ctx, me, player)  # a later fetch would miss this score while it is parked
         row: dict[str, Any] = {"player": player, "score": score, "shown": shown, "picture": picture}
         ctx.call(self._board(ctx), self._insert_score, then=self._store_cutoff, sent_at=sent_at, **row)
         if me.checksums is not None and _checksum(player) not in me.checksums:
@@ -238,12 +240,18 @@ class Leaderboard(Part):
         """Look a player up in the filter's checksums, and start fetching them if it has none."""
         if score_filter.checksums is None:
             score_filter.checksums, score_filter.is_fetching = [], True
-            number = _checksum(player) % FILTERS
-            ctx.call(self._board(ctx), self._list_checksums, then=self._store_checksums, door=number)
+            self._fetch_checksums(ctx, score_filter, _checksum(player) % FILTERS)
         return score_filter.is_fetching or _checksum(player) in score_filter.checksums
 
+    @part.internal("fetch-checksums")
+    def _fetch_checksums(self, ctx: Context, me: _Filter, door: int) -> None:
+        ctx.call(self._board(ctx), self._list_checksums, then=self._store_checksums, door=door)
+
     @part.internal("learn-checksums")
-    def _store_checksums(self, ctx: Context, me: _Filter, result: Result) -> None:
+    def _store_checksums(self, ctx: Context, me: _Filter, result: Result, door: int) -> None:
+        if not result.ok and ctx.level >= FeatureLevel.RETRIES:
+            resend_later(ctx, self._fetch_checksums, door=door)
+            return
         # Merge, because the answer lacks the players whose scores the filter has forwarded since it asked.
         me.checksums = sorted({*(me.checksums or ()), *result["result"]}) if result.ok else None
         me.is_fetching = False

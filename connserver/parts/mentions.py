@@ -195,7 +195,7 @@ class Mentions(Part):
                 ctx.call(
                     ctx.objects.user(player),
                     self.remove_from_index,
-                    then=self._ignore,
+                    missing_ok=True,
                     holder=holder.ref,
                     sent_at=ctx.now,
                 )
@@ -208,7 +208,7 @@ class Mentions(Part):
 
     @part.internal("ignore-result")
     def _ignore(self, ctx: Context, me: Object, result: Result) -> None:
-        """Discard a result. Without a `then`, a call to a deleted object would raise an incident."""
+        """The `then` of calls that an earlier release has stored."""
 
     # --- erasure ---
 

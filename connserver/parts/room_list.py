@@ -55,8 +55,7 @@ class RoomList(Part):
 
     The list holds 10,000 rooms, or fewer if the data averages more than 70 bytes per room. When it is full, a
     new room replaces the oldest. A room with more than 16,000 bytes of data is not listed. A room that ends
-    without `hide`, for example because its `on_end` failed, disappears some minutes later. The stored kinds
-    are `NAME-rooms` and `NAME-stamp`.
+    without `hide` disappears some minutes later. The stored kinds are `NAME-rooms` and `NAME-stamp`.
     """
 
     @part.kind("rooms", undo="skip")

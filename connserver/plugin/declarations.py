@@ -57,6 +57,7 @@ class InternalDeclaration:
     function: Callable[..., Any]
     create: bool
     source: SourceLine
+    after_commit: bool = False
     payment: bool | Literal["refund"] = False
 
 

@@ -288,10 +288,20 @@ class Plugin:
     def internal(self, function: F) -> F: ...
     @overload
     def internal(
-        self, function: None = None, *, create: bool = False, payment: bool | Literal["refund"] = False
+        self,
+        function: None = None,
+        *,
+        create: bool = False,
+        payment: bool | Literal["refund"] = False,
+        after_commit: bool = False,
     ) -> Callable[[F], F]: ...
     def internal(
-        self, function: F | None = None, *, create: bool = False, payment: bool | Literal["refund"] = False
+        self,
+        function: F | None = None,
+        *,
+        create: bool = False,
+        payment: bool | Literal["refund"] = False,
+        after_commit: bool = False,
     ) -> F | Callable[[F], F]:
         """Declare an internal method, which plugins can call but clients cannot.
 
@@ -299,6 +309,10 @@ class Plugin:
         `create=True`, calling the method on a named object that does not exist (see `ctx.objects.named`)
         first creates the object with default values. `payment` is as in `Plugin.method`; `"refund"` also
         protects the changes from `cs-cluster undo`, but runs no `on_payment` handlers.
+
+        A call within a partition group normally commits together with its caller. With `after_commit=True` it
+        runs afterwards, so the time of the caller's reply reveals nothing about it. Later calls can overtake
+        it, and it cannot borrow.
 
         A method that `ctx.call` runs can borrow objects as in `Plugin.method`: `def deposit(ctx, me: Guild,
         donor: Player)` changes both in one transaction. So can a timer's method, but not a `then`.
@@ -312,6 +326,7 @@ class Plugin:
                     function=checked_callback(function, name),
                     create=create,
                     payment=payment,
+                    after_commit=after_commit,
                     source=source_of(function),
                 )
             )

@@ -167,8 +167,11 @@ class _Callbacks:
                 declared.source,
                 internal=True,
                 create=declared.create,
+                after_commit=declared.after_commit,
                 payment=declared.payment,
             )
+        if declared.after_commit and method.signature.borrows:
+            declared.source.refuse(f"{declared.name}: a method that borrows objects cannot have after_commit")
         cls = method.signature.me
         if declared.create:
             kind = self._table.kinds.by_class.get(cls) if cls else None

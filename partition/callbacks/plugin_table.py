@@ -58,6 +58,7 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
     guard: str = ""
     payment: bool | Literal["refund"] = False
     step_hz: float = 0.0
+    after_commit: bool = False
     unbound: Callable[..., Any] | None = None
     """For a room: the class's own function, which takes `self` before `ctx`."""
     attribute: str = ""

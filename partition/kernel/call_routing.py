@@ -81,6 +81,10 @@ class CallRouter:
                 self._outbox.send(target, pack_record(self._local.popleft()))
         self._outbox.send(target, pack_record(operation))
 
+    def send_after_commit(self, oid: int, operation: Operation) -> None:
+        """Like `send_later`, but local operations neither wait for this one nor join it in the outbox."""
+        self._outbox.send(self.groups.of(oid), pack_record(operation), may_be_overtaken=True)
+
     def send_first(self, oid: int, operation: Operation) -> None:
         """Like `send`, but run a local operation immediately, ahead of those already queued."""
         if self.is_local(oid):

@@ -204,6 +204,8 @@ class Calls:
         method = self._outcomes.plugins.called(call.method)
         if method is not None and (method.signature.borrows or call.rerun):
             self.borrowing.emit(method, operation, call, question)
+        elif method is not None and method.after_commit:
+            self._router.send_after_commit(call.target, operation)
         else:
             self._router.send(call.target, operation)
 

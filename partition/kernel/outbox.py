@@ -41,6 +41,8 @@ class _Target(Struct):
     silent_since: float = 0.0
     """The world time since which messages have waited without a confirmation."""
     unconfirmed: deque[tuple[int, int, bytes]] = field(default_factory=deque)
+    overtakable: int = 0
+    """How many of the last messages local operations may overtake."""
 
 
 class Outbox:
@@ -75,12 +77,13 @@ class Outbox:
 
     # --- sending ---
 
-    def send(self, target: int, body: bytes) -> None:
+    def send(self, target: int, body: bytes, *, may_be_overtaken: bool = False) -> None:
         """Number and store a message. It is sent once this turn has committed."""
         group = self._targets.setdefault(target, _Target())
         if not group.unconfirmed:
             group.silent_since = self._objects.turn.world_time
         group.last += 1
+        group.overtakable = group.overtakable + 1 if may_be_overtaken else 0
         oid = self._objects.allocate(self._partition)
         self._write(target, group.last, oid, body)
         group.unconfirmed.append((group.last, oid, body))
@@ -206,9 +209,9 @@ class Outbox:
         )
 
     def all_received(self, own: int) -> bool:
-        """Whether all of this group's messages to itself have been executed."""
+        """Whether all of this group's messages to itself have been executed, or may be overtaken."""
         group = self._targets.get(own)
-        return group is None or group.last <= self.cursor(own)
+        return group is None or group.last - group.overtakable <= self.cursor(own)
 
     def check_invariants(self) -> None:
         """Assert that each target's unconfirmed numbers are consecutive and end at the last one assigned."""

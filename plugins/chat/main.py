@@ -55,6 +55,7 @@ class Profile(Object):
 class Channel(Object):
     topic: str = ""
     members: list[Member] = []
+    rejoined_at: dict[str, float] = {}  # by user, if a join has overtaken a `leave_channel` that failed
 
 
 @plugin.room("chat", open=False)
@@ -65,6 +66,7 @@ class ChannelRoom(RoomObject):
 @plugin.kind("chat-nick")
 class Nick(Object):
     owner: Ref[Object] | None = None
+    claimed_at: float = 0.0
 
 
 # --- channels ---
@@ -78,16 +80,20 @@ def join(ctx: Context, me: Object, room: str) -> Reply:
         raise Refused("chat.too_many", f"you can be in at most {MAX_CHANNELS} channels; leave one first")
     join_id = ctx.random.randbytes(8).hex()
     profile.joining[join_id] = room
-    return ctx.call(channel(ctx, room), enter, user=me, name=ctx.user_name, join_id=join_id, then=entered)
+    return ctx.call(
+        channel(ctx, room), enter, user=me, name=ctx.user_name, join_id=join_id, at=ctx.now, then=entered
+    )
 
 
 @plugin.internal(create=True)
-def enter(ctx: Context, me: Channel, user: Ref[Object], name: str) -> dict[str, object]:
+def enter(ctx: Context, me: Channel, user: Ref[Object], name: str, at: float = 0) -> dict[str, object]:
     if all(member["user"] != user for member in me.members):
         if len(me.members) >= MAX_MEMBERS:
             raise Refused("chat.full")
         me.members.append({"user": user, "name": name})
         room_of(ctx, me.named).send(event="joined", name=name)
+    else:
+        me.rejoined_at[str(user)] = at
     return {"room": me.named, "topic": me.topic, "members": names(me)}
 
 
@@ -110,11 +116,14 @@ def leave(ctx: Context, me: Object, room: str) -> Reply:
     profile.channels.remove(room)
     profile.joining = {join_id: other for join_id, other in profile.joining.items() if other != room}
     room_of(ctx, room).leave(me)
-    return ctx.call(channel(ctx, room), leave_channel, user=me)
+    return ctx.call(channel(ctx, room), leave_channel, user=me, at=ctx.now)
 
 
 @plugin.internal(create=True)
-def leave_channel(ctx: Context, me: Channel, user: Ref[Object]) -> None:
+def leave_channel(ctx: Context, me: Channel, user: Ref[Object], at: float = 0) -> None:
+    if at < me.rejoined_at.get(str(user), 0):
+        return
+    me.rejoined_at.pop(str(user), None)
     for member in me.members:
         if member["user"] == user:
             me.members.remove(member)
@@ -213,14 +222,14 @@ def nick(ctx: Context, me: Object, nick: str) -> Reply:
             "a nickname has at most 24 letters, digits, '_' and '-', and begins with a letter",
         )
     profile_of(ctx, me).claiming.append(nick.lower())
-    return ctx.call(nick_of(ctx, nick), claim, user=me, nick=nick, then=claimed)
+    return ctx.call(nick_of(ctx, nick), claim, user=me, nick=nick, at=ctx.now, then=claimed)
 
 
 @plugin.internal(create=True)
-def claim(ctx: Context, me: Nick, user: Ref[Object]) -> None:
+def claim(ctx: Context, me: Nick, user: Ref[Object], at: float = 0) -> None:
     if me.owner not in (None, user):
         raise Refused("chat.nick_taken")
-    me.owner = user
+    me.owner, me.claimed_at = user, at
 
 
 @plugin.internal
@@ -230,14 +239,14 @@ def claimed(ctx: Context, me: Object, result: Result, nick: str) -> Result:
     if result.ok:
         # If the user is changing back, a release would arrive after that claim and free a nickname in use.
         if profile.nick.lower() not in ("", nick.lower(), *profile.claiming):
-            ctx.call(nick_of(ctx, profile.nick), release, user=me)
+            ctx.call(nick_of(ctx, profile.nick), release, user=me, at=ctx.now, missing_ok=True)
         profile.nick = nick
     return result
 
 
 @plugin.internal
-def release(ctx: Context, me: Nick, user: Ref[Object]) -> None:
-    if me.owner == user:
+def release(ctx: Context, me: Nick, user: Ref[Object], at: float = 0) -> None:
+    if me.owner == user and me.claimed_at <= at:  # a release that has failed can run after a new claim
         ctx.objects.delete(me)
 
 
@@ -270,7 +279,7 @@ def end_session(ctx: Context, me: Object) -> None:
     profile.sessions = max(0, profile.sessions - 1)
     if profile.sessions == 0:
         for room in channels_of(profile):
-            ctx.call(channel(ctx, room), leave_channel, user=me)
+            ctx.call(channel(ctx, room), leave_channel, user=me, at=ctx.now)
         profile.channels, profile.joining = [], {}
 
 

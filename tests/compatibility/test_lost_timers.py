@@ -9,19 +9,23 @@ import pytest
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.testing import FakeStore, TestWorld
 from tests.compatibility import stuck_game
-from tests.compatibility.releases import Release
-from tests.compatibility.test_boards import run_release
+from tests.compatibility.releases import Release, output_of, run_python
+from tests.support import boards
 from tests.support.boards import load, save
 
 pytestmark = pytest.mark.parametrize("release", ["d01fa02a"], indirect=True, scope="session")
 
-GAME = Path(stuck_game.__file__).read_text()
+
+def run_release(release: Release, file: Path, code: str) -> None:
+    modules = "".join(Path(module.__file__).read_text() for module in (boards, stuck_game))
+    program = f"{modules}file = Path({str(file)!r})\n{code}"
+    output_of(run_python("-P", "-c", program, environment=release.environment))
 
 
 @pytest.fixture(scope="session")
 def stored(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Path:
     file = tmp_path_factory.mktemp("stuck") / "world"
-    run_release(release, file, f"{GAME}\nsave(lose_timers(), file)")
+    run_release(release, file, "save(lose_timers(), file)")
     return file
 
 
@@ -63,4 +67,4 @@ assert sum(player["prizes"] for player in world.all("player").values()) == 11
 assert not world.all("invite-code")
 world.check()
 """
-    run_release(release, tmp_path / "world", GAME + check)
+    run_release(release, tmp_path / "world", check)

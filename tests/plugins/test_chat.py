@@ -10,6 +10,7 @@ import pytest
 
 from connserver.protocol.ids import named_id
 from partition.testing import Client, TestWorld
+from tests.support.late_handlers import catch_up, failing
 
 PLUGINS = Path(__file__).parents[2] / "plugins"
 
@@ -222,3 +223,21 @@ def test_a_nickname_that_is_changed_back_during_an_outage_stays_taken(world: Tes
     assert code(bob.call("chat.nick", nick=first)) == "chat.nick_taken"
     world.advance(1.1)
     ok(bob.call("chat.nick", nick=second))
+
+
+def test_a_late_leave_and_a_late_release_undo_nothing_newer(world: TestWorld) -> None:
+    ann = world.login("ann")
+    ok(ann.call("chat.join", room="lobby"))
+    ok(ann.call("chat.nick", nick="First"))
+    world.advance(2)
+    with failing(world, "chat.release", "chat.leave_channel"):
+        ok(ann.call("chat.nick", nick="Second"))
+        ann.call("logout")
+    world.advance(2)
+    ann = world.login("ann")
+    ok(ann.call("chat.join", room="lobby"))
+    ok(ann.call("chat.nick", nick="First"))
+    catch_up(world)
+    bob = world.login("bob")
+    assert code(bob.call("chat.nick", nick="First")) == "chat.nick_taken"
+    assert ok(bob.call("chat.join", room="lobby"))["members"] == ["ann", "bob"]

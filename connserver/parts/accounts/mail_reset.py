@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from connserver import Context, Object, Plugin, Reply, Result, sensitive
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.contacts import Contacts, MailKey, valid_codes
 from connserver.parts.accounts.credentials import Credentials
@@ -37,9 +38,11 @@ class MailReset(Part):
         self._contacts = contacts
         super().__init__(plugin, name)
 
-    @part.internal("get-mail-key")
-    def _get_owner(self, ctx: Context, me: Object) -> dict[str, str]:
+    @part.internal("get-mail-key", after_commit=True)  # or a reply's timing would reveal an address
+    def _get_owner(self, ctx: Context, me: Object, sends_code: bool = False) -> dict[str, str]:
         assert isinstance(me, MailKey)
+        if sends_code:
+            ctx.call(ctx.objects.user(me.player), self._send_code, missing_ok=True, key=me.named)
         return {"player": me.player, "name": me.name}
 
     # --- requesting a code ---
@@ -47,20 +50,23 @@ class MailReset(Part):
     @part.method("request_reset", rate_hz=0.5)
     def _request(self, ctx: Context, me: Object, email: str) -> None:
         """Mail a code for `finish_reset`, if an account has confirmed this address."""
-        ctx.background(self._await_commit, then=self._look_up, key=address_key(checked_address(email)))
+        self._look_up(ctx, me, Result(), address_key(checked_address(email)))
 
     @part.background("defer-reset", durable=True)
-    def _await_commit(self) -> None:
-        """Keep the lookup out of the reply's timing. A call within the group would run before the commit."""
+    def _do_nothing(self) -> None:
+        """The job that an earlier release has stored for a request. Its `then` is `_look_up`."""
 
     @part.internal("look-up-email")
     def _look_up(self, ctx: Context, me: Object, result: Result, key: str) -> None:
-        ctx.call(self._contacts.key(ctx, key), self._get_owner, then=self._forward, key=key)
+        if ctx.level >= FeatureLevel.RETRIES:
+            ctx.call(self._contacts.key(ctx, key), self._get_owner, missing_ok=True, sends_code=True)
+        else:
+            ctx.call(self._contacts.key(ctx, key), self._get_owner, then=self._forward, key=key)
 
     @part.internal("email-looked-up")
     def _forward(self, ctx: Context, me: Object, result: Result, key: str) -> None:
         if result.ok:
-            ctx.call(ctx.objects.user(result["player"]), self._send_code, key=key)
+            ctx.call(ctx.objects.user(result["player"]), self._send_code, missing_ok=True, key=key)
 
     @part.internal("send-reset")
     def _send_code(self, ctx: Context, me: Object, key: str) -> None:

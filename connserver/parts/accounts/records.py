@@ -152,14 +152,14 @@ class Records(Part):
     @part.internal("take-identity", create=True)
     def take_identity(self, ctx: Context, me: LinkedIdentity, player: str, sent_at: float = 0.0) -> str:
         """Link an identity to the player unless it has an owner, and return its owner."""
+        me.player = me.player or player
         if me.player == player:  # a release that has failed must not undo this claim
             self.stamps.accept(ctx, sent_at, f"{me.ref} {player}")
-        me.player = me.player or player
         return me.player
 
     def request_release(self, ctx: Context, claimed: Ref[Object], player: str) -> None:
         """Give up a player's claim to a name or an identity."""
-        ctx.call(claimed, self.release, player=player, sent_at=ctx.now)
+        ctx.call(claimed, self.release, missing_ok=True, player=player, sent_at=ctx.now)
 
     @part.internal("release")
     def release(self, ctx: Context, me: Object, player: str = "", sent_at: float = 0.0) -> None:

@@ -274,11 +274,11 @@ class Fulfillment(part.Part):
         if units > me.refunded:
             me.refunded, me.refund_reason = units, reason
         if me.record is not None:
-            ctx.call(me.record, self._refund, then=self._on_forwarded, units=units, reason=reason)
+            ctx.call(me.record, self._refund, missing_ok=True, units=units, reason=reason)
 
     @part.internal("refund-forwarded")
     def _on_forwarded(self, ctx: Context, me: PurchaseOwner, result: Result) -> None:
-        """Ignore errors: the record was erased with its player, or the next poll repeats the call."""
+        """The `then` of calls that an earlier release has stored."""
 
     @part.internal("refund")
     def _refund(self, ctx: Context, me: PurchaseRecord, units: int, reason: str) -> None:

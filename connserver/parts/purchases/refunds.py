@@ -58,13 +58,18 @@ class RefundFeeds(part.Part):
         ctx.timer("poll").set(self._poll, at=feed.due)
 
     @part.internal("poll-refunds")
-    def _poll(self, ctx: Context, me: RefundFeed) -> None:
+    def _poll(self, ctx: Context, me: RefundFeed, outage: str | None = None) -> None:
+        """Begin a poll. The timer with an `outage` stays parked, and alerts, until a poll succeeds."""
+        if outage is not None:
+            raise RuntimeError(f"the refunds of {me.store} cannot be read; polling continues: {outage}")
         reach_s = SWEEP_S if abs(ctx.now - me.swept_at) >= DAY_S else OVERLAP_S
         self._read(ctx, me, min(me.read_until - OVERLAP_S, ctx.now - reach_s), ctx.now, "")
 
     def _read(self, ctx: Context, feed: RefundFeed, since: float, until: float, page: str) -> None:
         if feed.store not in self._stores:  # a later version of the plugin may have it again
             ctx.log.warning("refunds are not read, because the store is not in `stores`", store=feed.store)
+            feed.failures = 0
+            ctx.timer("outage").cancel()
             self._schedule(ctx, feed)
             return
         job = self._stores[feed.store].refunds
@@ -77,10 +82,8 @@ class RefundFeeds(part.Part):
         if not result.ok:
             ctx.log.warning("cannot read refunds, will try again", store=me.store, reason=result.reason)
             me.failures += 1
-            if me.failures == FAILURES_BEFORE_ALERT and me.store in self._stores:
-                # Without a `then`, a job that fails is parked, which raises an alert while polls go on.
-                job = self._stores[me.store].refunds
-                ctx.background(job, since=since, until=until, page=page, sandbox=me.is_sandbox)
+            if me.failures == FAILURES_BEFORE_ALERT:
+                ctx.timer("outage").set(self._poll, after_s=0, outage=result.reason)
             self._schedule(ctx, me)
             return
         for row in result["refunds"]:
@@ -89,6 +92,7 @@ class RefundFeeds(part.Part):
             self._read(ctx, me, since, until, result["page"])
             return
         me.read_until, me.failures = until, 0
+        ctx.timer("outage").cancel()
         if since <= until - SWEEP_S:
             me.swept_at = until
         self._schedule(ctx, me)

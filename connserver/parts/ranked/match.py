@@ -13,6 +13,7 @@ from math import inf, isfinite, remainder
 from typing import Any, ClassVar, Final, Literal, TypedDict
 
 from connserver import Context, Member, Object, Ref, Refused, Result, RoomObject, shared
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts.board_rows import name_and_picture
 from connserver.parts.ranked.ratings import RatingModel, Skill, places_of
 
@@ -95,6 +96,7 @@ class RankedMatch(RoomObject):
     ranked_seats: dict[str, Seat] = {}  # noqa: RUF012  # by member key
     ranked_unsettled: dict[str, dict[str, str]] = {}  # noqa: RUF012  # member key → profile
     ranked_leavers: dict[str, str] = {}  # noqa: RUF012  # member key → user, if they left before the start
+    ranked_owes_end: bool = False  # whether `end_match` has yet to succeed
     ranked_forfeits: list[str] = []  # noqa: RUF012
     ranked_excused: list[str] = []  # noqa: RUF012  # the players who have not returned from a long outage
     ranked_downtime: float = 0.0  # since the last check of attendance
@@ -202,7 +204,7 @@ class RankedMatch(RoomObject):
                 member.user,
                 _board_profile(member),
             )
-            ctx.call(self, self._rate_early_leavers, then=self._ignore_result)
+            ctx.call(self, self._rate_early_leavers, missing_ok=True)
         self._check_attendance_soon(ctx)
         return not self.places
 
@@ -224,7 +226,7 @@ class RankedMatch(RoomObject):
     def _check_attendance_soon(self, ctx: Context, member: Member | None = None) -> None:
         # Closing a room also runs `on_leave`, which is no forfeit. That room is gone before this call runs.
         if self.phase == "playing":
-            ctx.call(self, self._check_attendance, then=self._ignore_result)
+            ctx.call(self, self._check_attendance, missing_ok=True)
 
     def _check_attendance(self, ctx: Context, search: str = "") -> bool:
         """Rate eliminations and due forfeits, and return whether `search` has a seat here."""
@@ -280,8 +282,25 @@ class RankedMatch(RoomObject):
         self.phase, self.places = "over", [self.places[team] or place for team, place in enumerate(places)]
         self._rate_placed(ctx)
         if type(self).end_match is not RankedMatch.end_match:
-            ctx.call(self, self.end_match, then=self._ignore_result)
+            self._request_end(ctx)
         ctx.timer("ranked").set(self._close_match, after_s=CLOSE_DELAY_S)
+
+    def _request_end(self, ctx: Context) -> None:
+        if ctx.level < FeatureLevel.RETRIES:
+            ctx.call(self, self.end_match, missing_ok=True)
+        else:
+            self.ranked_owes_end = True
+            ctx.call(self, self._run_end_match, then=self._note_end)
+
+    def _run_end_match(self, ctx: Context) -> None:
+        """If this fails, closing the room repeats it. A parked call would be deleted with the room."""
+        if self.ranked_owes_end:
+            self.ranked_owes_end = False
+            self.end_match(ctx)
+
+    def _note_end(self, ctx: Context, result: Result) -> None:
+        if result.error == "refused":
+            self.ranked_owes_end = False
 
     def _rate_placed(self, ctx: Context) -> None:
         if keys := [key for key in self.ranked_unsettled if self.places[self.ranked_seats[key]["team"]]]:
@@ -306,6 +325,7 @@ class RankedMatch(RoomObject):
         ctx.room().close()
 
     def _release_unrated(self, ctx: Context, requeue: bool = False) -> None:
+        self._run_end_match(ctx)
         for key in self.ranked_seats:
             if key in self.ranked_unsettled:
                 self._call_record(ctx, key, self.RULES.settle, outcome="aborted", requeue=requeue)
@@ -313,10 +333,10 @@ class RankedMatch(RoomObject):
 
     def _call_record(self, ctx: Context, key: str, handler: Callable[..., None], **arguments: Any) -> None:
         seat = self.ranked_seats[key]
-        ctx.call(seat["record"], handler, then=self._ignore_result, search=seat["search"], **arguments)
+        ctx.call(seat["record"], handler, missing_ok=True, search=seat["search"], **arguments)
 
     def _ignore_result(self, ctx: Context, result: Result) -> None:
-        """Keep a call to an erased player or an ended room from being reported as an incident."""
+        """The `then` of calls that an earlier release has stored."""
 
     def _remaining_teams(self) -> set[int]:
         return {self.ranked_seats[key]["team"] for key in self.ranked_unsettled}

@@ -227,7 +227,7 @@ class Ranked(Part):
     def _rejoin(self, ctx: Context, me: Object) -> None:
         if (record := self._record(ctx, me.named)) and record.search:
             if record.room:
-                ctx.room(record.room).join(me, then=self._ignore_result)
+                ctx.room(record.room).join(me)
                 # The timer keeps its date if the clock is set back.
                 ctx.timer("probe", on=record).set(self._probe, after_s=PROBE_INTERVAL_S)
             self._tell(ctx, record)
@@ -262,7 +262,7 @@ class Ranked(Part):
 
     def _announce_party_change(self, party: RoomObject, ctx: Context, member: Member) -> None:
         for user in dict.fromkeys(other.user for other in (member, *ctx.room().members())):
-            ctx.call(user, self._on_party_changed, then=self._ignore_result, party=party.ref)
+            ctx.call(user, self._on_party_changed, missing_ok=True, party=party.ref)
 
     @part.internal("party-changed")
     def _on_party_changed(self, ctx: Context, me: Object, party: Ref[Object]) -> None:
@@ -379,7 +379,7 @@ class Ranked(Part):
 
     @part.internal("ignore")
     def _ignore_result(self, ctx: Context, me: Object, result: Result) -> None:
-        """Keep a call to an erased player from being reported as an incident."""
+        """The `then` of calls that an earlier release has stored."""
 
     def _record(self, ctx: Context, player: str) -> _Record | None:
         return next(iter(ctx.objects.where(self._Record, player=player)), None)
@@ -388,7 +388,7 @@ class Ranked(Part):
         ctx.tell(ctx.objects.user(record.player), f"{self.name}.changed", **status_of(record), **fields)
 
     def _call_record(self, ctx: Context, entrant: Entrant, handler: Any, **arguments: Any) -> None:
-        ctx.call(entrant["record"], handler, then=self._ignore_result, search=entrant["search"], **arguments)
+        ctx.call(entrant["record"], handler, missing_ok=True, search=entrant["search"], **arguments)
 
     def _call_queue(
         self, ctx: Context, record: _Record, handler: Callable[..., None], **arguments: Any

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 
 from connserver import Context, Plugin, Ref, Refused
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import window_around
 from connserver.parts.lost_timers import TimerOwner
@@ -141,15 +142,30 @@ class Boards(Part):
         return epoch
 
     @part.internal("drop", create=True)
-    def drop(self, ctx: Context, me: Board, epoch: int, place: Key, scan: int = 0) -> None:
+    def drop(
+        self, ctx: Context, me: Board, epoch: int, place: Key, scan: int = 0, erase: bool = False
+    ) -> None:
         """Remove a player's row. For the arguments, see `_resolve_key`."""
-        order, key = self._order(ctx, me), self._resolve_key(ctx, me, self.drop, epoch, place, scan)
+        order, key = (
+            self._order(ctx, me),
+            self._resolve_key(ctx, me, self.drop, epoch, place, scan, erase=erase),
+        )
         if key is not None:
             index = order.index(key)
             order.remove(key)
             # The unpaid rows move up between two batches of prizes.
             if index is not None and index < me.paid < me.prizes:
                 me.paid, me.prizes = me.paid - 1, me.prizes - 1
+            if erase and order.may_have_strays(key[2]):  # an erasure discards the player's parked moves
+                ctx.call(
+                    me,
+                    self.drop,
+                    missing_ok=True,
+                    epoch=UNKNOWN_EPOCH,
+                    place=key,
+                    scan=LARGEST_INTEGER,
+                    erase=True,
+                )
         if not me.tracked:
             order.replace_stale_keys(place[2])
         self._delete_if_blank(ctx, me)
@@ -192,9 +208,10 @@ class Boards(Part):
         """
         if epoch == board.epoch:
             return place
-        stop = 0 if board.tracked else min(scan, len(board.pages))
+        order = self._order(ctx, board)
+        stop = 0 if board.tracked and not order.may_have_strays(place[2]) else min(scan, len(board.pages))
         start = max(0, stop - 1) // SCAN_PAGES * SCAN_PAGES
-        key = self._order(ctx, board).search(place[2], range(start, stop))
+        key = order.search(place[2], range(start, stop))
         if key is None and start:
             arguments |= {"epoch": epoch, "place": place, "scan": start}
             if start % PAUSE_AFTER_PAGES:

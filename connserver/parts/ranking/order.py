@@ -48,7 +48,7 @@ class Root(Object):
     pages: list[Ref[Page]] = []  # noqa: RUF012  # copied for each object
     counts: list[int] = []  # noqa: RUF012  # the number of rows on each page
     firsts: list[list[Any]] = []  # noqa: RUF012  # the key of each page's first row
-    cancelled: list[int] = []  # noqa: RUF012  # the checksums of keys that were removed, but not found
+    cancelled: list[str] = []  # noqa: RUF012  # the tags of keys that were removed, but not found
 
 
 class PagedOrder:
@@ -88,13 +88,18 @@ class PagedOrder:
 
     def is_cancelled(self, key: Key) -> bool:
         """Whether the row with this key was removed before it was inserted."""
-        return bool(self._root.cancelled) and _checksum(key) in self._root.cancelled
+        return bool(self._root.cancelled) and _tag(key) in self._root.cancelled
+
+    def may_have_strays(self, player: str) -> bool:
+        """Whether a move of this player has not arrived, so that its former row may still be here."""
+        prefix = f"{crc32(player.encode()):x} "
+        return any(tag.startswith(prefix) for tag in self._root.cancelled)
 
     def insert(self, key: Key, score: int, shown: str, picture: str) -> None:
         """Add a row, unless its removal has come first."""
         root = self._root
         if self.is_cancelled(key):
-            root.cancelled.remove(_checksum(key))
+            root.cancelled.remove(_tag(key))
             return
         if not root.pages:
             root.pages.append(self._ctx.objects.create(self._page_kind, near=root).ref)
@@ -142,7 +147,7 @@ class PagedOrder:
         """Remove the row with this key. If there is none, its insertion may be late, and is cancelled."""
         position = self._find(key)
         if position is None:
-            self._root.cancelled = [*self._root.cancelled, _checksum(key)][-MAX_CANCELLED:]
+            self._root.cancelled = [*self._root.cancelled, _tag(key)][-MAX_CANCELLED:]
             return
         root, (number, offset) = self._root, position
         page = self._page(number)
@@ -199,9 +204,9 @@ class PagedOrder:
         return page
 
 
-def _checksum(key: Key) -> int:
+def _tag(key: Key) -> str:
     score, time, player = key
-    return crc32(f"{score} {float(time)} {player}".encode())
+    return f"{crc32(player.encode()):x} {score} {float(time)}"
 
 
 def _text_bytes(*texts: str) -> int:

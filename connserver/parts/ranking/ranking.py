@@ -311,7 +311,7 @@ class Ranking(Part):
             self._start_over(ctx, me, season, epoch, result["result"], given, shown, picture, sent_at)
 
     def _request_start_over(self, ctx: Context, player: str, **arguments: Any) -> None:
-        ctx.call(self._standing(ctx, player), self._start_over, **arguments)
+        ctx.call(self._standing(ctx, player), self._start_over, missing_ok=True, **arguments)
 
     @part.internal("start-over")
     def _start_over(
@@ -382,7 +382,7 @@ class Ranking(Part):
                 # Most deleted users are guests who never scored, so the scan must be short. It is for those
                 # whose standing an earlier release deleted when they were removed from the next season.
                 row["scan"] = min(row["scan"], SCAN_PAGES)
-            ctx.call(self._boards.board(ctx, season), self._boards.drop, **row)
+            ctx.call(self._boards.board(ctx, season), self._boards.drop, erase=erase, **row)
             if me.season == season:
                 me.score = None
             elif me.previous is not None and me.previous["season"] == season:
@@ -432,13 +432,12 @@ class Ranking(Part):
     @part.internal("owe-prize", create=True)
     def _owe_prize(self, ctx: Context, me: _Standing, prize_id: str, place: int, score: int) -> None:
         me.prizes[prize_id] = Prize(place=place, score=score, in_flight=False)
-        self._try_prize(ctx, me, prize_id, 0)
+        # Sending is a separate transaction, because it fails if the handler's parameters do not fit.
+        ctx.call(me, self._send_prize, missing_ok=True, prize_id=prize_id, failures=0)
 
     @part.internal("try-prize")
     def _try_prize(self, ctx: Context, me: _Standing, prize_id: str, failures: int) -> None:
-        # Sending is a separate transaction, because it fails if the handler's parameters do not fit.
-        self._retry_later(ctx, prize_id, failures)
-        ctx.call(me, self._send_prize, prize_id=prize_id, failures=failures)
+        self._send_prize(ctx, me, prize_id, failures)
 
     @part.internal("send-prize")
     def _send_prize(self, ctx: Context, me: _Standing, prize_id: str, failures: int) -> None:
@@ -449,7 +448,7 @@ class Ranking(Part):
         ctx.timer(f"prize-{prize_id}").cancel()
         prize = me.prizes.get(prize_id)
         if prize is None or prize["in_flight"]:
-            return  # after an outage, the timer can fire before this call arrives, and make a second one
+            return  # a timer and a call can both ask for it
         if self._prize is None:
             del me.prizes[prize_id]
             return

@@ -12,6 +12,7 @@ from __future__ import annotations
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.plugin.rooms import Member
+from connserver.protocol.records import replace
 from connserver.protocol.references import Ref
 from partition.callbacks.effects import Caller
 from partition.callbacks.invocation import Invocation, missing_method
@@ -54,6 +55,8 @@ class RoomHooks:
     def _resume(self, hook: RoomHook) -> None:
         if (room := self._rooms.get(hook.room)) is None:
             return
+        if hook.name == "on_profile" and hook.user in room.users:  # the profile may have changed again
+            hook = replace(hook, member=_stored(room.member(hook.user)))
         if hook.name.startswith("on_leave") and hook.user in room.users:
             self._outcomes.dispatcher.report(
                 f"on_leave of {room.name} will not run, because its member is back"

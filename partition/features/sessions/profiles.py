@@ -36,12 +36,14 @@ class Profiles:
         """The profile of a session's user. A callback that fails is an incident and adds nothing."""
         return self._collect(caller_of_session(session))
 
-    def _collect(self, caller: Caller) -> Message:
+    def _collect(self, caller: Caller, policy: policies.Policy = policies.PROFILE) -> Message:
         profile: Message = {}
         for method in self._outcomes.plugins.profiles:
-            invocation = Invocation(policies.PROFILE, method, caller.user, caller, {})
+            invocation = Invocation(policy, method, caller.user, caller, {})
             outcome = self._outcomes.run(invocation, ProfileChanged(caller.user))
-            if outcome is not None and isinstance(outcome.result, dict):
+            if outcome is None:
+                policy = policies.PROFILE  # one retry repeats all handlers
+            elif isinstance(outcome.result, dict):
                 profile |= outcome.result
         if len(pack(profile)) > CLAIMS_BYTES:
             self._outcomes.dispatcher.report(
@@ -70,6 +72,11 @@ class Profiles:
             return
         offline = Caller(user=user, session=0, name=name, roles=frozenset())
         caller = next(map(caller_of_session, sessions), offline)
-        profile = self._collect(caller)
-        for method in self._outcomes.plugins.profile_changes:
+        profile = self._collect(caller, policies.CHANGED_PROFILE)
+        # A failed hook has stored a former profile, which it would write over this one.
+        retries, hooks = self._outcomes.executor.retries, self._outcomes.plugins.profile_changes
+        for entry in retries.of_target(user):
+            if any(entry.failure.method == method.name for method in hooks):
+                retries.abandon(entry)
+        for method in hooks:
             self._hooks.run(method, user, caller, profile=profile)

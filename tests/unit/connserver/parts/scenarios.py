@@ -336,7 +336,11 @@ class MatchBrowser(Scenario):
     """Ann and Bob each have a listed match, and Bob's ends. The outcome lists all, and then the duels."""
 
     options: ClassVar = {"by": "mode"}
-    outcomes: ClassVar = {"undisturbed": (["match:1"], ["match:1"]), "erased": ([], [])}
+    outcomes: ClassVar = {
+        "undisturbed": (["match:1"], ["match:1"]),
+        "erased": ([], []),
+        "failure": (["match:2", "match:1"],) * 2,
+    }
     changes: ClassVar = [({"by": "map"}, (["match:1"], []))]
 
     def declare(self, plugin: Plugin, **options: Any) -> None:

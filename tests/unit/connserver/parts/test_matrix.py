@@ -20,6 +20,7 @@ from connserver.errors import PluginLoadError
 from connserver.protocol.records import asdict
 from partition.objects.kinds import SYSTEM
 from partition.testing import TestWorld
+from tests.support.late_handlers import release_parked
 from tests.support.operator import operator
 from tests.unit.connserver.parts.scenarios import ANN, REFUSED, SCENARIOS, Scenario
 
@@ -34,6 +35,7 @@ def assert_outcome(scenario: Scenario, disturbance: str, *, incidents: int = 0) 
     world = scenario.world
     assert sum("a planned failure" in text for text in world.incidents.values()) == incidents
     assert len(world.incidents) == incidents, world.incidents
+    release_parked(world)
     assert not list_parked_calls(operator(world)).calls
 
 

@@ -116,7 +116,7 @@ def test_a_failed_delivery_succeeds_once_on_retry(game: dict[str, Any]) -> None:
     world, coins = TestWorld([game["plugin"]]), game["COINS"]
     ann = world.login("ann")
     game["COINS"] = Broken(coins)
-    assert [redeem(ann), redeem(world.login("bob"))] == ["plugin_error", "receipt_taken"]
+    assert [redeem(ann), redeem(world.login("bob"))] == ["parked", "receipt_taken"]
     game["COINS"] = coins
     assert redeem(ann)["id"] == "t1"
     group = world._cluster.groups[ann.group]

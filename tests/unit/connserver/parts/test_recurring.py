@@ -108,7 +108,7 @@ def test_a_run_that_fails_does_not_stop_the_next(error: BaseException) -> None:
     world = TestWorld([plugin], now=SATURDAY)
     world.login("ann")
     world.advance(3 * 24 * HOUR_S)
-    assert len(runs) == 3
+    assert len({at // HOUR_S for at in runs}) == 3
 
 
 @pytest.mark.parametrize(

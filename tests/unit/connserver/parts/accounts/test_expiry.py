@@ -111,5 +111,6 @@ def test_a_guard_that_fails_once_only_postpones_the_expiry() -> None:
     guest.call("logout")
     world.advance(31 * DAY_S)
     assert exists(world, guest) and len(world.incidents) == 1
-    world.advance(30 * DAY_S)
+    world.use([plugin])
+    world.advance(1)
     assert not exists(world, guest)

@@ -241,7 +241,7 @@ def test_a_failed_continuation_parks_no_hash_and_can_be_retried() -> None:
     enter(world, "thief", "ann")
     old_hash = stored_name(world)["proof"]
     with patch.object(Records, "sign_out", side_effect=RuntimeError):
-        assert outcome(ask(world, ann, "change", old=PASSWORD, new=NEW)) == "plugin_error"
+        assert outcome(ask(world, ann, "change", old=PASSWORD, new=NEW)) == "parked"
     assert old_hash not in stored_bytes(world) and stored_bytes(world).count(stored_name(world)["proof"]) == 1
     group = world._cluster.groups[ann.group]
     (parked,) = group.retries.describe()

@@ -164,7 +164,7 @@ def test_a_crowd_is_matched_in_bursts() -> None:
     game = Game(100)
     game.start()
     assert game.records() == [PLAYING] * 100
-    assert sum("game.ranked.match-page" in step.causes for step in game.world.steps) == 4
+    assert sum("game.ranked.wake" in step.causes for step in game.world.steps) == 4
 
 
 def test_invalid_options_are_named() -> None:

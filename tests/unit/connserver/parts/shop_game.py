@@ -1,0 +1,94 @@
+"""A game that sells in two fake stores."""
+
+from typing import Any
+
+from connserver import Context, Object, Plugin
+from connserver.parts import (
+    Accounts,
+    OrderingStore,
+    Product,
+    Purchases,
+)
+from connserver.testing import Client, FakeStore, TestWorld
+
+
+class FakeSteam(FakeStore, OrderingStore):
+    pass
+
+
+class Game:
+    def __init__(self, *, has_accounts: bool = False, **options: Any) -> None:
+        self.google, self.steam = FakeStore("google"), FakeStore("steam")
+        self.has_accounts = has_accounts
+        self.failure: Exception | None = None
+        self.world = TestWorld(
+            [self.plugin()], fakes=[self.google, self.steam], check_logins=False, **options
+        )
+        self.ann = self.world.login("annabel")
+        self.bob = self.world.login("bob", apart_from=self.ann)
+
+    def plugin(self, gems: int = 100, **changes: Any) -> Plugin:
+        plugin = Plugin("game", "1.0")
+
+        @plugin.kind("player")
+        class Player(Object):
+            gems: int = 0
+            payments: int = 0
+            refunds: str = ""
+
+        def deliver(ctx: Context, me: Player, purchase: dict[str, Any]) -> None:
+            me.gems += purchase["goods"].pop("gems", 0) * purchase["quantity"]
+            if self.failure:
+                raise self.failure
+
+        def take_back(ctx: Context, me: Player, purchase: dict[str, Any]) -> None:
+            me.refunds += f"{purchase['quantity']} {purchase['reason']};"
+            deliver(ctx, me, {**purchase, "quantity": -purchase["quantity"]})
+
+        @plugin.on_payment
+        def paid(ctx: Context, me: Player) -> None:
+            me.payments += 1
+
+        @plugin.method("game.act")
+        def act(ctx: Context, me: Player, verb: str) -> Any:
+            return shop.owns(ctx, me, "crown") if verb == "owns" else getattr(ctx, f"{verb}_user")(me)
+
+        @plugin.method("game.gift")
+        def gift(ctx: Context, me: Player, friend: Player) -> None:
+            friend.gems += 1
+
+        if self.has_accounts:
+            Accounts(plugin, "account", guest_days=0.01)
+        options = {
+            "catalog": {
+                "gems": Product(goods={"gems": gems}, ids={"steam": 1}, prices={"USD": 199}),
+                "crown": Product(permanent=True, ids={"steam": 2}, prices={"USD": 499}),
+                "no_ads": Product(permanent=True),
+            },
+            "stores": [FakeStore("google"), FakeSteam("steam")],
+            "on_refund": take_back,
+            "buyer": lambda ctx, me, store: "" if me.named == "unlinked" else "7656",
+            "tester_role": "tester",
+        }
+        shop = Purchases(plugin, "shop", deliver=deliver, **options | changes)
+        return plugin
+
+    def redeem(self, receipt: str, player: Client | None = None) -> str:
+        store = "steam" if receipt.isdigit() else "google"
+        reply = (player or self.ann).call("shop.redeem", store=store, receipt=receipt)
+        return reply.get("code") or reply.get("error") or "delivered"
+
+    def order(self, product: str = "gems", player: Client | None = None, **fields: Any) -> str:
+        reply = (player or self.ann).call("shop.order", store="steam", product=product, **fields)
+        return reply.get("receipt") or reply.get("code") or reply["error"]
+
+    def bought(self, quantity: int = 1) -> str:
+        receipt = self.google.buy("gems", quantity)
+        assert self.redeem(receipt) == "delivered"
+        return receipt
+
+    def field(self, name: str = "gems", player: Client | None = None) -> Any:
+        return self.world.fields(player or self.ann)[name]
+
+    def records(self, field: str = "state") -> list[Any]:
+        return [record[field] for record in self.world.all("shop-purchase").values()]
