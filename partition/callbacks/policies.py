@@ -122,8 +122,10 @@ SETUP: Final = Policy(
 PERIODIC_TASK: Final = Policy(
     WhenBlocked.WAIT, OnFailure.DROP, "A periodic task, a room's tick", stale_reads=True
 )
-PROFILE: Final = replace(PERIODIC_TASK, handlers="A profile handler", is_stored=True)
-CHANGED_PROFILE: Final = replace(PROFILE, handlers="", on_failure=OnFailure.PARK)
+PROFILE: Final = replace(PERIODIC_TASK, handlers="A profile handler, for a room", is_stored=True)
+CHANGED_PROFILE: Final = replace(
+    PROFILE, handlers="A profile handler, for `@plugin.on_profile`", on_failure=OnFailure.PARK
+)
 """Builds the profile for `on_profile`, whose copies nothing else would update."""
 ROOM_INPUT: Final = Policy(WhenBlocked.SKIP, OnFailure.DROP, "A room's input", stale_reads=True)
 _ENTITY = Policy(WhenBlocked.DEFER, OnFailure.DROP, stale_reads=True, can_restart=True, is_direct=True)

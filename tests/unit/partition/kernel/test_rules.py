@@ -235,7 +235,7 @@ HANDLERS = {
     "room on_end": Handler(STORED, "room", lambda s: s.on_target(lambda ctx, me: ctx.room().close())),
     "avatar on_leave": Handler(STORED, "avatar", lambda s: s.player.start("room.leave", room=LAND)),
     "avatar on_delete": Handler(STORED, "avatar", Scene.delete_target, differs=DELETES),
-    "profile": Handler(DROPPED, "user", update_profile),
+    "profile": Handler(STORED, "user", update_profile),
     "room input": Handler(DROPPED, "room", lambda s: s.player.input("hall.press", room=HALL)),
     "avatar input": Handler(DROPPED, "avatar", lambda s: s.view.input("hero.press")),
     "entity message": Handler(DROPPED, "wolf", lambda s: s.view.call("hero.strike"), differs=VOLATILE),
