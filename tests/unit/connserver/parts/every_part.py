@@ -69,9 +69,9 @@ def new_plugin() -> Plugin:
             listed.hide(ctx, self)
 
     @plugin.method("game.score")
-    def score(ctx: Context, me: Player, points: int) -> None:
+    def score(ctx: Context, me: Player, points: int, name: str = "") -> None:
         for board in boards:
-            board.submit(ctx, me.named, points, profile=profiles.of(ctx, me))
+            board.submit(ctx, name or me.named, points, profile=profiles.of(ctx, me))
 
     @plugin.method("game.mute")
     def mute(ctx: Context, me: Player, for_s: float) -> None:

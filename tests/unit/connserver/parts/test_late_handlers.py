@@ -34,11 +34,14 @@ def test_a_late_score_counts_in_its_own_place(world: TestWorld, steps: tuple[str
 
 
 @score_steps
-def test_a_late_score_does_not_bring_back_an_erased_player(world: TestWorld, steps: tuple[str]) -> None:
+@pytest.mark.parametrize("sender", ["annabel", "referee"])
+def test_a_late_score_does_not_bring_back_an_erased_player(
+    world: TestWorld, steps: tuple[str], sender: str
+) -> None:
     ann = world.login("annabel")
     ann.call("game.score", points=1)
     with failing(world, *steps):
-        ann.call("game.score", points=7)
+        world.login(sender).call("game.score", points=7, name="annabel")
     ann.call("game.erase")
     world.advance(5)
     catch_up(world)
