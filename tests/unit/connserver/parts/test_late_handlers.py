@@ -39,6 +39,7 @@ def test_a_late_score_does_not_bring_back_an_erased_player(
     world: TestWorld, steps: tuple[str], sender: str
 ) -> None:
     ann = world.login("annabel")
+    world.login("bob").call("game.score", points=1)  # an empty board is deleted with its parked calls
     ann.call("game.score", points=1)
     with failing(world, *steps):
         world.login(sender).call("game.score", points=7, name="annabel")
@@ -46,6 +47,17 @@ def test_a_late_score_does_not_bring_back_an_erased_player(
     world.advance(5)
     catch_up(world)
     assert not kinds_that_mention(world, "annabel")
+
+
+@score_steps
+def test_reading_an_empty_board_keeps_its_parked_first_score(world: TestWorld, steps: tuple[str]) -> None:
+    ann = world.login("ann")
+    with failing(world, *steps):
+        ann.call("game.score", points=1)
+    for board in BOARDS:
+        assert rows(ann, board) == ann.call(f"{board}.around")["rows"] == []
+    catch_up(world)
+    assert [rows(ann, board) for board in BOARDS] == [[("ann", 1)]] * 3
 
 
 def test_a_late_score_does_not_reopen_an_expired_season(world: TestWorld) -> None:
