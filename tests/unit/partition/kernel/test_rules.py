@@ -6,6 +6,7 @@
     parked     the work is in `call list`
     nothing    it has ended without an effect
     ok, busy…  the answer that its client or its `then` has received
+    stale      it has read a value from before the loan, or a wrong tile
     5x         the number of failed attempts
     a > b      `a`, and `b` after the fix is deployed
     -          such work is never pending in that way
@@ -240,7 +241,7 @@ HANDLERS = {
     "avatar input": Handler(DROPPED, "avatar", lambda s: s.view.input("hero.press")),
     "entity message": Handler(DROPPED, "wolf", lambda s: s.view.call("hero.strike"), differs=VOLATILE),
     "on_hit": Handler(DROPPED, "wolf", shoot(1.5, 0.5), differs=VOLATILE),
-    "on_hit_wall": Handler(DROPPED, "avatar", shoot(0.5, 2.5), differs=NO_TARGET | VOLATILE),
+    "on_hit_wall": Handler(DROPPED, "avatar", shoot(0.5, 2.5), differs=NO_TARGET | VOLATILE | WAITS),
     "on_arrive": Handler(DROPPED, "wolf", prepare=walk, differs=WAITS),
     "on_enter_area": Handler(DROPPED, "wolf", prepare=walk, differs=WAITS),
     "on_exit_area": Handler(DROPPED, "wolf", prepare=walk, differs=WAITS),
@@ -438,4 +439,7 @@ def test_rule(name: str, fault: str) -> None:
         outcomes[groups] = FAULTS[fault](scene, name)
         for group in scene.cluster.groups:
             group.check_invariants()
-    assert outcomes == dict.fromkeys(outcomes, rule(name, fault)), outcomes
+    expected = dict.fromkeys(outcomes, rule(name, fault))
+    if 1 in expected:  # a single group lends nothing, so no read is stale
+        expected[1] = expected[1].removeprefix("stale ")
+    assert outcomes == expected, outcomes
