@@ -110,6 +110,8 @@ HOOK: Final = Policy(
     "A plugin's `on_join`, `on_leave` and other hooks on users; an avatar's `on_leave`",
     is_stored=True,
 )
+AVATAR_LEAVE: Final = replace(HOOK, handlers="", on_failure=OnFailure.REPLY)
+"""The first attempt, for which the avatar stays in its zone. After a failure, it continues as a HOOK."""
 ROOM_HOOK: Final = replace(HOOK, handlers="A room's other hooks, such as `on_leave` and `on_end`")
 ON_DELETE: Final = replace(HOOK, handlers="`on_delete`", stale_reads=True)
 ERASURE: Final = replace(ON_DELETE, handlers="`on_delete` in an erasure", on_failure=OnFailure.REPEAT)

@@ -12,7 +12,7 @@ from connserver.world.places import Point
 from partition.callbacks.effects import SYSTEM_CALLER, Call, Caller, Outcome
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import Method
-from partition.callbacks.policies import HOOK, ROUTE_HOOK, THINK
+from partition.callbacks.policies import AVATAR_LEAVE, HOOK, ROUTE_HOOK, THINK
 from partition.features.core import Core
 from partition.features.worlds.deferred import Deferred
 from partition.features.worlds.entries import Entry
@@ -214,12 +214,11 @@ class TickHandlers:
             body, on_leave = player.entry.body, avatar.hooks.get("on_leave")
             if not body:
                 continue
-            if on_leave is not None and self._executor.wait_if_lent(
-                body, Repeat(zone.name, self._park_if_loaded, (zone,))
-            ):
-                continue
             caller = player.caller or SYSTEM_CALLER
-            outcome = (on_leave and self._leave(zone, on_leave, body, caller)) or Outcome()
+            outcome = Outcome() if on_leave is None else self._leave(zone, on_leave, body, caller)
+            if outcome is None:
+                self._guard.enter(0)
+                continue
             # It is parked wherever `on_leave` has teleported it, and must not be handed over first.
             if body in self._store:
                 self._store.changed_entities.pop(body, None)
@@ -234,11 +233,15 @@ class TickHandlers:
             self.park_lingering(zone)
 
     def _leave(self, zone: Zone, on_leave: Method, body: int, caller: Caller) -> Outcome | None:
-        """Run `on_leave`. If it cannot finish, the avatar leaves anyway, and it follows as a call."""
-        invocation = Invocation(HOOK, on_leave, body, caller, {})
+        """Run `on_leave`, or return None if it waits. If it fails, it follows the avatar as a call."""
+        invocation = Invocation(AVATAR_LEAVE, on_leave, body, caller, {})
         if not self._enter(on_leave.name, zone.name):
             invocation.error = quarantine_error(on_leave.name)
+        outcome = self._executor.execute(invocation, Repeat(zone.name, self._park_if_loaded, (zone,)))
+        if outcome is None or not outcome.failed:
+            return outcome
         call = CallObject(
             self._dispatcher.public_id(body), on_leave.name, {}, caller, 0, is_quiet=True, is_hook=True
         )
-        return self._executor.execute(invocation, CallEntity(call, body))
+        failed = Invocation(HOOK, on_leave, body, caller, {}, error=outcome.error)
+        return self._executor.execute(failed, CallEntity(call, body)) or Outcome()
