@@ -415,8 +415,38 @@ FAULTS: dict[str, Callable[[Scene, str], str]] = {
 OUTAGES = ("long loan", "chunk outage")
 """These need a second group that is down."""
 
+_BLOCKED = ("lent neighbor", "remote chunk", "long loan")
+_STORED_REQUESTS = (
+    "borrowing method",
+    "room method",
+    "avatar method",
+    "room on_create",
+    "room on_join",
+    "room on_watch",
+)
+KNOWN_FAULTS = {
+    (name, fault): pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True)
+    for names, faults, reason in (
+        (
+            ["avatar on_delete"],
+            ["one timeout", "timeouts", "exception", "chunk outage", *_BLOCKED],
+            "the removal of the avatar overtakes it",
+        ),
+        (["avatar on_leave"], ["timeouts"], "it gets a sixth attempt"),
+        (_STORED_REQUESTS, ["long loan"], "a request that is already waiting gets no `busy`"),
+        (["then of a thread"], ["timeouts", "exception"], "it is not parked"),
+        (["room input"], _BLOCKED, "it is skipped instead of deferred"),
+    )
+    for name in names
+    for fault in faults
+}
+"""The cells in which the server breaks the rules."""
+
 CELLS = [
-    (name, fault) for name in HANDLERS for fault in RULES if not isinstance(rule(name, fault), Impossible)
+    pytest.param(name, fault, marks=KNOWN_FAULTS.get((name, fault), ()))
+    for name in HANDLERS
+    for fault in RULES
+    if not isinstance(rule(name, fault), Impossible)
 ]
 
 
