@@ -278,7 +278,7 @@ class Group:
         self.router.deliver_local()
 
     def resume_waiters(self) -> None:
-        """Continue the work that has waited for lent objects, ahead of the next tick."""
+        """Continue the executor's waiting work that is due, ahead of the next tick."""
         if self.executor.next_due() <= self.turn.now:
             self.scheduler.ticks.run_one(self.executor)
 

@@ -150,7 +150,7 @@ class Retries:
         return entry
 
     def abandon(self, entry: Entry, error: Refusal | None = None) -> None:
-        """Give work up. Those who await it get `error`, or else that of its last failure."""
+        """Give work up. A waiting caller gets `error`, or else that of its last failure."""
         self.forget(entry.work.key)
         entry.work.abandon(error or entry.failure.error)
 
