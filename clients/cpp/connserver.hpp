@@ -2349,7 +2349,8 @@ class Client final : public Shared {
     }
     remove(call);
     Reply reply = detail::reply_of(message);
-    reply.may_have_run = call->sends && (is_retryable(error) || error == "id_expired");
+    bool is_parked = reply.code == "parked" && error != "refused";
+    reply.may_have_run = call->sends && (is_retryable(error) || is_parked || error == "id_expired");
     finish(call, std::move(reply));
     if (call->target) complete_joins(call->target);  // an ended room may have waited for this
   }

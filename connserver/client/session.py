@@ -201,7 +201,8 @@ class Session:
             return
         self.calls.remove(call)
         if error is not None:
-            error.may_have_run = call.sends > 0 and error.error in UNKNOWN_OUTCOME
+            is_parked = error.code == "parked" and error.error != "refused"
+            error.may_have_run = call.sends > 0 and (error.error in UNKNOWN_OUTCOME or is_parked)
             self._fail(call, error)
         elif call.ticket:
             self.out.append(Answered(call.ticket, result_of(reply)))

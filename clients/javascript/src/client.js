@@ -586,7 +586,8 @@ export class Client extends Shares {
     else {
       this.#forget(call);
       if (error) {
-        error.mayHaveRun = call.sends > 0 && (isRetryable || error.error === "id_expired");
+        const isParked = error.code === "parked" && error.error !== "refused";
+        error.mayHaveRun = call.sends > 0 && (isRetryable || isParked || error.error === "id_expired");
         this.#fail(call, error);
       } else this.#answer(call, reply);
     }

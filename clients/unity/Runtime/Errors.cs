@@ -41,6 +41,7 @@ namespace ConnServer
         internal static CallError Of(Map reply, bool mayHaveRun = false)
         {
             string error = reply.GetText("error"), reason = reply.GetText("reason");
+            mayHaveRun |= reply.GetText("code") == "parked";
             CallError result = error == "refused" ? new Refused(reason) : new CallError(error, reason, mayHaveRun);
             result.Code = reply.GetText("code");
             result.RetryAfterMs = reply.GetInteger("retry_after_ms");

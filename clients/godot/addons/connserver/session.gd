@@ -157,7 +157,8 @@ func answered(call: Calls.Call, reply: Dictionary, now: int) -> void:
 		return _joined(call, reply, now)
 	calls.all.erase(call)
 	var told_reply := ConnServerReply.new(reply)
-	told_reply.may_have_run = call.sends > 0 and (error in RETRYABLE or error == "id_expired")
+	var is_parked: bool = told_reply.code == "parked" and error != "refused"
+	told_reply.may_have_run = call.sends > 0 and (error in RETRYABLE or is_parked or error == "id_expired")
 	finish(call, told_reply)
 
 
