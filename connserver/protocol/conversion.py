@@ -176,21 +176,19 @@ def _object_id(value: Value) -> Value:
 
 
 def _anything(value: Value) -> Value:
-    _refuse_siblings(value)
-    return value
-
-
-def _refuse_siblings(value: Value) -> None:
+    """Like the other converters, return a copy: a handler that changes an argument may have to run again."""
     if isinstance(value, dict):
+        out: dict[str, Value] = {}
         for name, member in value.items():
             if type(member) is Siblings:
                 raise ValueError(f"the element {name!r} occurs {len(member)} times")
-            _refuse_siblings(member)
-    elif isinstance(value, list):
+            out[name] = _anything(member)
+        return out
+    if isinstance(value, list):
         if type(value) is Siblings:
             raise ValueError(f"an element occurs {len(value)} times")
-        for item in value:
-            _refuse_siblings(item)
+        return [_anything(item) for item in value]
+    return value
 
 
 def _compile_reference() -> _Compiled:

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from connserver.errors import ClientError
 from connserver.limits import NAME_CHARS
+from connserver.plugin.http import Envelope
 from connserver.plugin.results import Result
 from connserver.plugin.source_lines import SourceLine
 from connserver.plugin.values import outgoing
@@ -125,7 +126,7 @@ class Signature(Struct, frozen=True):
                 raise ClientError(
                     "bad_argument", f"{self.label} has a parameter `result`: it can only be used as `then`"
                 )
-            keywords[RESULT] = result
+            keywords[RESULT] = result if type(result.value) in IMMUTABLE_TYPES else _copy_of(result)
         return positional, keywords
 
     def _bind_declared(
@@ -211,6 +212,13 @@ class Signature(Struct, frozen=True):
     def takes(self, name: str) -> bool:
         """Whether the callback declares an argument of this name."""
         return name in map(_name_of, self.parameters)
+
+
+def _copy_of(result: Result) -> Result:
+    """Protect a value from an attempt that changes it and then fails."""
+    value = copied(result.value)
+    value = Envelope(value) if type(result.value) is Envelope else value
+    return Result(value, result.error, result.reason, result.code, result.retry_after_ms, result.incident)
 
 
 _name_of = attrgetter("name")
