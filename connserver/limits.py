@@ -251,6 +251,8 @@ PARKED_BYTES = 32 << 20
 """That limit for all users of a group together, and again for the work that no user has caused."""
 PARKED_RESERVE_BYTES = 16 << 10
 """Failed work that is kept for each user even when PARKED_BYTES is used up."""
+UNFINISHED_ROOMS = 4_096
+"""Empty rooms of a group that wait for their failed timers and calls. Further ones end without them."""
 DEFERRED_HANDLERS = 256
 """Inputs, messages and area handlers that can wait for one lent entity. Further ones are dropped."""
 STEP_CREDIT_S = 0.5

@@ -25,7 +25,7 @@ COLUMNS: Final[list[Column[GroupCall]]] = [
     ("call", lambda call: call.call),
     ("kind", lambda call: call.kind or "then"),
     ("handler", lambda call: call.method or call.then),
-    ("object", lambda call: call.object),
+    ("object", lambda call: f"{call.object} {call.object_name}".strip()),
     ("user", lambda call: call.user),
     ("incident or reason", lambda call: call.incident or call.reason),
 ]
@@ -75,6 +75,7 @@ def list_calls_command(context: click.Context, as_json: bool) -> None:
     if parked.calls:
         hint = (
             "`cs-cluster logs --incident N` shows the error; `cs-cluster call retry CALL` runs a call again"
+            + (", and so does a reload" if calls else "")
         )
         echo(as_typed(hint))
 
@@ -121,7 +122,7 @@ def _retry_all(context: click.Context, as_json: bool) -> None:
     if as_json:
         print_json(counts)
     else:
-        echo(f"retried or queued {counts.retried}; {counts.parked} parked so far, see `cs-cluster call list`")
+        echo(f"retried or queued {counts.retried}; still or again parked: {counts.parked}")
     if counts.parked:
         context.exit(1)
 
@@ -135,6 +136,7 @@ def abandon_command(context: click.Context, call: str, yes: bool, as_json: bool)
     """Give up parked work.
 
     It is deleted, and whatever awaits it, such as the `then` handler of a job, receives its last error.
+    A repeating timer continues with its next run.
 
     \b
     Example:
@@ -142,7 +144,7 @@ def abandon_command(context: click.Context, call: str, yes: bool, as_json: bool)
     """
     _check_id(call)
     with admin(context) as cluster:
-        confirm(f"Abandon {call}? It will never run again.", yes=yes)
+        confirm(f"Abandon {call}? It will not run. A repeating timer skips only this run.", yes=yes)
         abandoned = abandon_job(cluster, call)
     if as_json:
         print_json(abandoned)

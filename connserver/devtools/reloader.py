@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import Admin
 from connserver.admin.plugins.change import (
     UNCHANGED,
@@ -60,6 +61,8 @@ class Synced:
 
     changed: Sequence[str] = ()
     invisible: Mapping[str, Sequence[InvisibleField]] = field(default_factory=dict)
+    parked: int = 0
+    """How many timers, calls and hooks were parked before."""
 
 
 class ReloadReporter(Protocol):
@@ -193,6 +196,8 @@ class Reloader:
     def _report_reload(self, text: str, synced: Synced) -> None:
         self._output.end_version()
         self._reporter.reload(text)
+        if synced.changed and synced.parked:
+            self._reporter.reload(f"failed timers and calls that now run again: {synced.parked}")
         self._rollback_candidates = tuple(synced.invisible)
         invisible_fields = [invisible for fields in synced.invisible.values() for invisible in fields]
         if invisible_fields:
@@ -234,6 +239,7 @@ def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Sync
     folders = {plugin_name(folder): folder for folder in timeout_ms_by_folder}
     # Pack everything first, so that nothing is detached while a folder is unreadable.
     packages = {name: pack_folder(folder) for name, folder in folders.items()}
+    parked = sum(not call.job for call in list_parked_calls(admin).calls)
     changed: list[str] = []
     invisible: dict[str, Sequence[InvisibleField]] = {}
     for name in dict.fromkeys(plugin.name for plugin in running if plugin.name not in folders):
@@ -252,7 +258,7 @@ def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Sync
             ).invisible
         if not copies or any(plugin.digest != package.digest for plugin in outdated):
             changed.append(name)
-    return Synced(changed, {name: fields for name, fields in invisible.items() if fields})
+    return Synced(changed, {name: fields for name, fields in invisible.items() if fields}, parked)
 
 
 def _reject_resets(name: str, resets: list[ResetField]) -> None:

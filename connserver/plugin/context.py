@@ -302,8 +302,8 @@ class Context(ABC):
         no `then`, of the called method. Both can return a `Reply` in turn; see [Calls](calls.md).
 
         If the target does not exist, the call fails with `not_found`, which is an incident unless something
-        awaits the result. With `missing_ok=True`, it succeeds without a value instead. A call that fails in
-        any other way while nothing awaits it is [parked](handlers.md).
+        awaits the result. With `missing_ok=True`, it succeeds without a value instead. That does not cover
+        borrowed objects. If the method itself fails while nothing awaits it, it is [parked](handlers.md).
 
         An argument wrapped in `sensitive(…)` reaches only the methods that declare it, and is not stored
         while the call waits. If `then` declares one, it waits in memory, and the rules of `ctx.background`
@@ -612,9 +612,11 @@ class Timer(ABC):
         methods: `ctx.timer("bell").set(self.ring, after_s=3)`.
 
         With `every_s`, the timer repeats until it is cancelled or replaced. Its first run is one period from
-        now, unless `after_s` or `at` is given. After an outage it runs once, and keeps its rhythm.
+        now, unless `after_s` or `at` is given. The shortest period is 0.1 seconds. After an outage, or after
+        it was parked, it runs once however many periods it has missed, and keeps its rhythm.
 
-        The method can borrow objects, like the target of a `ctx.call`.
+        The method can borrow objects, like the target of a `ctx.call`. If one no longer exists, the timer
+        ends with an incident, even if it repeats.
         """
 
     @abstractmethod

@@ -310,9 +310,9 @@ class Plugin:
         first creates the object with default values. `payment` is as in `Plugin.method`; `"refund"` also
         protects the changes from `cs-cluster undo`, but runs no `on_payment` handlers.
 
-        A call within a partition group normally commits together with its caller. With `after_commit=True` it
-        runs afterwards, so the time of the caller's reply reveals nothing about it. Later calls can overtake
-        it, and it cannot borrow.
+        A call within a partition group normally runs before its caller's reply is sent. With
+        `after_commit=True` it runs afterwards, so that the reply's timing does not reveal whether an account
+        exists, for example. Later calls can overtake it, and it cannot borrow.
 
         A method that `ctx.call` runs can borrow objects as in `Plugin.method`: `def deposit(ctx, me: Guild,
         donor: Player)` changes both in one transaction. So can a timer's method, but not a `then`.

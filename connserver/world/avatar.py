@@ -16,6 +16,7 @@ from math import ceil, dist
 from typing import Annotated, Any, Final
 
 from connserver.plugin.context import Context, Target
+from connserver.plugin.results import Result
 from connserver.plugin.rooms import method
 from connserver.protocol.annotations import Bounds
 from connserver.protocol.objects import Object, transient
@@ -185,6 +186,13 @@ class Avatar(Entity):
             if (ahead := dist(corner, (x, y)) - dist(corner, exact)) > 0.0:
                 time += ahead / route.speed
         return ceil(time * 1000.0 - 0.01) / 1000, x, y
+
+    def _cs_delete(self, ctx: Context) -> None:
+        """Remove the avatar after `on_delete`, even if that fails, so that no later user inherits it."""
+        ctx.call(self, type(self).on_delete, then=Avatar._cs_deleted)
+
+    def _cs_deleted(self, ctx: Context, result: Result) -> None:
+        self.remove()
 
     def _export(self, ctx: Context) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""

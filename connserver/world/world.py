@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar, cast
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import Refused
 from connserver.plugin.context import Context, Target
 from connserver.plugin.declarations import UndoPolicy
@@ -316,9 +317,11 @@ class World(Generic[S]):
 
         def delete_avatar(ctx: Context, user: str) -> None:
             if oid := running.get().entities.avatar_of(self.name, ctx.objects.user(user)):
-                # Separate calls, so that the avatar is deleted even if the game's handler fails.
-                ctx.call(oid, avatar.on_delete)
-                ctx.call(oid, avatar._remove)
+                if ctx.level >= FeatureLevel.RETRIES:
+                    ctx.call(oid, avatar._cs_delete)
+                else:  # separate calls, so that the avatar is deleted even if the game's handler fails
+                    ctx.call(oid, avatar.on_delete)
+                    ctx.call(oid, avatar._remove)
                 for map_name in self.maps:
                     self.clear_instance(map_name, Ref(oid))
 

@@ -97,12 +97,12 @@ EACH: Final = replace(_STORED, handlers="`ctx.each` without `then`")
 AWAITED_EACH: Final = replace(_STORED, handlers="`ctx.each` with `then`", on_failure=OnFailure.RETRY)
 THEN: Final = replace(_STORED, handlers="The `then` of a call, a join or a durable job")
 THEN_IN_MEMORY: Final = replace(
-    _STORED,
-    handlers="The `then` of a thread, or one with sensitive arguments",
-    on_failure=OnFailure.RETRY,
-    can_restart=False,
+    _STORED, handlers="The `then` of a thread, or one with sensitive arguments", can_restart=False
 )
-RESENT_THEN: Final = replace(THEN_IN_MEMORY, handlers="", is_resent=True)
+AWAITED_THEN_IN_MEMORY: Final = replace(
+    THEN_IN_MEMORY, handlers="The same, if its `Reply` is returned", on_failure=OnFailure.RETRY
+)
+RESENT_THEN: Final = replace(AWAITED_THEN_IN_MEMORY, handlers="", is_resent=True)
 BOT_MESSAGE: Final = replace(_STORED, handlers="A bot's handler for messages")
 HOOK: Final = Policy(
     WhenBlocked.WAIT,

@@ -236,7 +236,7 @@ class Calls:
         self._index(oid, continuation)
         return oid
 
-    def hold(self, origin: int, caller: Caller, request: PendingRequest) -> int:
+    def hold(self, origin: int, caller: Caller, request: PendingRequest | None) -> int:
         """Store a request that awaits work in memory, and return the ID for `release`.
 
         Nothing of the work is stored. If it is lost, the next worker fails the request with INTERRUPTED.
@@ -258,14 +258,15 @@ class Calls:
     def invocation(self, call: CallObject, me: int, result: Result | None = None) -> Invocation:
         """Return the invocation of a call on `me`, which is its target or the target's body."""
         plugins = self._outcomes.dispatcher.plugins
-        return stored_call(plugins, _policy_of(call), call.method, me, call.caller, call.arguments, result)
+        return stored_call(plugins, policy_of(call), call.method, me, call.caller, call.arguments, result)
 
-    def run(self, call: CallObject, me: int, error: ClientError | None = None) -> None:
+    def run(self, call: CallObject, me: int, error: ClientError | None = None, failures: int = 0) -> None:
         """Run a call on `me`, or fail it with `error`, and return the result."""
         invocation = self.invocation(call, me)
         if error is not None:
             invocation.error = error
-        outcome = self._executor.execute(invocation, call if me == call.target else CallEntity(call, me))
+        again = call if me == call.target and not failures else CallEntity(call, me, failures=failures)
+        outcome = self._executor.execute(invocation, again)
         if outcome is None:
             return
         if outcome.error is not None and outcome.error.error == "not_found" and me not in self._store:
@@ -459,7 +460,8 @@ class _Then(Work):
         return replace(row, then=row.method)
 
 
-def _policy_of(call: CallObject) -> policies.Policy:
+def policy_of(call: CallObject) -> policies.Policy:
+    """Return the policy of a call's method."""
     if is_client_call(call.method):
         return policies.DELAYED_REQUEST
     if call.runs_once:

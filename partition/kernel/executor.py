@@ -9,15 +9,16 @@ awaits it, or it is parked. Work that has to be discarded is an incident.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
 from dataclasses import asdict
 from functools import partial
 from math import inf
 from typing import Final, TypeAlias
 
+from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.errors import ClientError
 from connserver.limits import DEFERRED_HANDLERS, HANDLER_RETRIES
-from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.ids import format_oid, parse_oid, partition_of
 from connserver.protocol.records import pack_record, replace
 from connserver.telemetry.lines import scrub
 from connserver.util.backoff import Backoff
@@ -33,7 +34,7 @@ from partition.kernel.loans import Loans
 from partition.kernel.postponed import Delay, Postponed
 from partition.kernel.retries import Entry, Retries
 from partition.kernel.system_objects import SystemObjects
-from partition.kernel.work import Failure, StoredOperation, Waiter, Waiters, Work
+from partition.kernel.work import Failure, StoredOperation, Waiter, Waiters, Work, with_failures
 from partition.messages.operations import Borrow, Operation, Refusal
 from partition.objects.memory import MemoryLimitReached
 from partition.objects.transaction import Blocked, ObjectLent
@@ -224,7 +225,8 @@ class Executor:
             error.error, scrub(error.reason)[:MAX_REASON_CHARS], error.code, None, error.incident
         )
         target = self.dispatcher.public_id(me) if me else 0
-        failure = Failure(name, target, caller.user, caller.name, refusal, count, is_final)
+        borrowed = tuple(invocation.borrowed or ())
+        failure = Failure(name, target, caller.user, caller.name, refusal, count, is_final, borrowed)
         work = again if isinstance(again, Work) else self._unstored(again, invocation.partition, resumed)
         if work is not again and is_final and not (resumed or error.incident):
             self.dispatcher.report(f"{name} is parked: {refusal.reason}")
@@ -234,7 +236,7 @@ class Executor:
         """An operation keeps its ID, by which operators and the crash guard know it."""
         is_known = resumed is not None and isinstance(resumed.work, StoredOperation)
         record = resumed.work.key if resumed and is_known else self._objects.allocate(partition)
-        packed = pack_record(operation)
+        packed = pack_record(with_failures(operation, 0))
         return StoredOperation(record, self._waiters, len(packed), packed)
 
     def _keep(self, work: Work, failure: Failure, *, is_new: bool) -> bool:
@@ -260,11 +262,12 @@ class Executor:
             error = Refusal("not_found", f"there is no object {format_oid(oid)}")
             self.discard(entry, "its object was deleted", error)
 
-    def user_erased(self, user: int) -> None:
-        """Discard the failed work that a user has caused, whose arguments may be personal data."""
-        error = Refusal("refused", "the call was cancelled, because its user is being deleted", "erased")
-        for entry in [entry for entry in self.retries.entries.values() if entry.failure.user == user]:
-            self.discard(entry, "its user is being erased", error)
+    def parked(self, above: int = -1) -> Iterator[ParkedCall]:
+        """Yield the parked work with higher IDs than `above`, in order."""
+        for row in self.retries.describe(above):
+            method = self.dispatcher.plugins.internals.get(row.method)
+            name = row.object and self.dispatcher.user_name(parse_oid(row.object))
+            yield replace(row, borrows=bool(method and method.signature.borrows), object_name=name or "")
 
     def _report_discarded(self, failure: Failure, reason: str) -> None:
         where = f" at {format_oid(failure.target)}" if failure.target else ""
@@ -279,7 +282,7 @@ class Executor:
         """Return when `run` is next needed."""
         if self.loans.returned or self.loans.ready:
             return 0.0
-        due = self.retries.due if self.retries.due < self.postponed.due else self.postponed.due
+        due = min(self.retries.due, self.postponed.due, self.loans.due)
         return inf if due == inf else max(due - self.dispatcher.world_offset, 0.0)
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
@@ -287,6 +290,8 @@ class Executor:
         loans, turn = self.loans, self._turn
         loans.end_reservations()
         while self.next_due() <= turn.now and has_time_left():
+            if loans.due - self.dispatcher.world_offset <= turn.now:
+                loans.evict_requests()
             if loans.returned or loans.ready:
                 self._step(loans.resume_next, guard)
             for source in (self.postponed, self.retries):

@@ -15,8 +15,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable
+from functools import partial
 from math import inf
-from typing import ClassVar, TypeAlias
+from typing import ClassVar, Final, TypeAlias
 
 from msgspec import Struct, field
 
@@ -31,6 +32,8 @@ from partition.messages.decoding import read_operation
 from partition.messages.operations import Borrow, Loan, Operation, Ticket, Unconverted
 from partition.objects.conversion import Conversion
 from partition.objects.store import Store
+
+MIN_EVICTION_INTERVAL_S: Final = 0.1
 
 _pack = reusable_packer()
 
@@ -61,6 +64,7 @@ class Lock(Struct):
     retries: dict[Hashable, Retry] = field(default_factory=dict)
     holders: deque[int] = field(default_factory=deque)
     borrowers: dict[int, deque[int]] = field(default_factory=dict)
+    has_requests: bool = False
 
     @property
     def waiters(self) -> int:
@@ -101,6 +105,8 @@ class Loans:
         self._awaited = 0
         """The object for which the resumed work has to wait next, or 0."""
         self.ready: dict[Hashable, Retry] = {}
+        self.due = inf
+        """The world time at which `evict_requests` is needed."""
 
     def load(self) -> None:
         """Load the loans."""
@@ -197,6 +203,8 @@ class Loans:
 
     def _enqueue(self, body: int, record: int, operation: Operation) -> None:
         lock = self.locks.setdefault(body, Lock())
+        if operation.is_request:
+            lock.has_requests, self.due = True, min(self.due, lock.since + STALLED_LOAN_S)
         if not isinstance(operation, Borrow):
             lock.operations.append(record)
             self._awaited = body
@@ -216,6 +224,29 @@ class Loans:
             self._awaited = body
 
     # --- resuming ---
+
+    def evict_requests(self) -> None:
+        """Resume the requests that wait for stalled loans, so that they get the answer of a new request."""
+        due = inf
+        for body, lock in self.locks.items():
+            if lock.has_requests and self.is_stalled(body):
+                lock.operations, lock.holders = self._evict(lock.operations), self._evict(lock.holders)
+                lock.borrowers = {
+                    user: rest for user, queue in lock.borrowers.items() if (rest := self._evict(queue))
+                }
+                lock.has_requests = False
+            elif lock.has_requests:
+                due = min(due, lock.since + STALLED_LOAN_S)
+        self.due = max(due, self._turn.world_time + MIN_EVICTION_INTERVAL_S)
+
+    def _evict(self, queue: deque[int]) -> deque[int]:
+        rest = deque[int]()
+        for record in queue:
+            if self._waiters.read(record).is_request:
+                self.ready[Waiter, record] = partial(self._waiters.resume, record)
+            else:
+                rest.append(record)
+        return rest
 
     def resume_next(self, guard: CrashGuard) -> None:
         """Resume one waiter. There is one if anything is `ready` or `returned`."""

@@ -64,7 +64,7 @@ class Outcomes:
         """Objects that clients see have changed."""
         self.settling = Signal[[]]()
         """Objects that can move may have changed. It follows the effects, which they may take with them."""
-        self._timers = timers
+        self.timers = timers
         self._transients = transients
         self._turn = turn
         self._handlers: dict[type[Any], EffectHandler[Any]] = {}
@@ -138,8 +138,9 @@ class Outcomes:
                 self.image_listeners[image.kind](image)
             if image.data is None:
                 self._transients.forget(image.oid)
+                self.executor.object_deleted(image.oid)  # first, so that failed timers are reported
                 if not outcome.keeps_timers:
-                    self._timers.take(image.oid)
+                    self.timers.take(image.oid)
                 self.deleted.emit(image.oid)
         if outcome.images:
             # An operator's change has no `partition`.

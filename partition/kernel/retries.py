@@ -98,6 +98,12 @@ class Retries:
         """Return the failed work on an object, the oldest first."""
         return list(self._by_target[target].values()) if target in self._by_target else []
 
+    def of_user(self, user: int) -> list[Entry]:
+        """Return the failed work that a user has caused, or that borrows the user."""
+        return [
+            entry for entry in self.entries.values() if user in (entry.failure.user, *entry.failure.borrowed)
+        ]
+
     # --- running again ---
 
     def release(self) -> None:
@@ -180,5 +186,6 @@ class Retries:
                 kind=work.KIND,
                 method=failure.method,
                 borrows=False,
+                object_name="",
             )
             yield work.describe(row)

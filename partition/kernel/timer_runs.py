@@ -95,17 +95,28 @@ class TimerRuns:
 
     def repeat(self, timer: Timer, outcome: Outcome) -> None:
         """Set a repeating timer again, as if that had been the first thing that its handler did."""
-        if every_s := timer.every_s:
-            due = timer.due + every_s * max((self._turn.now - timer.due) // every_s + 1, 1)
-            effect = SetTimer(
-                oid=timer.target,
-                name=timer.name,
-                method=timer.method,
-                due=due,
-                arguments=timer.arguments,
-                every_s=every_s,
-            )
-            outcome.effects = [effect, *outcome.effects]
+        if timer.every_s:
+            outcome.effects = [self._next_run(timer), *outcome.effects]
+
+    def skip(self, timer: Timer) -> None:
+        """Give up the due run of a timer. One that repeats continues with its next run."""
+        self.timers.remove(timer)
+        if timer.target in self.dispatcher.store:
+            if timer.every_s:
+                self.timers.apply(self._next_run(timer))
+            if self.dispatcher.causes is not None:
+                self.dispatcher.causes.add(SYSTEM_CALLER, "call.abandon")
+
+    def _next_run(self, timer: Timer) -> SetTimer:
+        periods = max((self._turn.now - timer.due) // timer.every_s + 1, 1)
+        return SetTimer(
+            oid=timer.target,
+            name=timer.name,
+            method=timer.method,
+            due=timer.due + timer.every_s * periods,
+            arguments=timer.arguments,
+            every_s=timer.every_s,
+        )
 
     @property
     def follows_transactions(self) -> bool:
@@ -153,9 +164,7 @@ class _DueTimer(Work):
         return replace(call, timer=(self.timer.name, self.timer.due), rerun=call.rerun or Rerun({}, False))
 
     def abandon(self, error: Refusal) -> None:
-        self.runs.timers.remove(self.timer)
-        if (causes := self.runs.dispatcher.causes) is not None:
-            causes.add(SYSTEM_CALLER, "call.abandon")
+        self.runs.skip(self.timer)
 
     def needs_operator(self, failure: Failure) -> bool:
         return False  # its crash guard knows whether the plugin has changed

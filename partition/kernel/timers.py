@@ -169,6 +169,10 @@ class Timers:
         self._index(timer)
         self._waiting.add(timer.oid)
 
+    def is_waiting(self, timer: Timer) -> bool:
+        """Whether a timer has begun, and now waits, borrows or has failed."""
+        return timer.oid in self._waiting
+
     def is_current(self, timer: Timer) -> bool:
         """Whether a timer has been neither cancelled nor replaced."""
         return self._by_oid.get(timer.oid) is timer

@@ -23,6 +23,7 @@ from partition.kernel.system_objects import StoredRecord, SystemObjects
 from partition.messages.decoding import read_operation
 from partition.messages.operations import Borrow, Operation, Refusal
 from partition.messages.receivers import notices_of, receiver_of
+from partition.messages.world_operations import CallEntity
 
 
 class Failure(Record, omit_defaults=True):
@@ -35,6 +36,7 @@ class Failure(Record, omit_defaults=True):
     error: Refusal
     count: int
     is_parked: bool
+    borrowed: tuple[int, ...] = ()
 
 
 class Work(Struct, eq=False):
@@ -131,8 +133,8 @@ class Waiters:
     def resume(self, record: int, guard: CrashGuard, failures: int = 0) -> None:
         """Execute a stored operation."""
         operation = self._take(record)
-        if failures and isinstance(operation, Borrow):  # it visits other groups before it fails again
-            operation = replace(operation, failures=failures)
+        if failures:
+            operation = with_failures(operation, failures)
         self._router.execute(
             operation, guarded(guard, key_of("waiter", format_oid(record)), operation.called)
         )
@@ -147,11 +149,21 @@ class Waiters:
         for notice in notices_of(self._take(record), error):
             self._router.send(receiver_of(notice) or record, notice)
 
-    def _take(self, record: int) -> Operation:
+    def read(self, record: int) -> Operation:
+        """Return a stored operation."""
         waiter = self.objects.get(record, Waiter)
         assert waiter is not None
-        self.objects.delete(record, Waiter.KIND)
         return read_operation(waiter.operation)
+
+    def _take(self, record: int) -> Operation:
+        operation = self.read(record)
+        self.objects.delete(record, Waiter.KIND)
+        return operation
+
+
+def with_failures(operation: Operation, failures: int) -> Operation:
+    """Set the count of an operation that may visit other groups before it fails again."""
+    return replace(operation, failures=failures) if isinstance(operation, Borrow | CallEntity) else operation
 
 
 class StoredOperation(Work):

@@ -65,6 +65,11 @@ class Operation(Record, tag_field="op", omit_defaults=True):
         """Whether it is real-time work, which later work of that kind must not overtake."""
         return False
 
+    @property
+    def is_request(self) -> bool:
+        """Whether a client awaits it, so that it fails with `busy` instead of waiting out an outage."""
+        return getattr(self, "question", None) is not None
+
 
 # --- memberships ----------------------------------------------------------------------------------------
 
@@ -557,10 +562,14 @@ class EraseEvents(Operation, tag="erase.events"):
 
 
 class EventsErased(Operation, tag="erase.events.done"):
-    """The answer to `EraseEvents`. `following` is the id to continue at, or None after the last group."""
+    """The answer to `EraseEvents`. `following` is the id to continue at, or None after the last group.
+
+    `failing` names a method whose failed work must end before the erasure can continue there.
+    """
 
     record: int
     following: int | None
+    failing: str = ""
 
 
 class Wake(Operation, tag="archive.wake"):
@@ -647,6 +656,11 @@ class Borrow(Operation, tag="borrow"):
     def called(self) -> str:
         """The name that the plugin has given the method."""
         return self.call.method.rpartition("/")[2]
+
+    @property
+    def is_request(self) -> bool:
+        """See `Operation`."""
+        return self.is_awaited
 
 
 class WriteBack(Operation, tag="write-back"):

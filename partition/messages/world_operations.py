@@ -83,6 +83,8 @@ class CallEntity(Operation, tag="entity.call"):
     question: PendingRequest | None = None
     kind: str = ""
     is_unheard: bool = False
+    failures: int = 0
+    """How many attempts in a row have failed."""
 
     @property
     def is_deferred(self) -> bool:

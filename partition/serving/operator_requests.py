@@ -22,7 +22,7 @@ from connserver.errors import ClientError, ClusterError, Unsupported
 from connserver.limits import ADMIN_ROWS, ROOM_WHO_PAGE
 from connserver.protocol.ids import Groups, format_oid, named_id, object_id, parse_oid, partition_of
 from connserver.protocol.model import Value
-from connserver.protocol.records import convert, replace
+from connserver.protocol.records import convert
 from connserver.system import PR_SET_PTRACER, prctl, used_memory
 from connserver.world.entity import SERVER_FIELDS, Entity
 from partition.callbacks import policies
@@ -195,12 +195,8 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
 
 
 def _list_parked_calls(request: objects.ListParkedCalls, group: Group, now: float) -> objects.ParkedCallPage:
-    calls = list(islice(group.retries.describe(_cursor(request.after)), ADMIN_ROWS + 1))
-    internals = group.plugins.internals
-    rows = [
-        replace(row, borrows=row.method in internals and bool(internals[row.method].signature.borrows))
-        for row in calls[:ADMIN_ROWS]
-    ]
+    calls = list(islice(group.executor.parked(_cursor(request.after)), ADMIN_ROWS + 1))
+    rows = calls[:ADMIN_ROWS]
     return objects.ParkedCallPage(rows, next=rows[-1].call if len(calls) > len(rows) else "")
 
 

@@ -146,9 +146,10 @@ class TestWorld:
     def parked(self) -> list[ParkedCall]:
         """The work that has failed and is parked, as `cs-cluster call list` shows it.
 
-        A row has the `kind` of work, the handler's name in `method`, its `object`, `user` and `reason`.
+        A row has the handler's name in `method`, its `object`, `object_name`, `user` and `reason`. Its `kind`
+        is `"timer"`, `"then"`, `"job"`, or `"call"` for calls and hooks. `use` runs all but jobs again.
         """
-        return [row for group in self._cluster.groups for row in group.retries.describe()]
+        return [row for group in self._cluster.groups for row in group.executor.parked()]
 
     @property
     def logged(self) -> list[tuple[str, str, dict[str, Any]]]:

@@ -225,6 +225,7 @@ class ParkedCall(AdminRecord):
     kind: str = fallback("")
     method: str = fallback("")
     borrows: bool = fallback(False)
+    object_name: str = fallback("")
 
 
 class ParkedCallPage(Page[ParkedCall]):

@@ -23,7 +23,7 @@ const ActiveAlerts = ({ alerts }) => alerts.length > 0 && html`
 
 const ABANDON = {
   title: "Abandon this work?",
-  text: "It will never run again. If it has a handler for its result, that handler receives the error.",
+  text: "It will not run, and whatever awaits it receives the error. A repeating timer skips only this run.",
   button: "Abandon",
 };
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import ClassVar
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -18,7 +19,7 @@ from partition.callbacks.invocation import stored_call
 from partition.features.core import Core
 from partition.features.sessions.people import People
 from partition.kernel.crash_guard import CrashGuard
-from partition.kernel.work import Work
+from partition.kernel.work import Failure, Work
 from partition.messages.operations import Refusal, Return, error_of
 from partition.messages.pending_requests import PendingRequest
 
@@ -74,9 +75,8 @@ class BackgroundWork:
         elif work.origin is None or self._origins.get(work.oid) is not work.origin:
             outcome = Outcome(error=ClientError("not_found", f"there is no object {format_oid(work.oid)}"))
         else:
-            policy = policies.RESENT_THEN if work.runs_again else policies.THEN_IN_MEMORY
             invocation = stored_call(
-                core.dispatcher.plugins, policy, work.then, work.oid, caller, work.arguments, result
+                core.dispatcher.plugins, _policy_of(work), work.then, work.oid, caller, work.arguments, result
             )
             with self._people.request_from(work.address):
                 outcome = core.executor.execute(invocation, finished)
@@ -92,8 +92,21 @@ class BackgroundWork:
         """Answer with an error, once the outcome that is being applied is complete."""
         self._core.executor.soon(replace(finished, error=error))
 
+    def give_id(self, finished: _Finished) -> None:
+        """Reserve the ID by which operators know a parked `then`. Its arguments stay in memory."""
+        if not finished.work.held:
+            finished.key = self._core.calls.hold(finished.work.oid, finished.caller, None)
+            finished.work = replace(finished.work, held=finished.key)
+
+
+def _policy_of(work: Background) -> policies.Policy:
+    if work.runs_again:
+        return policies.RESENT_THEN
+    return policies.THEN_IN_MEMORY if work.question is None else policies.AWAITED_THEN_IN_MEMORY
+
 
 class _Finished(Work):
+    KIND: ClassVar[str] = "then"
     background: BackgroundWork
     work: Background
     caller: Caller
@@ -103,10 +116,14 @@ class _Finished(Work):
 
     @property
     def size(self) -> int:
-        return len(pack(self.work.arguments))
+        return len(pack({**self.work.arguments, "result": self.result.value}))
 
     def resume(self, guard: CrashGuard, failures: int = 0) -> None:
         self.background.run_then(self)
+
+    def store(self, failure: Failure) -> None:
+        if failure.is_parked:
+            self.background.give_id(self)
 
     def abandon(self, error: Refusal) -> None:
         self.background.fail_soon(self, error)

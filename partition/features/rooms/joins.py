@@ -144,12 +144,11 @@ class Joins:
             self._members.hooks.retry_now(room, join.user)
         is_over = not room.viewers and (room.closing or not kind.declared.kept_s)
         is_wanted = join.create and not (join.search or kind.is_watched(join.fields))
-        return (
-            is_over
-            and is_wanted
-            and bool(self._refusal(room, kind, join))
-            and self._members.hooks.free_name(room)
-        )
+        if not (is_over and is_wanted and self._refusal(room, kind, join)):
+            return False
+        is_freed = self._members.hooks.free_name(room)
+        self._members.overdue.release(room)
+        return is_freed
 
     def _refusal(self, room: Room | None, kind: RoomKind, join: Join) -> ClientError | None:
         """Return why the room's rules reject this join, or None if `on_join` decides."""

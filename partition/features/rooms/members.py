@@ -27,6 +27,7 @@ from partition.callbacks.plugin_table import PLAIN, RoomKind
 from partition.features.inputs.runs import InputRuns
 from partition.features.rooms.attendance import Attendance
 from partition.features.rooms.hooks import RoomHooks
+from partition.features.rooms.overdue_work import OverdueWork
 from partition.features.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.features.rooms.seats import SEAT_RESERVATION_S, Seats
@@ -78,6 +79,7 @@ class Members:
         self.attendance = Attendance(rooms)
         self.seats = Seats(rooms, outcomes, router, turn)
         self.hooks = RoomHooks(rooms, self.seats, outcomes, router)
+        self.overdue = OverdueWork(rooms, outcomes, router)
         self._turn = turn
         self._idle_s = idle_s
         self._secret = secret
@@ -102,6 +104,8 @@ class Members:
         self._starting.clear()
         now = self._turn.now  # if the clock was set back, no wait lasts longer than one that begins now
         for room in self._rooms.all():
+            if room.has_overdue_work:
+                self.overdue.watch(room)
             if room.left:
                 self._left[room.name] = None
             if room.closing:
@@ -333,6 +337,7 @@ class Members:
     def _on_close(self, close: Close) -> None:
         room = self._rooms.get(close.room)
         if room is not None and not room.closing:
+            self.overdue.cancel_parked_timers(room)
             self.close_now(room)
 
     def _object_deleted(self, oid: int) -> None:
@@ -372,11 +377,13 @@ class Members:
         if room.transactions and not room.has_ended:
             self.hooks.supersede(room, 0)  # a failed `on_start`
         if room.object in self._outcomes.dispatcher.store and not (room.transactions or room.has_ended):
-            self.hooks.run(room, "on_end")
-            room.closing = room.has_ended = True
+            self.overdue.hold(room)
+            if not room.transactions:
+                self.hooks.run(room, "on_end")
+                room.closing = room.has_ended = True
         self._closing.pop(room.name, None)
         if room.transactions:
-            self._rooms.write(room)
+            self._rooms.await_transactions(room)
             self.seats.report(room.name, room.search)
             return
         self._left.pop(room.name, None)
@@ -390,12 +397,16 @@ class Members:
 
     def next_due(self) -> float:
         """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
-        return 0.0 if self._closing else self._starting[0][0] if self._starting else inf
+        return (
+            0.0 if self._closing else min(self._starting[0][0] if self._starting else inf, self.overdue.due)
+        )
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Start the rooms that have waited long enough, and continue to close large ones."""
         while self._starting and self._starting[0][0] <= self._turn.now:
             self._run_timed(guard, heappop(self._starting)[1], "start of room", self.start_if_ready)
+        for name in self.overdue.take_finished() if self.overdue.due <= self._turn.now else ():
+            self._run_timed(guard, name, "end of room", self.overdue.release)
         left, self._left = self._left, {}
         for name in left:
             self._run_timed(guard, name, "leaves of room", self._run_missed_leaves)

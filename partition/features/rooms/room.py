@@ -105,6 +105,8 @@ class Room(Struct):
     closing: bool = False
     transactions: int = 0
     """Its borrowing calls to itself that have not ended. It is not deleted before them."""
+    has_overdue_work: bool = False
+    """See `OverdueWork`."""
     has_ended: bool = False
     """Whether `on_end` has run."""
     outage: tuple[float, float] | None = None

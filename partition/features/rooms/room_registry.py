@@ -189,6 +189,13 @@ class RoomRegistry:
     def write(self, room: Room) -> None:
         """Store a changed room."""
         self._objects.put(room.oid, stored_room(room))
+        if room.empty_since and not room.transactions:
+            self._empty[room.kind].setdefault(room.name, room.empty_since)
+
+    def await_transactions(self, room: Room) -> None:
+        """Store a room that ends with its transactions, and keep it out of the search for idle rooms."""
+        self._empty[room.kind].pop(room.name, None)
+        self.write(room)
 
     def touch(self, room: Room) -> None:
         """Restart an empty room's idle timeout, because an event was sent to it.
@@ -323,7 +330,12 @@ class RoomRegistry:
             room.check_invariants()
         empty = {(room.kind, name) for name, room in self._rooms.items() if not room.viewers}
         empty |= {(record.kind, name) for name, (_, record) in self._dormant.items()}
-        assert {(kind, name) for kind, rooms in self._empty.items() for name in rooms} == empty
+        waiting = {(room.kind, name) for name, room in self._rooms.items() if room.transactions}
+        assert (
+            empty - waiting
+            <= {(kind, name) for kind, rooms in self._empty.items() for name in rooms}
+            <= empty
+        )
         occupied = {(room.kind, room.object) for room in self._rooms.values() if room.kind and room.viewers}
         assert {(kind, oid) for kind, objects in self._occupied.items() for oid in objects} == occupied
         for (_, session), room in self._changed_views.items():

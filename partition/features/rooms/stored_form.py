@@ -31,6 +31,7 @@ class StoredRoom(StoredRecord):
     expected: list[tuple[int, float]] = field(default_factory=list)
     transactions: int = 0
     has_ended: bool = False
+    has_overdue_work: bool = False
     outage: tuple[float, float] | None = None
 
     @property

@@ -5,7 +5,9 @@ passes through three phases:
 
 1. `rooms`: the user's sessions end, and each group in turn removes the user's events from its rooms. The
    visit follows the sessions' departures in the same stream, so what rooms do in `on_leave`, such as
-   submitting a score, has started before the next phase cleans up. It also cancels the user's jobs.
+   submitting a score, has started before the next phase cleans up. It also cancels the user's jobs, and
+   waits for failed work that the user has caused. Discarding that could cost another player a payment, and
+   running it after the cleanup could store personal data again.
 2. `objects`: the user object is deleted and the `on_delete` handlers run. A handler that fails is retried.
    Both wait for a current loan, ahead of other transactions. The user is not lent again from phase 1 on.
 3. `history`: the archive removes the user from the history, once the calls of phase 2 have ended.
@@ -22,6 +24,7 @@ from math import inf
 from typing import ClassVar, Final
 
 from connserver.cluster.admin_api import players
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.states import ErasurePhaseName
 from connserver.errors import ClientError
 from connserver.protocol.ids import PARTITIONS, format_oid, named_id, object_id, partition_of
@@ -59,7 +62,10 @@ BATCH: Final = 100
 
 
 class Erasure(StoredRecord):
-    """An unfinished erasure. `handlers`: the `on_delete` handlers that have yet to succeed."""
+    """An unfinished erasure. `handlers`: the `on_delete` handlers that have yet to succeed.
+
+    `paused_at`: the ID at which phase 1 continues, while it waits for failed work.
+    """
 
     KIND: ClassVar[str] = "cs.erasure"
 
@@ -68,6 +74,7 @@ class Erasure(StoredRecord):
     operator: str = ""
     phase: ErasurePhaseName = "rooms"
     handlers: list[str] = field(default_factory=list)
+    paused_at: int | None = None
 
 
 class _Continue(Work):
@@ -119,7 +126,7 @@ class Erasures:
         """Continue after a failover. The messages of phase 1 are in the outbox, so they need no resending."""
         for oid, record in self._objects.all(Erasure):
             self._track(oid, record)
-            if record.phase != "rooms":
+            if record.phase != "rooms" or record.paused_at is not None:
                 self._due[oid] = 0.0
 
     def refusal(self, name: str) -> ClientError | None:
@@ -154,16 +161,35 @@ class Erasures:
 
     def _on_erase_events(self, operation: EraseEvents) -> None:
         user = ErasedUser(operation.record, named_id(USER, operation.name), operation.name, b"")
+        if failing := self._failing_method(user.user):
+            self._router.send(operation.record, EventsErased(operation.record, operation.first, failing))
+            return
         following = self._rooms.erase_events(user, operation.first)
         if following is None:
             self._jobs.erase(user.user)
-            self._outcomes.executor.user_erased(user.user)
             _, last = self._router.groups.partitions(self._router.groups.of(operation.first))
             following = object_id(last + 1, 0) if last + 1 < PARTITIONS else None
         self._router.send(operation.record, EventsErased(operation.record, following))
 
+    def _failing_method(self, user: int) -> str:
+        """Return a method with failed work of the user. That on the user object is deleted with it."""
+        executor = self._outcomes.executor
+        for entry in executor.retries.of_user(user):
+            # The user cannot be borrowed any more, and the previous release cannot pause an erasure.
+            if user in entry.failure.borrowed or executor.dispatcher.level < FeatureLevel.RETRIES:
+                executor.discard(entry, "its user is being erased")
+            elif entry.failure.target != user:
+                return entry.failure.method
+        return ""
+
     def _on_events_erased(self, result: EventsErased) -> None:
         record = self._records[result.record]
+        if result.failing:
+            self._store(result.record, replace(record, paused_at=result.following))
+            remedy = "fix the plugin and reload it, or see `cs-cluster call list`"
+            self._postpone(result.record, f"{result.failing} has failed for this user; {remedy}")
+            return
+        self._problems.pop(result.record, None)
         if result.following is not None:
             self._router.send(result.following, EraseEvents(result.record, record.name, result.following))
             return
@@ -190,7 +216,13 @@ class Erasures:
         ready = [oid for oid, due in self._due.items() if due <= now and not self._awaits_purge(oid)]
         self._start_purge([oid for oid in ready if self._records[oid].phase == "history"][:BATCH])
         for oid in ready:
-            if oid in self._due and self._records[oid].phase == "objects" and has_time_left():
+            if oid not in self._due or not has_time_left():
+                continue
+            if (record := self._records[oid]).paused_at is not None:
+                del self._due[oid]
+                self._store(oid, replace(record, paused_at=None))
+                self._router.send_later(record.paused_at, EraseEvents(oid, record.name, record.paused_at))
+            elif record.phase == "objects":
                 self._erase_objects(oid, guard)
 
     def _erase_objects(self, oid: int, guard: CrashGuard) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import nullcontext
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import ClientError, PluginLoadError, Refused
+from connserver.errors import ClientError, InvalidName, PluginLoadError, Refused
 from connserver.limits import BORROWED_BYTES, STALLED_LOAN_S, WAITING_TRANSACTIONS
 from connserver.plugin import Result
 from connserver.plugin.rooms import RoomObject
@@ -28,6 +28,7 @@ from partition.features.transactions.chunk_loans import ChunkLoans, with_chunks
 from partition.features.transactions.lending import Lending, owner_of
 from partition.features.transactions.recall import Recall
 from partition.features.worlds.terrain.replicas import Replicas
+from partition.kernel.calls import policy_of
 from partition.kernel.timers import Timer
 from partition.messages.operations import (
     Address,
@@ -180,21 +181,17 @@ class Borrowers:
                 raise _Unreadable(body)
             if kind is not None and not kind.plugin and USER not in borrow.wanted[oid]:
                 remedy = "annotate `me` with their class in a @plugin.method or @plugin.on_join"
-                return ClientError(
-                    "not_found", f"{format_oid(oid)} is a user, and users have no kind; {remedy}"
-                )
-            if (
-                live is None
-                or kind is None
-                or kind.name not in borrow.wanted[oid]
-                or oid in self._loans.withheld
-            ):
+                reason = f"{format_oid(oid)} is a user, and users have no kind; {remedy}"
+                return self._mistake(borrow, reason)
+            if live is None or kind is None or oid in self._loans.withheld:
                 return _not_found(borrow, oid)
+            if kind.name not in borrow.wanted[oid]:
+                return self._mistake(borrow, _not_found(borrow, oid).reason)
             if isinstance(live, RoomObject) or not (
                 live.named or isinstance(live, Entity) or oid in borrow.chunks
             ):
                 reason = "only users, named objects and entities can be borrowed; make it `me` instead"
-                return ClientError("not_found", f"{kind.name} {format_oid(oid)}: {reason}")
+                return self._mistake(borrow, f"{kind.name} {format_oid(oid)}: {reason}")
             try:
                 size += self._lending.size_of(live, kind)
             except ValueError as error:
@@ -203,6 +200,14 @@ class Borrowers:
             reason = f"a transaction can borrow {BORROWED_BYTES} bytes; make the largest object `me`"
             return ClientError("too_large", reason)
         return None
+
+    def _mistake(self, borrow: Borrow, reason: str) -> ClientError:
+        """Return the error for an object that exists, but does not fit. New code may be able to borrow it."""
+        return ClientError("bad_argument" if self._can_park(borrow) else "not_found", reason)
+
+    def _can_park(self, borrow: Borrow) -> bool:
+        is_unheard = policy_of(borrow.call).on_failure is policies.OnFailure.PARK
+        return is_unheard and self._dispatcher.level >= FeatureLevel.RETRIES
 
     def _read(self, body: int) -> tuple[Object, Kind] | None:
         image = self._store.image(body)
@@ -365,7 +370,7 @@ class Borrowers:
 
     def _refuse(self, borrow: Borrow, error: ClientError) -> None:
         """End a transaction that cannot run. That happens at its target if it has a timer, or gets parked."""
-        is_parked = error.error == "quarantined" and self._dispatcher.level >= FeatureLevel.RETRIES
+        is_parked = _is_failure(error) and self._can_park(borrow)
         if borrow.timer is None and not is_parked:
             self._end(borrow, Outcome(error=error))
         else:
@@ -375,14 +380,20 @@ class Borrowers:
         self, borrow: Borrow, body: int, error: ClientError | None, *, has_failed: bool = False
     ) -> None:
         borrow, outcome = self._release(borrow), Outcome(error=error)
-        if has_failed or (error is not None and error.error == "quarantined"):
-            if self._execute(borrow, body, {}, error) is None:
+        if has_failed or (error is not None and _is_failure(error)):
+            self._latest = None  # the next attempt finds out again what it wants
+            if self._execute(replace(borrow, wanted={}), body, {}, error) is None:
                 return
         elif (timer := self._timer_of(borrow, body)) is None:
             outcome.error = None
         else:
             self._timer_runs.timers.remove(timer)
-            self._timer_runs.repeat(timer, outcome)
+            if error is not None and error.error == "not_found":  # a later run could only reach a successor
+                where = f"the timer {timer.name!r} of {format_oid(borrow.call.target)}"
+                self._dispatcher.report(f"{borrow.called} cannot run, so {where} has ended: {error.reason}")
+                outcome.error = None
+            else:
+                self._timer_runs.repeat(timer, outcome)
         self._end(borrow, outcome)
 
     def _fits(self, copy: Copy) -> bool:
@@ -435,6 +446,10 @@ class Borrowers:
                 back = replace(back, edits=outcome.edits[copy.oid], caller=caller, method=borrow.called)
             self._router.send(copy.image.oid, back)
         return replace(borrow, copies=[])
+
+
+def _is_failure(error: ClientError) -> bool:
+    return error.error in ("quarantined", "bad_argument", "too_large") and error.code != InvalidName.CODE
 
 
 def _not_found(borrow: Borrow, oid: int) -> ClientError:

@@ -71,7 +71,7 @@ class EntityCalls:
             if routed.is_unheard:
                 self._router.send(call.continuation, Return(call.continuation, None))
                 call = replace(call, continuation=0, is_quiet=True, missing_ok=True)
-            self._calls.run(call, body, self._router.quarantined)
+            self._calls.run(call, body, self._router.quarantined, routed.failures)
 
     def _run_request(self, routed: CallEntity, body: int) -> None:
         call, world = routed.call, self._dispatcher.plugins.worlds.get(routed.world)

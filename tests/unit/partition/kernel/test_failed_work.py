@@ -2,6 +2,7 @@
 
 import heapq
 from collections import Counter
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -59,6 +60,29 @@ def thank(ctx: Context, me: Player, result: Result) -> None:
     attempt("thank")
 
 
+@plugin.background
+def think() -> dict[str, list[int]]:
+    return {"move": [1, 2]}
+
+
+@plugin.internal
+def plan(ctx: Context, me: Player) -> dict[str, list[int]]:
+    return {"move": [1, 2]}
+
+
+@plugin.internal
+def consume(ctx: Context, me: Player, typed: dict[str, list[int]], untyped: Any) -> None:
+    me.gold += typed["move"].pop() + untyped["move"].pop()
+    attempt("consume")
+
+
+@plugin.internal
+def consume_result(ctx: Context, me: Player, result: Result) -> None:
+    me.gold += 2 * result.value["move"].pop()
+    result.value["move"].append(object())
+    attempt("consume")
+
+
 @plugin.internal
 def last_round(ctx: Context, me: Player) -> None:
     me.gold += 1
@@ -81,6 +105,20 @@ class Table(RoomObject):
         self.seats -= 1
         ctx.call(member.user, earn)
         attempt("on_leave")
+
+
+@plugin.room("match", members=(1, 2))
+class Match(RoomObject):
+    def on_join(self, ctx: Context, member: Member, payer: str) -> None:
+        ctx.timer("prize").set(self.pay, after_s=1, winner=member.user, payer=payer)
+        ctx.timer("bonus").set(self.pay, after_s=3, winner=member.user, payer=payer)
+
+    def pay(self, ctx: Context, winner: Player, payer: Player) -> None:
+        winner.gold += 1
+        attempt("pay")
+
+    def on_end(self, ctx: Context) -> None:
+        attempt("on_end")
 
 
 class Game:
@@ -198,12 +236,49 @@ def test_a_timer_can_be_cancelled_while_it_borrows(game):
     assert game.gold_after(5) == 0
 
 
-def test_a_timer_that_borrows_a_missing_object_ends_with_an_incident(game):
-    game.do(lambda ctx, me: ctx.timer("t").set(tax, after_s=1, payer=ctx.objects.user("nobody")))
+@pytest.mark.parametrize("when", [{"after_s": 1}, {"every_s": 1}])
+def test_a_timer_that_borrows_a_missing_object_ends_with_an_incident(game, when):
+    game.do(lambda ctx, me: ctx.timer("t").set(tax, **when, payer=ctx.objects.user("nobody")))
     game.world.advance(2)
     game.world.restart(1)
     game.world.advance(2)
     assert ["there is no player" in text for text in game.world.incidents.values()] == [True]
+
+
+def test_abandoning_a_repeating_timer_skips_one_run(game):
+    FAULTS["earn"] = KeyError
+    game.set(earn, every_s=10)
+    game.world.advance(11)
+    abandon_job(operator(game.world), game.parked[0].call)
+    game.deploy()
+    assert [game.gold_after(8), game.gold_after(2)] == [0, 1]
+
+
+@pytest.mark.parametrize("is_timer", [False, True])
+def test_work_that_borrows_the_wrong_kind_is_parked(is_timer):
+    def version(has_typo):
+        bank = Plugin("bank", "1")
+        user = bank.kind("player")(type("User", (Object,), {"__annotations__": {"gold": int}, "gold": 0}))
+        guild = bank.kind("guild")(type("Guild", (Object,), {}))
+
+        @bank.internal
+        def pay(ctx: Context, me: user, to: guild if has_typo else user) -> None:
+            to.gold += 1
+
+        @bank.method("bank.start")
+        def start(ctx: Context, me: user, to: str) -> None:
+            ctx.timer("t").set(pay, after_s=0, to=to) if is_timer else ctx.call(me, pay, to=to)
+
+        return [bank]
+
+    world = TestWorld(version(has_typo=True), 2)
+    ann, bob = login_in(world, 0, "ann"), login_in(world, 1, "bob")
+    ann.call("bank.start", to=bob.oid)
+    world.advance(1)
+    assert [(row.borrows, row.object_name[:3]) for row in world.parked] == [(True, "ann")]
+    world.use(version(has_typo=False))
+    world.advance(1)
+    assert world.fields(bob)["gold"] == 1 and not world.parked
 
 
 # --- calls ---
@@ -219,6 +294,25 @@ def test_a_call_can_tolerate_a_missing_target(game, borrows):
     game.do(call)
     SCRIPT[:] = [call]
     assert game.ann.call("game.run")["status"] == 0 and not game.world.incidents
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        lambda ctx, me: ctx.call(me, consume, typed={"move": [1, 2]}, untyped={"move": [1, 2]}),
+        lambda ctx, me: ctx.timer("t").set(
+            consume, after_s=0, typed={"move": [1, 2]}, untyped={"move": [1, 2]}
+        ),
+        lambda ctx, me: ctx.call(me, plan, then=consume_result),
+        lambda ctx, me: ctx.background(think, then=consume_result),
+    ],
+)
+def test_a_failed_attempt_cannot_change_the_arguments_of_the_next(game, start):
+    FAULTS["consume"] = KeyError
+    game.do(start)
+    assert game.gold_after(1) == 0 and game.parked
+    game.deploy()
+    assert game.gold_after(1) == 4
 
 
 def test_endless_loops_are_retried_once_a_second_and_delay_no_other_method(game):
@@ -255,12 +349,33 @@ def test_a_flood_from_another_group_is_bounded_and_spares_other_players(game, mo
     assert game.gold_after(1) == 102
 
 
-def test_an_erasure_discards_the_users_parked_calls_in_other_groups(game):
+@pytest.mark.parametrize("is_abandoned", [False, True])
+def test_an_erasure_waits_for_the_users_parked_calls_in_other_groups(game, is_abandoned):
     FAULTS["earn"] = KeyError
     game.do(lambda ctx, me: ctx.call(game.ann.oid, earn, note="private"), game.bob)
-    assert game.parked
     game.do(lambda ctx, me: ctx.erase_user(me), game.bob)
-    assert not game.parked
+    game.world.restart(1)
+    game.world.advance(2)
+    (erasure,) = game.world._cluster.groups[1].session_services.erasures.describe("")
+    assert "game.earn has failed" in erasure.problem and len(game.world.all(Player)) == 2
+    abandon_job(operator(game.world), game.parked[0].call) if is_abandoned else game.deploy()
+    assert game.gold_after(5) == (not is_abandoned) and len(game.world.all(Player)) == 1
+
+
+def test_an_erasure_does_not_wait_for_work_on_the_user_object(game):
+    FAULTS["earn"] = KeyError
+    game.do(lambda ctx, me: ctx.call(me, earn), game.bob)
+    game.do(lambda ctx, me: ctx.erase_user(me), game.bob)
+    assert not game.parked and len(game.world.all(Player)) == 1
+
+
+def test_parked_work_does_not_borrow_the_successor_of_an_erased_user(game):
+    FAULTS["tax"] = KeyError
+    game.do(lambda ctx, me: ctx.call(me, tax, payer=game.bob.oid))
+    game.do(lambda ctx, me: ctx.erase_user(me), game.bob)
+    assert login_in(game.world, 1, "bob").oid == game.bob.oid
+    game.deploy()
+    assert game.gold_after(1) == 0
 
 
 # --- operators ---
@@ -269,6 +384,7 @@ WORK = {
     "timer": lambda ctx, me: ctx.timer("t").set(earn, after_s=0, gold=10),
     "call": lambda ctx, me: ctx.call(me, earn, gold=10),
     "then": lambda ctx, me: ctx.call(me, released, then=thank),
+    "then of a thread": lambda ctx, me: ctx.background(think, then=thank),
 }
 
 
@@ -279,7 +395,7 @@ def test_an_operator_retries_or_abandons_parked_work(game, kind, command, gold):
     game.do(WORK[kind])
     game.world.advance(1)
     (row,) = game.parked
-    assert (row.kind, row.object) == (kind, game.ann.oid) and row.incident in game.world.incidents
+    assert (row.kind, row.object) == (kind.split()[0], game.ann.oid) and row.incident in game.world.incidents
     with pytest.raises(ClusterError, match="failed again"):
         retry_call(operator(game.world), row.call)
     FAULTS.clear()
@@ -324,6 +440,51 @@ def test_a_parked_hook_does_not_block_the_name_of_its_room(game):
     game.bob.join("table:1")
     assert [table["seats"] for table in game.world.all(Table).values()] == [1]
     assert any("needs the name" in text for text in game.world.incidents.values())
+
+
+def leave_failed_match(game):
+    FAULTS["pay"] = KeyError
+    room = game.ann.join("match:1", payer=game.bob.oid)
+    game.world.advance(1.1)
+    game.ann.call("room.leave", room=room)
+
+
+def test_a_room_outlasts_its_failed_timer_but_no_other(game):
+    leave_failed_match(game)
+    game.world.restart(1)
+    assert (game.gold_after(5), len(game.parked), RUNS["on_end"]) == (0, 1, 0)
+    game.deploy()
+    assert (game.gold_after(5), RUNS["on_end"]) == (1, 1) and not game.world.all(Match)
+
+
+def test_a_room_outlasts_a_timer_that_is_borrowing(game):
+    room = game.ann.join("match:1", payer=game.bob.oid)
+    (home,) = [group for group in game.groups if group.rooms.get(room)]
+    with game.world.hold(1 - home.group):
+        game.world.advance(1.1)
+        home.close_room(room, game.world.now)
+        game.world.advance(3)
+    assert game.gold_after(3) == 1 and not game.world.all(Match)
+
+
+def test_a_parked_timer_does_not_block_the_name_of_its_room(game):
+    leave_failed_match(game)
+    game.bob.join("match:1", payer=game.ann.oid)
+    assert RUNS["on_end"] == 1 and any("needs the name" in text for text in game.world.incidents.values())
+
+
+def test_only_so_many_rooms_wait(game, monkeypatch):
+    monkeypatch.setattr("partition.features.rooms.overdue_work.UNFINISHED_ROOMS", 0)
+    leave_failed_match(game)
+    assert RUNS["on_end"] == 1 and any("was deleted" in text for text in game.world.incidents.values())
+
+
+def test_closing_a_room_discards_its_parked_timer(game):
+    FAULTS["pay"] = KeyError
+    room = game.ann.join("match:1", payer=game.bob.oid)
+    game.world.advance(1.1)
+    game.do(lambda ctx, me: ctx.room(room).close())
+    assert RUNS["on_end"] == 1 and any("was closed" in text for text in game.world.incidents.values())
 
 
 # --- postponed work ---

@@ -1,0 +1,85 @@
+"""Keeps a room from ending while work on its object is overdue, such as a payout whose timer has failed.
+
+Such a room is closed, and has no other timers. All that work counts as one of its `transactions`.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from connserver.cluster.feature_levels import FeatureLevel
+from connserver.limits import UNFINISHED_ROOMS
+from partition.callbacks.effects import SYSTEM_CALLER
+from partition.features.rooms.room import Room
+from partition.features.rooms.room_registry import RoomRegistry
+from partition.kernel.call_routing import CallRouter
+from partition.kernel.outcomes import Outcomes
+from partition.messages.operations import ReleaseRoom
+
+CHECK_S: Final = 1.0
+
+
+class OverdueWork:
+    """The rooms that await overdue work. `due` is when `take_finished` is needed."""
+
+    def __init__(self, rooms: RoomRegistry, outcomes: Outcomes, router: CallRouter) -> None:
+        self.due = inf
+        self._held: dict[int, str] = {}
+        """The names of the rooms, by their objects."""
+        self._rooms = rooms
+        self._outcomes = outcomes
+        self._executor = outcomes.executor
+        self._retries = outcomes.executor.retries
+        self._timers = outcomes.timers
+        self._router = router
+
+    def hold(self, room: Room) -> None:
+        """Keep a room that is about to end, if it has overdue work other than repeating timers."""
+        dispatcher = self._outcomes.dispatcher
+        if dispatcher.level < FeatureLevel.RETRIES or len(self._held) >= UNFINISHED_ROOMS:
+            return
+        timers = self._timers.of_objects({room.object})
+        others = [timer for timer in timers if timer.every_s or not self._timers.is_waiting(timer)]
+        has_failed_work = any(entry.work.KIND != "timer" for entry in self._retries.of_target(room.object))
+        if not has_failed_work and len(others) == len(timers):
+            return
+        for timer in others:
+            self._timers.remove(timer)
+        if dispatcher.causes is not None:
+            dispatcher.causes.add(SYSTEM_CALLER, "room.close")
+        room.closing = room.has_overdue_work = True
+        room.transactions += 1
+        self.watch(room)
+
+    def watch(self, room: Room) -> None:
+        """Check a held room from now on."""
+        self._held[room.object] = room.name
+        self.due = min(self.due, self._outcomes.now + CHECK_S)
+
+    def cancel_parked_timers(self, room: Room) -> None:
+        """A game that closes a room relies on that to cancel its timers, such as the time limit of a turn."""
+        for entry in self._retries.of_target(room.object):
+            if entry.work.KIND == "timer" and entry.failure.is_parked:
+                self._executor.discard(entry, f"{room.name} was closed")
+
+    def take_finished(self) -> list[str]:
+        """Return the rooms whose work has ended, which the caller must release."""
+        names = [self._held.pop(oid) for oid in list(self._held) if self._is_finished(oid)]
+        self.due = self._outcomes.now + CHECK_S if self._held else inf
+        return names
+
+    def release(self, room: Room) -> None:
+        """Let a room end if its work has."""
+        if room.has_overdue_work and self._is_finished(room.object):
+            room.has_overdue_work = False
+            self._rooms.write(room)
+            self._router.send(room.oid, ReleaseRoom(room.name))
+        elif room.has_overdue_work:
+            self.watch(room)
+
+    def _is_finished(self, oid: int) -> bool:
+        """A new primary knows that a timer fails only once it has tried it, so due timers count too."""
+        return not self._retries.of_target(oid) and all(
+            timer.due > self._outcomes.now for timer in self._timers.of_objects({oid})
+        )
