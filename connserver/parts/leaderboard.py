@@ -30,7 +30,16 @@ from connserver.parts.board_rows import (
     name_and_picture,
     window_around,
 )
-from connserver.parts.ordering import Stamps, is_overtaken, profile_of, removal_of, resend_later
+from connserver.parts.ordering import (
+    Retained,
+    Stamps,
+    is_late,
+    is_overtaken,
+    profile_of,
+    removal_of,
+    resend_later,
+    retain,
+)
 from connserver.parts.part import Part
 
 FILTERS: Final = 16
@@ -57,7 +66,7 @@ class Leaderboard(Part):
     board. If `submit` was given a profile, the row also contains `shown` (the display name) and `picture`.
 
     * `places`: the size of the board, at most 3,000.
-    * `lowest`: whether lower scores rank higher. It cannot change unless the board is empty.
+    * `lowest`: whether lower scores rank higher. To change it, `clear` the board first.
 
     A row under a login name follows that user: it shows their new profile, is part of their export, and is
     removed when they are deleted.
@@ -66,13 +75,14 @@ class Leaderboard(Part):
     """
 
     @part.kind("board", undo="skip", fixed=lambda self: {"lowest": self._lowest})
-    class _Board(Object):
+    class _Board(Retained):
         """The rows as parallel lists, which cost a tenth of a list of dicts. Ties go to the earlier score."""
 
         players: list[str] = []  # noqa: RUF012  # copied for each object
         scores: list[int] = []  # noqa: RUF012
         shown: list[str] = []  # noqa: RUF012  # display names; boards of earlier releases have none
         pictures: list[str] = []  # noqa: RUF012
+        times: list[float] = []  # noqa: RUF012  # each score's `sent_at`, from `FeatureLevel.RETRIES` on
 
     @part.kind("door", undo="skip")
     class _Filter(Object):
@@ -274,25 +284,35 @@ class Leaderboard(Part):
         old_index = players.index(player) if player in players else None
         is_better = old_index is None or self._sort_key(score) < self._sort_key(scores[old_index])
         if is_better and self._stamps.admits_score(ctx, sent_at, player):
-            columns = self._columns(me)
+            columns = self._columns(ctx, me)
             if old_index is not None:
                 for column in columns:
                     del column[old_index]
             index = bisect_right(scores, self._sort_key(score), key=self._sort_key)
-            for column, value in zip(columns, (player, score, shown, picture), strict=True):
+            for column, value in zip(columns, (player, score, shown, picture, sent_at), strict=False):
                 column.insert(index, value)
-            self._trim(me)
+            self._trim(ctx, me)
         last = scores[self._places - 1] if len(scores) >= self._places else None
         self._delete_if_empty(ctx, me)
         return {"result": last, "places": self._places}
 
     @part.internal("remove", create=True)
     def _remove_rows(self, ctx: Context, me: _Board, player: str | None, sent_at: float = 0.0) -> None:
-        """Remove a player's row, or all rows."""
+        """Remove a player's row, or all rows, except those that were submitted later."""
+        sent_at = sent_at or ctx.now  # an operator sends no time
         if self._stamps.accept(ctx, sent_at, removal_of(player)) and (player is None or player in me.players):
-            rows = slice(None) if player is None else me.players.index(player)
-            for column in self._columns(me):
-                del column[rows]
+            columns = self._columns(ctx, me)
+            newer = [index for index, time in enumerate(me.times) if is_overtaken(ctx, sent_at, time)]
+            if player is None:
+                for column in columns:
+                    column[:] = [column[index] for index in newer]
+            elif (index := me.players.index(player)) not in newer:
+                for column in columns:
+                    del column[index]
+            if player is not None or is_late(ctx, sent_at):
+                retain(ctx, me)
+            elif me.kept_until:
+                me.kept_until = 0.0  # any parked score is from before this `clear`
             for number in range(FILTERS):
                 ctx.call(self._filter(ctx, number), self._clear_cutoff)
         self._delete_if_empty(ctx, me)
@@ -309,7 +329,7 @@ class Leaderboard(Part):
             and me.shown[index := me.players.index(player)]
         ):
             me.shown[index], me.pictures[index] = shown, picture
-            self._trim(me)
+            self._trim(ctx, me)
         self._delete_if_empty(ctx, me)
 
     @part.internal("list-checksums", create=True)
@@ -332,12 +352,12 @@ class Leaderboard(Part):
     @staticmethod
     def _delete_if_empty(ctx: Context, board: _Board) -> None:
         """Delete an empty board, so that it does not prevent a change of `lowest`."""
-        if not board.players:
+        if not board.players and ctx.now >= board.kept_until:
             ctx.objects.delete(board)
 
-    def _trim(self, board: _Board) -> None:
+    def _trim(self, ctx: Context, board: _Board) -> None:
         """Drop the last rows until the board is within its limits."""
-        columns = self._columns(board)
+        columns = self._columns(ctx, board)
         for column in columns:
             del column[self._places :]
         while sum(map(len, (*board.players, *board.shown, *board.pictures))) > MAX_NAMES_CHARS:
@@ -345,11 +365,15 @@ class Leaderboard(Part):
                 del column[-1]
 
     @staticmethod
-    def _columns(board: _Board) -> tuple[list[Any], ...]:
+    def _columns(ctx: Context, board: _Board) -> tuple[list[Any], ...]:
         """Return the board's lists, padded to one item per player."""
         for column in (board.shown, board.pictures):
             column.extend([""] * (len(board.players) - len(column)))
-        return board.players, board.scores, board.shown, board.pictures
+        columns = board.players, board.scores, board.shown, board.pictures
+        if ctx.level < FeatureLevel.RETRIES:  # an earlier release would move rows without their times
+            return columns
+        board.times.extend([0.0] * (len(board.players) - len(board.times)))
+        return *columns, board.times
 
     @staticmethod
     def _row(board: _Board, index: int) -> dict[str, Any]:

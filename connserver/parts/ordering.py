@@ -19,11 +19,29 @@ from connserver.parts.schedules import DAY_S
 MAX_STAMPS: Final = 500
 RETENTION_S: Final = 7 * DAY_S
 RESEND_DELAY_S: Final = 10.0
+LATE_S: Final = 1.0
 
 
 def is_overtaken(ctx: Context, sent_at: float, latest: float) -> bool:
     """Whether a call is older than the change at `latest`. A future one means a clock was set back."""
     return 0 < sent_at < latest <= ctx.now
+
+
+def is_late(ctx: Context, sent_at: float) -> bool:
+    """Whether a call has taken so long that it may have been parked."""
+    return 0 < sent_at < ctx.now - LATE_S
+
+
+class Retained(Object):
+    """The base class of kinds that are deleted when they are found empty, but not before `kept_until`."""
+
+    kept_until: float = 0.0
+
+
+def retain(ctx: Context, emptied: Retained) -> None:
+    """Keep an empty object for a week, because deleting it would discard the calls that are parked on it."""
+    if ctx.level >= FeatureLevel.RETRIES:
+        emptied.kept_until = ctx.now + RETENTION_S
 
 
 def resend_later(ctx: Context, handler: Callable[..., None], **arguments: Any) -> None:

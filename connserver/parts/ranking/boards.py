@@ -18,7 +18,7 @@ from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import window_around
 from connserver.parts.lost_timers import TimerOwner
-from connserver.parts.ordering import Stamps, profile_of
+from connserver.parts.ordering import Retained, Stamps, is_late, is_overtaken, profile_of, retain
 from connserver.parts.part import Part
 from connserver.parts.ranking.order import Key, Page, PagedOrder, Root
 from connserver.parts.ranking.seasons import Seasons
@@ -53,13 +53,15 @@ class Boards(Part):
         pass
 
     @part.kind("ranking", undo="skip", fixed=lambda self: {"lowest": self._lowest, "season": self._seasons})
-    class Board(Root, TimerOwner):
+    class Board(Root, TimerOwner, Retained):
         season: float = 0.0  # when it began; 0 without seasons
         epoch: int = 0
         paid: int = -1  # the number of rows whose prizes were sent; -1 until the first is
         prizes: int = -1  # the number of rows that get a prize; set when the first is sent
         unused: list[Ref[Page]] = []  # noqa: RUF012  # pages to delete
         tracked: bool = False  # whether every row is known to its player's standing
+        cleared_at: float = 0.0  # when the last `clear` was sent
+        is_restoring: bool = False  # whether `unused` may have rows that overtook that `clear`
 
     def __init__(
         self,
@@ -72,6 +74,8 @@ class Boards(Part):
         review_s: float,
         award: Award,
         start_over: Callable[..., None],
+        forget_scores: Callable[[Context, float, int], None],
+        has_sums: bool,
     ) -> None:
         self._lowest = lowest
         self._seasons = seasons
@@ -79,14 +83,17 @@ class Boards(Part):
         self._review_s = review_s
         self._award = award
         self._start_over = start_over
+        self._forget_scores = forget_scores
+        self._has_sums = has_sums
         self.stamps = Stamps(plugin, name)
         super().__init__(plugin, name)
 
-    def season(self, ctx: Context, *, previous: bool = False) -> float:
-        """Return when the current or the previous season began, or 0 without seasons."""
+    def season(self, ctx: Context, *, previous: bool = False, at: float = 0.0) -> float:
+        """Return when the current or the previous season began, as of now or `at`, or 0 without seasons."""
         if self._seasons is None:
             return 0.0
-        return self._seasons.previous_start(ctx.now) if previous else self._seasons.start(ctx.now)
+        at = min(at or ctx.now, ctx.now)
+        return self._seasons.previous_start(at) if previous else self._seasons.start(at)
 
     def board(self, ctx: Context, season: float) -> Ref[Board]:
         """Return a reference to the board of the season that began at the time `season`."""
@@ -123,12 +130,12 @@ class Boards(Part):
         if epoch != me.epoch:
             if not has_then:
                 submitted = {"given": given, "shown": shown, "picture": picture, "sent_at": sent_at}
-                self._start_over(ctx, place[2], season=season, epoch=epoch, new_epoch=me.epoch, **submitted)
+                self._start_over(ctx, me, place[2], season=season, epoch=epoch, **submitted)
             return me.epoch
         order = self._order(ctx, me)
         if me.paid >= 0:
-            if former is not None and order.is_cancelled(place):
-                self.drop(ctx, me, epoch, former)
+            if former is not None and (order.is_cancelled(place) or order.strays([former])):
+                self._remove_row(ctx, me, former)
             return epoch
         self.stamps.refresh_profile(ctx, sent_at, place[2])
         if self._is_blank(me):
@@ -146,17 +153,12 @@ class Boards(Part):
         self, ctx: Context, me: Board, epoch: int, place: Key, scan: int = 0, erase: bool = False
     ) -> None:
         """Remove a player's row. For the arguments, see `_resolve_key`."""
-        order, key = (
-            self._order(ctx, me),
-            self._resolve_key(ctx, me, self.drop, epoch, place, scan, erase=erase),
-        )
+        order = self._order(ctx, me)
+        key = self._resolve_key(ctx, me, self.drop, epoch, place, scan, erase=erase)
         if key is not None:
-            index = order.index(key)
-            order.remove(key)
-            # The unpaid rows move up between two batches of prizes.
-            if index is not None and index < me.paid < me.prizes:
-                me.paid, me.prizes = me.paid - 1, me.prizes - 1
-            if erase and order.may_have_strays(key[2]):  # an erasure discards the player's parked moves
+            was_found = self._remove_row(ctx, me, key)
+            # No move will remove a former row: an erasure discards it, and a board that has paid ignores it.
+            if (erase or (me.paid >= 0 and not was_found)) and order.may_have_strays(key[2]):
                 ctx.call(
                     me,
                     self.drop,
@@ -169,6 +171,17 @@ class Boards(Part):
         if not me.tracked:
             order.replace_stale_keys(place[2])
         self._delete_if_blank(ctx, me)
+
+    def _remove_row(self, ctx: Context, board: Board, key: Key) -> bool:
+        """Remove or cancel a row, and return whether it was there."""
+        order = self._order(ctx, board)
+        index = order.index(key)
+        order.remove(key)
+        retain(ctx, board)
+        # The unpaid rows move up between two batches of prizes.
+        if index is not None and index < board.paid < board.prizes:
+            board.paid, board.prizes = board.paid - 1, board.prizes - 1
+        return index is not None
 
     @part.internal("set-profile", create=True)
     def set_profile(
@@ -259,7 +272,7 @@ class Boards(Part):
 
     def _delete_if_blank(self, ctx: Context, board: Board) -> None:
         """Delete a board that holds nothing, such as one that exists only because it was called."""
-        if self._is_blank(board) and not board.cancelled:
+        if self._is_blank(board) and not board.cancelled and ctx.now >= board.kept_until:
             ctx.objects.delete(board)
 
     # --- the end of a season ---
@@ -284,14 +297,23 @@ class Boards(Part):
             is_settled = me.paid >= 0 and ctx.now >= expires
             me.paid, me.prizes = max(0, me.paid), 0 if is_settled else min(self._winners, len(order))
         if me.paid < me.prizes:
-            for row in order.rows(me.paid, min(BATCH_SIZE, me.prizes - me.paid)):
-                self._award(ctx, me.season, row["name"], row["place"], row["score"])
-            me.paid += BATCH_SIZE
+            self._pay_batch(ctx, me)
             timer.set(self._end_season, after_s=0)
         elif ctx.now < expires:
             timer.set(self._end_season, at=expires)
         else:
             self._discard_rows(ctx, me)
+
+    def _pay_batch(self, ctx: Context, board: Board) -> None:
+        """Pay the next winners, or first remove the former rows that parked moves have left among them."""
+        order, count = self._order(ctx, board), min(BATCH_SIZE, board.prizes - board.paid)
+        if strays := order.strays(order.keys(board.paid, count)):
+            for key in strays:
+                order.remove(key)
+            return
+        for row in order.rows(board.paid, count):
+            self._award(ctx, board.season, row["name"], row["place"], row["score"])
+        board.paid += BATCH_SIZE
 
     def _prize_time(self, board: Board) -> float:
         assert self._seasons is not None
@@ -302,9 +324,20 @@ class Boards(Part):
         return self._seasons.end(self._seasons.end(board.season))
 
     @part.internal("clear", create=True)
-    def clear(self, ctx: Context, me: Board) -> None:
+    def clear(self, ctx: Context, me: Board, sent_at: float = 0.0) -> None:
         """Remove all rows, and start a new epoch."""
+        if me.paid >= 0 or (is_late(ctx, sent_at) and self.season(ctx, at=sent_at) < self.season(ctx)):
+            ctx.log.warning("a ranking was not cleared, because its season has ended", ranking=self.name)
+            self._delete_if_blank(ctx, me)
+            return
+        if is_overtaken(ctx, sent_at, me.cleared_at):
+            return
         me.epoch += 1
+        if ctx.level >= FeatureLevel.RETRIES:
+            me.cleared_at = sent_at
+            if not self._has_sums:  # a sum changes with each score, and includes those from before the clear
+                me.is_restoring = is_late(ctx, sent_at)
+                self._forget_scores(ctx, me.season, me.epoch)
         self._discard_rows(ctx, me)
 
     def _discard_rows(self, ctx: Context, board: Board) -> None:
@@ -315,10 +348,33 @@ class Boards(Part):
     @part.internal("sweep")
     def _sweep(self, ctx: Context, me: Board) -> None:
         """Delete unused pages in batches, and finally the board itself if its season is over."""
-        for page in me.unused[:BATCH_SIZE]:
+        count = BATCH_SIZE
+        if me.is_restoring and me.unused and me.paid < 0:
+            count = 0 if self._restore_rows(ctx, me) else 1
+        for page in me.unused[:count]:
             ctx.objects.delete(page)
-        me.unused = me.unused[BATCH_SIZE:]
+        me.unused = me.unused[count:]
         if me.unused:
             ctx.timer("sweep").set(self._sweep, after_s=0)
-        elif me.paid >= 0:
+        elif me.paid >= 0 and ctx.now >= self._expiry_time(me):  # the sweep of a `clear` can be late
             ctx.objects.delete(me)
+
+    def _restore_rows(self, ctx: Context, board: Board) -> bool:
+        """Submit the first unused page's newer rows again, in batches. Returns whether any remain."""
+        page = ctx.objects.get(board.unused[0], self._Page)
+        assert page is not None
+        newer = [offset for offset, time in enumerate(page.times) if time > board.cleared_at]
+        for offset in newer[:BATCH_SIZE]:
+            self._start_over(
+                ctx,
+                board,
+                page.players[offset],
+                season=board.season,
+                epoch=UNKNOWN_EPOCH,
+                given=page.scores[offset],
+                shown=page.shown[offset],
+                picture=page.pictures[offset],
+                sent_at=page.times[offset],
+            )
+            page.times[offset] = 0.0
+        return len(newer) > BATCH_SIZE

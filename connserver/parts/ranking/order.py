@@ -10,6 +10,7 @@ Earlier releases did not update it when rows moved; a stale key is still a lower
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 from zlib import crc32
 
@@ -70,21 +71,26 @@ class PagedOrder:
 
     def rows(self, after: int, count: int) -> list[dict[str, Any]]:
         """Return up to `count` rows as clients receive them, skipping the first `after`."""
-        rows: list[dict[str, Any]] = []
-        skipped = 0
+        return [
+            client_row(
+                index, page.players[offset], page.scores[offset], page.shown[offset], page.pictures[offset]
+            )
+            for index, page, offset in self._positions(after, count)
+        ]
+
+    def keys(self, after: int, count: int) -> list[Key]:
+        """Return the keys of up to `count` rows, skipping the first `after`."""
+        return [self._key_at(page, offset) for _, page, offset in self._positions(after, count)]
+
+    def _positions(self, after: int, count: int) -> Iterator[tuple[int, Page, int]]:
+        """Yield the index, page and offset of each row in a range."""
+        skipped, stop = 0, max(0, after) + count
         for number, size in enumerate(self._root.counts):
-            if skipped + size > after and len(rows) < count:
-                page, start = self._page(number), max(0, after - skipped)
-                for offset in range(start, min(size, start + count - len(rows))):
-                    values = (
-                        page.players[offset],
-                        page.scores[offset],
-                        page.shown[offset],
-                        page.pictures[offset],
-                    )
-                    rows.append(client_row(skipped + offset, *values))
+            if after < skipped + size and skipped < stop:
+                page = self._page(number)
+                for offset in range(max(0, after - skipped), min(size, stop - skipped)):
+                    yield skipped + offset, page, offset
             skipped += size
-        return rows
 
     def is_cancelled(self, key: Key) -> bool:
         """Whether the row with this key was removed before it was inserted."""
@@ -92,8 +98,15 @@ class PagedOrder:
 
     def may_have_strays(self, player: str) -> bool:
         """Whether a move of this player has not arrived, so that its former row may still be here."""
-        prefix = f"{crc32(player.encode()):x} "
+        prefix = f"{_checksum(player)} "
         return any(tag.startswith(prefix) for tag in self._root.cancelled)
+
+    def strays(self, keys: Iterable[Key]) -> list[Key]:
+        """Return the keys that are outdated, because a later key of the same player is cancelled."""
+        latest: dict[str, float] = {}
+        for player, _, time in map(str.split, self._root.cancelled):
+            latest[player] = max(latest.get(player, 0.0), float(time))
+        return [key for key in keys if key[1] < latest.get(_checksum(key[2]), 0.0)] if latest else []
 
     def insert(self, key: Key, score: int, shown: str, picture: str) -> None:
         """Add a row, unless its removal has come first."""
@@ -204,9 +217,13 @@ class PagedOrder:
         return page
 
 
+def _checksum(player: str) -> str:
+    return f"{crc32(player.encode()):x}"
+
+
 def _tag(key: Key) -> str:
     score, time, player = key
-    return f"{crc32(player.encode()):x} {score} {float(time)}"
+    return f"{_checksum(player)} {score} {float(time)}"
 
 
 def _text_bytes(*texts: str) -> int:

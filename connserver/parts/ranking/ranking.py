@@ -11,6 +11,7 @@ Invariant: a prize stays in the winner's standing until its handler has succeede
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from math import inf, nextafter
 from typing import Any, Final, Literal, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
@@ -19,7 +20,7 @@ from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import check_player, clamp_count, clamp_score, name_and_picture
 from connserver.parts.lost_timers import restart_lost_timers
-from connserver.parts.ordering import is_overtaken, profile_of, removal_of
+from connserver.parts.ordering import Retained, is_late, is_overtaken, profile_of, removal_of, retain
 from connserver.parts.part import Part
 from connserver.parts.ranking.boards import SCAN_PAGES, UNKNOWN_EPOCH, Boards
 from connserver.parts.ranking.order import Key, sort_key
@@ -90,14 +91,15 @@ class Ranking(Part):
     """
 
     @part.kind("standing", undo="skip")
-    class _Standing(Object):
+    class _Standing(Retained):
         season: float = 0.0  # the last season in which the player has scored
         epoch: int = 0
         score: int | None = None
         time: float = 0.0
-        sent_at: float = 0.0  # when `score` was last submitted, with keep="latest"
+        sent_at: float = 0.0  # when `score` was submitted
         previous: Entry | None = None  # of the season before `season`
         prizes: dict[str, Prize] = {}  # noqa: RUF012  # by season
+        awarded: str = ""  # the season of the last prize
 
     def __init__(
         self,
@@ -138,6 +140,8 @@ class Ranking(Part):
             review_s=review_s,
             award=self._award,
             start_over=self._request_start_over,
+            forget_scores=self._forget_scores,
+            has_sums=keep == "sum",
         )
         self._stamps = self._boards.stamps
         super().__init__(plugin, name)
@@ -190,7 +194,8 @@ class Ranking(Part):
 
     def clear(self, ctx: Context) -> None:
         """Remove all players from the current season."""
-        ctx.call(self._boards.board(ctx, self._boards.season(ctx)), self._boards.clear)
+        stamp: dict[str, Any] = {"sent_at": ctx.now} if ctx.level >= FeatureLevel.RETRIES else {}
+        ctx.call(self._boards.board(ctx, self._boards.season(ctx)), self._boards.clear, **stamp)
 
     # --- on the user object ---
 
@@ -257,11 +262,14 @@ class Ranking(Part):
         season = self._boards.season(ctx)
         if me.season != season:
             me.previous = self._entry(me, self._boards.season(ctx, previous=True))
-            me.season, me.epoch, me.score = season, 0, None
+            me.season, me.epoch, me.score, me.time = season, 0, None, 0.0
         former, total = self._key(me, season), self._combine(me.score, score)
         if total == me.score:
             return
-        me.score, me.time = total, ctx.now
+        # The times of a player's keys ascend within a season, by which its board recognizes a former row.
+        me.score, me.time = total, max(ctx.now, nextafter(me.time, inf)) if season else ctx.now
+        if ctx.level >= FeatureLevel.RETRIES:
+            me.sent_at = sent_at
         has_then = ctx.level < FeatureLevel.RETRIES  # without one, a move that fails is parked
         ctx.call(
             self._boards.board(ctx, season),
@@ -310,7 +318,8 @@ class Ranking(Part):
         elif result["result"] != epoch:
             self._start_over(ctx, me, season, epoch, result["result"], given, shown, picture, sent_at)
 
-    def _request_start_over(self, ctx: Context, player: str, **arguments: Any) -> None:
+    def _request_start_over(self, ctx: Context, board: Boards.Board, player: str, **arguments: Any) -> None:
+        arguments |= {"new_epoch": board.epoch, "cleared_at": board.cleared_at}
         ctx.call(self._standing(ctx, player), self._start_over, missing_ok=True, **arguments)
 
     @part.internal("start-over")
@@ -325,12 +334,27 @@ class Ranking(Part):
         shown: str,
         picture: str,
         sent_at: float,
+        cleared_at: float = 0.0,
     ) -> None:
-        """Submit a score again, because the board was cleared before it arrived."""
+        """Submit a score again that a `clear` has kept off the board, unless it is the older of the two."""
+        self._stamps.accept(ctx, cleared_at, removal_of(None))
         if season == me.season:
             if me.epoch == epoch or me.epoch < new_epoch:
+                if epoch == UNKNOWN_EPOCH:  # a restored row knows only when its score has arrived
+                    sent_at = min(sent_at, me.sent_at)
+                retain(ctx, me)
                 me.epoch, me.score, me.sent_at = new_epoch, None, 0.0
             self._add_score(ctx, me, given, shown, picture, sent_at)
+
+    def _forget_scores(self, ctx: Context, season: float, epoch: int) -> None:
+        ctx.each(self._Standing, self._forget_score, season=season, epoch=epoch)
+
+    @part.internal("forget-score")
+    def _forget_score(self, ctx: Context, me: _Standing, season: float, epoch: int) -> None:
+        """Forget a cleared score, which would keep the scores that do not beat it from reaching the board."""
+        if me.season == season and me.epoch < epoch and me.score is not None:
+            me.score = None
+            retain(ctx, me)
 
     @part.internal("locate", create=True)
     def _locate(self, ctx: Context, me: _Standing, season: float) -> Key | None:
@@ -375,8 +399,14 @@ class Ranking(Part):
     ) -> None:
         """Remove the player from one season or, with `erase`, delete everything about them."""
         if not previous:
-            self._stamps.accept(ctx, sent_at, removal_of(me.named))
-        for season in self._stored_seasons(ctx) if erase else [self._boards.season(ctx, previous=previous)]:
+            self._stamps.accept(ctx, sent_at or ctx.now, removal_of(me.named))  # an operator sends no time
+        if is_late(ctx, sent_at):
+            retain(ctx, me)
+        intended = self._boards.season(ctx, previous=previous, at=sent_at)
+        has_newer = me.season == intended and self._keep != "sum" and is_overtaken(ctx, sent_at, me.sent_at)
+        for season in self._stored_seasons(ctx):
+            if not erase and (season != intended or has_newer):
+                continue
             row = self._row_address(ctx, me, season)
             if erase and not me.season:
                 # Most deleted users are guests who never scored, so the scan must be short. It is for those
@@ -431,12 +461,17 @@ class Ranking(Part):
 
     @part.internal("owe-prize", create=True)
     def _owe_prize(self, ctx: Context, me: _Standing, prize_id: str, place: int, score: int) -> None:
+        if me.awarded == prize_id:
+            return  # the player has a second row, whose removal is parked
+        if ctx.level >= FeatureLevel.RETRIES:
+            me.awarded = prize_id
         me.prizes[prize_id] = Prize(place=place, score=score, in_flight=False)
         # Sending is a separate transaction, because it fails if the handler's parameters do not fit.
         ctx.call(me, self._send_prize, missing_ok=True, prize_id=prize_id, failures=0)
 
     @part.internal("try-prize")
     def _try_prize(self, ctx: Context, me: _Standing, prize_id: str, failures: int) -> None:
+        """The handler of retry timers, which earlier releases store under this name."""
         self._send_prize(ctx, me, prize_id, failures)
 
     @part.internal("send-prize")
@@ -523,7 +558,9 @@ class Ranking(Part):
     @staticmethod
     def _delete_if_unused(ctx: Context, standing: _Standing) -> None:
         """Delete an empty standing, unless it has a `season`, which shows that a scan may be needed."""
-        if standing.score is None and not standing.season and not standing.prizes:
+        if standing.score is None and not (
+            standing.season or standing.prizes or ctx.now < standing.kept_until
+        ):
             ctx.objects.delete(standing)
 
     def _standing(self, ctx: Context, player: str) -> Ref[_Standing]:
