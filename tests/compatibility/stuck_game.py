@@ -49,13 +49,13 @@ def stuck_game() -> Plugin:
     return plugin
 
 
-def lose_timers() -> TestWorld:
+def lose_timers(*also_failing: str) -> TestWorld:
     """Run this on the release."""
     from partition.callbacks import dispatch
 
     failing = {"ranked.wake", "shop.poll-refunds", "shop.retry", "lottery.ring", "unended.end", "win"}
     failing |= {"unpaid.try-prize", "invite.look", "friends.add-mention", "friends.backfill"}
-    failing |= {"race.on_start", "race._close_match"}
+    failing |= {"race.on_start", "race._close_match", *also_failing}
     open_target = dispatch.open_target
 
     def time_out(plugins: Any, method: Any, *rest: Any) -> Any:

@@ -56,6 +56,14 @@ def test_every_chain_starts_again_without_a_login(stored: Path, level: int) -> N
     world.check()
 
 
+def test_a_match_that_has_lost_its_probes_too_starts_again(release: Release, tmp_path: Path) -> None:
+    run_release(release, tmp_path / "world", "save(lose_timers('blitz.probe'), file)")
+    world = upgraded(tmp_path / "world", FeatureLevel.RETRIES)
+    world.advance(90)
+    assert [race["phase"] for race in world.all("race").values()] == ["playing"]
+    world.check()
+
+
 def test_the_release_continues_the_restarted_chains(release: Release, stored: Path, tmp_path: Path) -> None:
     world = upgraded(stored, FeatureLevel.CLUSTER_TIME)
     world.advance(2)

@@ -17,7 +17,9 @@ from statistics import fmean
 from typing import Final, TypedDict
 
 from connserver import Context, Object, Plugin, Ref
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
+from connserver.parts.lost_timers import TimerOwner
 from connserver.parts.ordering import is_overtaken
 from connserver.parts.part import Part
 from connserver.parts.ranked.matching import Party, Pool
@@ -28,6 +30,7 @@ PAGE_INTERVAL_S: Final = 0.2
 BURST_PLAYERS: Final = 32
 BURST_INTERVAL_S: Final = 0.05
 """A handler stops once it has matched BURST_PLAYERS, and the same page continues after this delay."""
+MAX_WITHDRAWN: Final = 100
 REPAIR_INTERVAL_S: Final = 10.0
 READY_TIMEOUT_S: Final = 30.0
 """How long a ticket waits for a player who is disconnected, or for the rest of a party."""
@@ -60,11 +63,12 @@ class Queues(Part):
     type_name = "Ranked"
 
     @part.kind("queue", undo="skip")
-    class Queue(Object):
+    class Queue(TimerOwner):
         is_sweeping: bool = False
         has_paused: bool = False
         clock: float = 0.0
         woke_at: float = 0.0  # the Unix time at which `clock` was right
+        withdrawn: list[str] = []  # noqa: RUF012  # searches that had no ticket when they were withdrawn
 
     @part.kind("ticket", index=["key", "queue", "rating", "expires"], undo="skip")
     class Ticket(Object):
@@ -98,6 +102,12 @@ class Queues(Part):
         self, ctx: Context, me: Queue, key: str, size: int, entrant: Entrant, since: float | None = None
     ) -> None:
         """Add a player to the ticket `key`, which is complete with `size` players. `since` backdates it."""
+        if entrant["search"] in me.withdrawn:
+            me.withdrawn.remove(entrant["search"])
+            self._on_drop(ctx, entrant, "party_changed")  # a search that its player cancelled has ended
+            return
+        if not me.woke_at and ctx.level >= FeatureLevel.RETRIES:
+            me.timer_level = int(ctx.level)  # a new queue, whose players have lost no timers
         tickets = ctx.objects.where(self.Ticket, key=key)
         ticket = (
             tickets[0] if tickets else ctx.objects.create(self.Ticket, key=key, queue=me.named, size=size)
@@ -126,6 +136,9 @@ class Queues(Part):
         for ticket in ctx.objects.where(self.Ticket, key=key):
             if any(entrant["search"] == search for entrant in ticket.entrants):
                 self._drop(ctx, ticket, outcome)
+                return
+        if ctx.level >= FeatureLevel.RETRIES:  # this call may have overtaken a failed `enqueue`
+            me.withdrawn = [*me.withdrawn, search][-MAX_WITHDRAWN:]
 
     def _update(self, ctx: Context, queue: Queue, ticket: Ticket) -> None:
         if sum(entrant["online"] for entrant in ticket.entrants) < ticket.size:

@@ -11,8 +11,10 @@ from math import inf
 from typing import Annotated, Any, Final, TypeVar
 
 from connserver import Bounds, Context, Member, Object, Plugin, Ref, Refused, Reply, Result, RoomObject
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import ROOM_NAME_CHARS
 from connserver.parts import part
+from connserver.parts.lost_timers import restart_lost_timers
 from connserver.parts.part import Part
 from connserver.parts.ranked.match import MATCH_HOOKS, PROBE_INTERVAL_S, MatchRules, RankedMatch, Rated, Seat
 from connserver.parts.ranked.queues import Entrant, QueueOptions, Queues
@@ -104,6 +106,7 @@ class Ranked(Part):
         self._party_classes: tuple[type[RoomObject], ...] = ()
         super().__init__(plugin, name)
         self._rules = MatchRules(teams, away_s, RatingModel(), self._begin, self._settle)
+        restart_lost_timers(plugin, name, self._queues.Queue, self._restart_probes)
         plugin.new_features.append(f"{name} has ranked matches")
 
     # --- for the game ---
@@ -242,7 +245,7 @@ class Ranked(Part):
             raise _no_party()
         if not isinstance(me, self._party_classes):
             raise Refused("no_party", f"this room's class lacks the `party` decorator of {self.name}")
-        users = [member.user for member in ctx.room().members() if not member.is_bot]
+        users = _party_users(ctx)
         if len(users) > self._queues.options.team_size:
             raise Refused("too_many", f"a party can have at most {self._queues.options.team_size} players")
         for other in users:
@@ -261,12 +264,19 @@ class Ranked(Part):
         return None if result.ok else result
 
     def _announce_party_change(self, party: RoomObject, ctx: Context, member: Member) -> None:
+        change: dict[str, Any] = {"party": party.ref}
+        if ctx.level >= FeatureLevel.RETRIES and not member.is_bot:
+            change["users"] = _party_users(ctx)[: MAX_TEAM_SIZE + 1]
         for user in dict.fromkeys(other.user for other in (member, *ctx.room().members())):
-            ctx.call(user, self._on_party_changed, missing_ok=True, party=party.ref)
+            ctx.call(user, self._on_party_changed, missing_ok=True, **change)
 
     @part.internal("party-changed")
-    def _on_party_changed(self, ctx: Context, me: Object, party: Ref[Object]) -> None:
-        if (record := self._record(ctx, me.named)) and record.party == party:
+    def _on_party_changed(
+        self, ctx: Context, me: Object, party: Ref[Object], users: list[Ref[Object]] | None = None
+    ) -> None:
+        """End a party's search, unless the news is late and the ticket is already for these `users`."""
+        record = self._record(ctx, me.named)
+        if record and record.party == party and record.ticket != digest(party, *(users or ()), record.queue):
             self._withdraw(ctx, record, "party_changed")
 
     # --- from the queue to the room ---
@@ -308,6 +318,15 @@ class Ranked(Part):
         else:
             ctx.log.warning("a player could not join a ranked match", room=me.room, reason=result.reason)
             self._settle(ctx, me, search, "aborted")
+
+    def _restart_probes(self, ctx: Context, queue: Queues.Queue) -> None:
+        if ctx.level >= FeatureLevel.RETRIES:
+            ctx.each(self._Record, self._restart_probe)
+
+    @part.internal("restart-probe")
+    def _restart_probe(self, ctx: Context, me: _Record) -> None:
+        if me.room:
+            ctx.timer("probe").set(self._probe, after_s=PROBE_INTERVAL_S)
 
     @part.internal("probe")
     def _probe(self, ctx: Context, me: _Record) -> None:
@@ -404,6 +423,10 @@ class Ranked(Part):
     def _room_object(self, ctx: Context, room: str) -> Ref[Object]:
         """Return the object of a room of any kind: its ID depends only on the room's name."""
         return ctx.objects.named(self._room_class, room)
+
+
+def _party_users(ctx: Context) -> list[Ref[Object]]:
+    return [member.user for member in ctx.room().members() if not member.is_bot]
 
 
 def _already_matched() -> Refused:

@@ -14,7 +14,8 @@ def run_before(cls: type[RoomObject], name: str, before: Callable[..., bool | No
 
     Unlike a call of `super()`, this cannot be forgotten, or come after the game has closed the room. If it
     returns True, the game's handler is skipped. After an event that a failing hook cannot prevent, such as a
-    leave, it runs again without that hook.
+    leave, it runs again without that hook, so that a forfeit does not wait for a deployment. It must be
+    idempotent, because it runs once more when the hook is retried.
     """
     handler: Any = getattr(cls, name)
     if name in HOOKS and not has_hook(cls, name):

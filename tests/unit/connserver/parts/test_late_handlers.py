@@ -39,7 +39,6 @@ def test_a_late_score_does_not_bring_back_an_erased_player(
     world: TestWorld, steps: tuple[str], sender: str
 ) -> None:
     ann = world.login("annabel")
-    world.login("bob").call("game.score", points=1)  # an empty board is deleted with its parked calls
     ann.call("game.score", points=1)
     with failing(world, *steps):
         world.login(sender).call("game.score", points=7, name="annabel")
@@ -178,6 +177,15 @@ def test_a_late_disconnection_does_not_pause_a_ticket(world: TestWorld) -> None:
     catch_up(world)
     world.advance(60)
     assert ann.call("ranked.status")["state"] == "searching"
+
+
+def test_a_cancelled_search_is_not_queued_late(world: TestWorld) -> None:
+    ann = world.login("ann")
+    with failing(world, "ranked.enqueue"):
+        ann.call("ranked.search")
+    ann.call("ranked.cancel")
+    catch_up(world)
+    assert not world.all("ranked-ticket")
 
 
 def test_an_order_whose_first_step_fails_does_not_block_its_product() -> None:

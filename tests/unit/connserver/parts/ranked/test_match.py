@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 from openskill.models import BradleyTerryFull
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts.ranked.ratings import RatingModel
 from partition.testing import TestWorld
 from tests.support.docs import python_blocks
+from tests.support.late_handlers import catch_up
 from tests.unit.connserver.parts.ranked.game import LOST, PLAYING, SEARCHING, UNRATED, WON, Game, changes
 
 
@@ -371,6 +373,36 @@ def test_a_failing_on_back_still_counts_as_a_return() -> None:
     game.world.drop(ann)
     game.world.resume(ann)
     assert ann.shared(room)["away"] == {}
+
+
+@pytest.mark.parametrize("level", [FeatureLevel.CLUSTER_TIME, FeatureLevel.RETRIES])
+def test_a_failing_on_leave_forfeits_at_once_and_only_once(level: int) -> None:
+    game = Game()
+    game.world._cluster.set_level(level)
+    room = game.start()
+    game.failing = {"on_leave"}
+    game.players[0].call("room.leave", room=room)
+    assert game.records() == [LOST, WON]
+    assert bool(game.world.parked) == (level >= FeatureLevel.RETRIES)
+    game.failing.clear()
+    catch_up(game.world)
+    assert game.records() == [LOST, WON] and len(game.logged("end")) == 1
+
+
+def test_a_late_on_leave_of_a_party_does_not_cancel_its_next_search() -> None:
+    game = Game(team_size=2)
+    ann, bob = game.players
+    game.search(ann, bob, party="party:a")
+    game.failing = {"on_leave"}
+    bob.call("room.leave", room="party:a")
+    assert game.states() == ["idle", "idle"] and game.world.parked
+    game.world.advance(1)
+    game.search(ann, party="party:a")
+    game.failing.clear()
+    catch_up(game.world)
+    assert game.states() == ["searching", "idle"]
+    bob.join("party:a")
+    assert game.states() == ["idle", "idle"]
 
 
 def test_the_game_can_admit_spectators() -> None:
