@@ -9,7 +9,7 @@ from connserver import Context, Object, Plugin, Refused, Reply
 from connserver.parts import part
 from connserver.parts.mentions import Mentions, is_pseudonym
 from connserver.parts.moderation.evidence import Evidence
-from connserver.parts.moderation.penalties import BY_GAME, Penalties
+from connserver.parts.moderation.penalties import BY_GAME, Penalties, PenaltyName
 from connserver.parts.moderation.reports import Reports
 from connserver.parts.part import Part
 
@@ -74,25 +74,22 @@ class Moderation(Part):
         `player` is a user object or a reference to one, such as `ctx.objects.user(name)`. Imposing a penalty
         this way neither shortens one from a moderator or an operator, nor dismisses reports.
         """
-        return ctx.call(
-            player,
-            self._penalties.set_penalty,
-            penalty="mute",
-            for_s=for_s,
-            because=because,
-            by=BY_GAME,
-            sent_at=ctx.now,
-        )
+        return self._penalize(ctx, player, "mute", for_s, because)
 
     def ban(self, ctx: Context, player: Any, *, for_s: float | None = None, because: str = "") -> Reply:
         """End a player's sessions and reject logins for `for_s` seconds.
 
         None is permanent, and 0 lifts the ban.
         """
+        return self._penalize(ctx, player, "ban", for_s, because)
+
+    def _penalize(
+        self, ctx: Context, player: Any, penalty: PenaltyName, for_s: float | None, because: str
+    ) -> Reply:
         return ctx.call(
             player,
             self._penalties.set_penalty,
-            penalty="ban",
+            penalty=penalty,
             for_s=for_s,
             because=because,
             by=BY_GAME,

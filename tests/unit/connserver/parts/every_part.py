@@ -19,6 +19,7 @@ def new_plugin() -> Plugin:
         prizes: list[int] = []  # noqa: RUF012
         matches: int = 0
         gifts: int = 0
+        streaks: list[int] = []  # noqa: RUF012
 
     @plugin.internal
     def win(ctx: Context, me: Player, place: int, score: int) -> None:
@@ -72,6 +73,20 @@ def new_plugin() -> Plugin:
     def score(ctx: Context, me: Player, points: int, name: str = "") -> None:
         for board in boards:
             board.submit(ctx, name or me.named, points, profile=profiles.of(ctx, me))
+
+    daily = parts.Streak(plugin, "daily", midnight)
+
+    @plugin.internal
+    def reward(ctx: Context, me: Player) -> None:
+        if days := daily.claim(ctx, me):
+            me.streaks.append(days)
+
+    @plugin.method("game.claim")
+    def claim(ctx: Context, me: Player, by_call: bool = False) -> None:
+        if by_call:
+            ctx.call(me, reward)
+        else:
+            reward(ctx, me)
 
     @plugin.method("game.mute")
     def mute(ctx: Context, me: Player, for_s: float) -> None:

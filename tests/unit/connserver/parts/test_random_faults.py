@@ -17,7 +17,7 @@ from tests.support.accounts import enter
 from tests.support.boards import kinds_that_mention
 from tests.unit.connserver.parts import shop_game
 from tests.unit.connserver.parts.accounts import mail_game
-from tests.unit.connserver.parts.every_part import BOARDS, new_world, rows
+from tests.unit.connserver.parts.every_part import BOARDS, DAY_S, new_world, rows
 
 pytestmark = pytest.mark.parametrize("seed", range(2))
 
@@ -69,6 +69,27 @@ def test_prizes_and_recurring_gifts_are_paid_once(seed: int) -> None:
     assert [world.fields(player)["gifts"] for player in players] == [1] * 4
 
 
+def test_a_streak_pays_once_for_each_day_with_an_accepted_claim(seed: int) -> None:
+    world, players = crowd(seed)
+    lengths = {player.user: [0] for player in players}
+    claimed: set[str] = set()
+
+    def act(random: Random) -> None:
+        player = random.choice(players)
+        if player.call("game.claim", by_call=random.random() < 0.7)["status"] == 0:
+            claimed.add(player.user)
+
+    for day in range(5):
+        claimed.clear()
+        play(world, 5 * seed + day, act, steps=10)
+        for name, days in lengths.items():
+            days.append(days[-1] + 1 if name in claimed else 0)
+        world.restart(DAY_S - 100)
+        players[:] = [world.login(player.user) for player in players]
+    for player in players:
+        assert world.fields(player)["streaks"] == [length for length in lengths[player.user] if length]
+
+
 def test_friends_agree(seed: int) -> None:
     world, players = crowd(seed)
     offline: set[str] = set()
@@ -111,6 +132,7 @@ def test_chat_follows_names_and_an_erasure_leaves_nothing(seed: int) -> None:
             [
                 ("chat.say", {"room": "chat", "text": "hello"}),
                 ("profile.set", {"name": f"Name {random.randrange(100)}"}),
+                ("game.claim", {}),
                 ("game.score", {"points": random.randrange(100)}),
                 (random.choice(["friends.add", "blocks.add", "chat.report"]), {"name": other.user}),
             ]
