@@ -52,6 +52,7 @@ class Outcomes:
         self.executor = executor
         self.dispatcher = executor.dispatcher
         self.replies = replies
+        self._store = executor.dispatcher.store
         self.image_listeners: dict[str, Callable[[Image], None]] = {}
         """By kind, what to call with each changed or deleted object."""
         self.deleted = Signal[[int]]()
@@ -102,7 +103,8 @@ class Outcomes:
 
     def apply(self, outcome: Outcome, caller: Caller, request: PendingRequest | None = None) -> None:
         """Apply an outcome. `request` is the request that caused it, if that has no reply yet."""
-        self.apply_images(outcome)
+        if outcome.images or outcome.effects or outcome.has_stored_cause or self._store.shared_changes:
+            self.apply_images(outcome)  # most inputs change only transient fields
         for payer in outcome.payers:
             self.paid.emit(payer)
         if request is None:
@@ -149,10 +151,10 @@ class Outcomes:
                 self._transients.save(partition)
         elif outcome.has_stored_cause or (outcome.effects and outcome.is_durable):
             self._transients.save(outcome.partition)
-        if self.dispatcher.store.shared_changes:
+        if self._store.shared_changes:
             for listener in self.shared_changed.listeners:
                 listener()
-        if self.dispatcher.store.deleted_users:
+        if self._store.deleted_users:
             self.users_deleted.emit(outcome)
 
     def save_transients(self, oid: int) -> None:
@@ -164,8 +166,8 @@ class Outcomes:
         caller = outcome.caller or caller
         for effect in outcome.effects:
             self._handlers[type(effect)](effect, caller, request)
-        if self.dispatcher.store.previous_images and self.dispatcher.causes is not None:
+        if self._store.previous_images and self.dispatcher.causes is not None:
             self.dispatcher.causes.add(caller, "ctx.timer")
-        if self.dispatcher.store.changed_entities or self.image_listeners:  # new tiles can move entities
+        if self._store.changed_entities or self.image_listeners:  # new tiles can move entities
             for listener in self.settling.listeners:
                 listener()

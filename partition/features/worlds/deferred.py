@@ -2,29 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
+from connserver.cluster.messages.inputs import InputFrame
 from connserver.protocol.model import Message
 from connserver.protocol.records import replace
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Call, Caller
+from partition.callbacks.input_arguments import InputArguments
 from partition.callbacks.plugin_table import Method
 from partition.kernel.work import Work
 from partition.messages.operations import CallObject
 from partition.messages.world_operations import CallEntity
 
 
-class Deferred(Work):
-    """A call of `method` on the body `key`. Few handlers wait, so `arguments` may be computed on demand.
-
-    `may_fail`: see `Rerun`.
-    """
+class _Deferrable(Work):
+    """A call of `method` on the body `key`."""
 
     dispatcher: Dispatcher
     method: Method
     caller: Caller
-    arguments: Message | Callable[[], Message]
-    may_fail: bool = True
 
     def operation(self) -> CallEntity:
         """See `Work`."""
@@ -35,9 +30,37 @@ class Deferred(Work):
     def restarted(self, call: Call) -> Call:
         """See `Work`."""
         name, arguments = self._stored()
-        rerun = call.rerun and replace(call.rerun, may_fail=self.may_fail)
-        return replace(call, method=name, arguments=arguments, rerun=rerun)
+        return replace(call, method=name, arguments=arguments)
+
+    def _fields(self) -> Message:
+        raise NotImplementedError
 
     def _stored(self) -> tuple[str, Message]:
-        arguments = self.arguments() if callable(self.arguments) else self.arguments
-        return self.dispatcher.plugins.call_name(self.method), arguments
+        return self.dispatcher.plugins.call_name(self.method), self._fields()
+
+
+class Deferred(_Deferrable):
+    """A message or a hook. For `may_fail`, see `Rerun`."""
+
+    arguments: Message
+    may_fail: bool = True
+
+    def restarted(self, call: Call) -> Call:
+        """See `Work`."""
+        return replace(
+            super().restarted(call), rerun=call.rerun and replace(call.rerun, may_fail=self.may_fail)
+        )
+
+    def _fields(self) -> Message:
+        return self.arguments
+
+
+class DeferredInput(_Deferrable):
+    """An input. It is decoded again, because its handler may have changed the arguments."""
+
+    decoder: InputArguments
+    frame: InputFrame
+    is_json: bool
+
+    def _fields(self) -> Message:
+        return self.method.signature.unbind(*self.decoder.decode(self.frame.arguments, self.is_json))

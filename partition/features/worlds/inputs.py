@@ -14,13 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
 from math import inf
 
 from connserver.cluster.messages.inputs import InputFrame
 from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import Limits
-from connserver.protocol.model import Message
 from connserver.world.avatar import MOVES
 from partition.callbacks.input_arguments import InputArguments
 from partition.callbacks.invocation import Invocation
@@ -30,7 +28,7 @@ from partition.features.core import Core
 from partition.features.inputs.budgets import EXPENSIVE_S
 from partition.features.inputs.replies import InputReplies
 from partition.features.inputs.runs import InputRuns
-from partition.features.worlds.deferred import Deferred
+from partition.features.worlds.deferred import DeferredInput
 from partition.features.worlds.entries import Player
 from partition.features.worlds.handlers import TickHandlers
 from partition.features.worlds.input_backlog import InputBacklog
@@ -128,7 +126,8 @@ class AvatarInputs:
     ) -> bool:
         """Run and acknowledge an input, or keep it if it is a move that cannot run yet."""
         ack = player.ack
-        self._zones.acknowledge(player, max(ack, frame.number))  # first: the handler may hand the avatar over
+        number = frame.number if frame.number > ack else ack  # faster than `max`
+        self._zones.acknowledge(player, number)  # first: the handler may hand the avatar over
         try:
             if refusal is not None:
                 raise refusal
@@ -168,7 +167,7 @@ class AvatarInputs:
         body = player.entry.body
         outcome = self._outcomes.executor.execute(
             Invocation(AVATAR_INPUT, method, body, caller, None, positional, keywords, frame.render_time),
-            Deferred(body, dispatcher, method, caller, partial(_fields, method, arguments, frame, is_json)),
+            DeferredInput(body, dispatcher, method, caller, arguments, frame, is_json),
         )
         if outcome is None:
             self._outcomes.save_transients(body)  # without its acknowledgement, a failover would repeat it
@@ -184,8 +183,3 @@ class AvatarInputs:
         if budgets is not None and ended - began > EXPENSIVE_S:
             budgets.charge(caller.user, ended - began, ended)
         return True
-
-
-def _fields(method: Method, arguments: InputArguments, frame: InputFrame, is_json: bool) -> Message:
-    """Decode an input again, because its handler may have changed the arguments."""
-    return method.signature.unbind(*arguments.decode(frame.arguments, is_json))
