@@ -212,7 +212,9 @@ class Reloader:
 
     def _sync(self) -> Synced:
         with self._connect() as admin:
-            return sync_plugins(admin, self._folders)
+            parked = sum(not call.job for call in list_parked_calls(admin).calls)
+            synced = sync_plugins(admin, self._folders)
+        return Synced(synced.changed, synced.invisible, parked)
 
     @contextmanager
     def _connect(self) -> Iterator[Admin]:
@@ -239,7 +241,6 @@ def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Sync
     folders = {plugin_name(folder): folder for folder in timeout_ms_by_folder}
     # Pack everything first, so that nothing is detached while a folder is unreadable.
     packages = {name: pack_folder(folder) for name, folder in folders.items()}
-    parked = sum(not call.job for call in list_parked_calls(admin).calls)
     changed: list[str] = []
     invisible: dict[str, Sequence[InvisibleField]] = {}
     for name in dict.fromkeys(plugin.name for plugin in running if plugin.name not in folders):
@@ -258,7 +259,7 @@ def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Sync
             ).invisible
         if not copies or any(plugin.digest != package.digest for plugin in outdated):
             changed.append(name)
-    return Synced(changed, {name: fields for name, fields in invisible.items() if fields}, parked)
+    return Synced(changed, {name: fields for name, fields in invisible.items() if fields})
 
 
 def _reject_resets(name: str, resets: list[ResetField]) -> None:

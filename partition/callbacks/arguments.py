@@ -20,7 +20,6 @@ from msgspec.structs import replace
 
 from connserver.errors import ClientError
 from connserver.limits import NAME_CHARS
-from connserver.plugin.http import Envelope
 from connserver.plugin.results import Result
 from connserver.plugin.source_lines import SourceLine
 from connserver.plugin.values import outgoing
@@ -217,7 +216,6 @@ class Signature(Struct, frozen=True):
 def _copy_of(result: Result) -> Result:
     """Protect a value from an attempt that changes it and then fails."""
     value = copied(result.value)
-    value = Envelope(value) if type(result.value) is Envelope else value
     return Result(value, result.error, result.reason, result.code, result.retry_after_ms, result.incident)
 
 

@@ -37,14 +37,14 @@ def without_envelope(then: Method, envelope: Envelope) -> tuple[Method, Result]:
 
     If the `then` returns that result or its value, it becomes an `Envelope` again.
     """
-    plain = dict(envelope)
 
     def run(*positional: Any, **keywords: Any) -> Any:
         value = then.function(*positional, **keywords)
-        inner = value.value if isinstance(value, Result) and value.ok else value
-        return Envelope(plain) if inner is plain else value
+        inner: Any = value.value if isinstance(value, Result) and value.ok else value
+        given: Any = keywords.get("result")
+        return Envelope(inner) if given is not None and inner is given.value else value
 
-    return replace(then, function=run), Result(plain)
+    return replace(then, function=run), Result(dict(envelope))
 
 
 def is_body(result: Value) -> bool:

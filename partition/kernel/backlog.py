@@ -1,7 +1,8 @@
 """Limits the memory of failed work, which a player who has found a bug can produce at will.
 
 First, the player's requests are refused if they would add work for a method that keeps failing for them. That
-loses nothing, but it reaches only the requests of this group. Far beyond that, further failures are final.
+loses nothing, but it reaches only the requests in this group and in the player's own. Far beyond that,
+further failures are final.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from connserver.limits import PARKED_BYTES, PARKED_BYTES_PER_USER, PARKED_REFUSA
 
 ENTRY_BYTES: Final = 512
 """What each piece of work counts beside its arguments."""
+REMOTE_BAR_S: Final = 30.0
+"""How long another group's report lasts. The next failure there renews it."""
 
 
 class Backlog:
@@ -23,6 +26,8 @@ class Backlog:
         """The owners whose requests must be checked."""
         self._by_owner: dict[int, Counter[str]] = {}
         self._of_users = 0
+        self.remote: dict[int, tuple[frozenset[str], float]] = {}
+        """The methods that other groups have barred for a user, and until when; the oldest first."""
 
     def count(self, owner: int, method: str, size: int, *, is_user: bool) -> None:
         """Add bytes, or subtract them if `size` is negative."""
@@ -45,6 +50,14 @@ class Backlog:
             return used <= PARKED_BYTES
         return used <= (PARKED_BYTES_PER_USER if self._of_users < PARKED_BYTES else PARKED_RESERVE_BYTES)
 
-    def barred(self, *owners: int) -> set[str]:
-        """Return the methods for which these owners have too much work."""
-        return {method for owner in owners if owner in self.full for method in self._by_owner[owner]}
+    def bar(self, user: int, method: str, now: float) -> None:
+        """Note another group's report."""
+        methods, _ = self.remote.pop(user, (frozenset[str](), 0.0))
+        self.remote[user] = methods | {method}, now + REMOTE_BAR_S
+
+    def barred(self, user: int, target: int, now: float) -> set[str]:
+        """Return the methods for which a user or an object has too much work."""
+        while self.remote and next(iter(self.remote.values()))[1] < now:
+            del self.remote[next(iter(self.remote))]
+        local = {method for owner in (user, target) if owner in self.full for method in self._by_owner[owner]}
+        return local | self.remote[user][0] if user in self.remote else local

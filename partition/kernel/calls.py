@@ -134,6 +134,11 @@ class Calls:
                 legacy = Failure(record.then, record.origin, caller.user, caller.name, error, 0, True)
                 self._executor.retries.restore(_Then(oid, self, record, result, 0), parked.failure or legacy)
             elif record.is_held:
+                if record.question is None:
+                    where = format_oid(record.origin)
+                    self._outcomes.dispatcher.report(
+                        f"a parked `then` at {where} was only in memory, and is lost"
+                    )
                 # Later, because plugins have no time limit or crash guard while the group loads.
                 self._router.send_later(oid, Return(oid, None, INTERRUPTED))
 

@@ -16,6 +16,7 @@ from math import inf
 from typing import Final, TypeAlias
 
 from connserver.cluster.admin_api.objects import ParkedCall
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import ClientError
 from connserver.limits import DEFERRED_HANDLERS, HANDLER_RETRIES
 from connserver.protocol.ids import format_oid, parse_oid, partition_of
@@ -29,13 +30,14 @@ from partition.callbacks.invocation import Invocation
 from partition.callbacks.policies import OnFailure, WhenBlocked
 from partition.kernel.backlog import ENTRY_BYTES
 from partition.kernel.call_routing import CallRouter
+from partition.kernel.circuit_breaker import CircuitBreaker
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.loans import Loans
 from partition.kernel.postponed import Delay, Postponed
 from partition.kernel.retries import Entry, Retries
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.work import Failure, StoredOperation, Waiter, Waiters, Work, with_failures
-from partition.messages.operations import Borrow, Operation, Refusal
+from partition.messages.operations import BacklogFull, Borrow, Operation, Refusal
 from partition.objects.memory import MemoryLimitReached
 from partition.objects.transaction import Blocked, ObjectLent
 
@@ -66,7 +68,11 @@ class Executor:
         self.loans = Loans(self._waiters, dispatcher.store)
         self.postponed = Postponed(objects.turn)
         self.retries = Retries(objects.turn)
-        self._full_owners = self.retries.backlog.full
+        self._backlog = self.retries.backlog
+        self._breaker = CircuitBreaker()
+        router.handle(
+            BacklogFull, lambda full: self._backlog.bar(full.user, full.method, self._turn.world_time)
+        )
 
     def load(self) -> None:
         """Load the loans and the stored operations. IDs ascend in the order of their arrival."""
@@ -83,6 +89,7 @@ class Executor:
 
     def plugins_changed(self) -> None:
         """Try everything that new code may let through."""
+        self._backlog.remote.clear()
         self.retries.release()
         self.postponed.wake_all()
 
@@ -90,7 +97,9 @@ class Executor:
 
     def execute(self, invocation: Invocation, again: Again) -> Outcome | None:
         """Run a handler. Returns None if it will be repeated through `again`."""
-        if self._full_owners:
+        if self._breaker.recent:
+            self._apply_breaker(invocation, again)
+        if self._backlog.full or self._backlog.remote:
             self._apply_backpressure(invocation)
         outcome = self.dispatcher.attempt(invocation, self._turn.now)
         if (error := outcome.error) is None:
@@ -106,7 +115,7 @@ class Executor:
 
     def execute_now(self, invocation: Invocation) -> Outcome:
         """Run a handler whose policy keeps nothing. Raises RequestMustWait if it says HOLD."""
-        if self._full_owners:
+        if self._backlog.full or self._backlog.remote:
             self._apply_backpressure(invocation)
         outcome = self.dispatcher.attempt(invocation, self._turn.now)
         if (error := outcome.error) is None:
@@ -120,7 +129,15 @@ class Executor:
 
     def _apply_backpressure(self, invocation: Invocation) -> None:
         if invocation.caller.user and not (invocation.policy.retries or invocation.policy.is_begun):
-            invocation.barred = self.retries.backlog.barred(invocation.caller.user, invocation.me or 0)
+            invocation.barred = self._backlog.barred(
+                invocation.caller.user, invocation.me or 0, self._turn.world_time
+            )
+
+    def _apply_breaker(self, invocation: Invocation, again: Again) -> None:
+        error = self._breaker.refusal(invocation, self._turn.world_time)
+        is_first = self.retries.resumed is None and not getattr(again, "failures", 0)
+        if is_first and invocation.policy.retries and invocation.arguments is not None:
+            invocation.error = invocation.error or error
 
     def _restart(self, invocation: Invocation, needed: MustBorrow, again: Again | None) -> Outcome | None:
         """Return the outcome that repeats a handler as a transaction, whose result then becomes its own."""
@@ -218,6 +235,8 @@ class Executor:
         is_timeout = error.error == "timeout"
         if is_timeout and (resumed or count > 1):
             self.retries.pause(name)
+        elif is_timeout and error.incident:  # it has run
+            self._breaker.count(invocation, self._turn.world_time)
         is_final = count > HANDLER_RETRIES or not (is_timeout or isinstance(error, MemoryLimitReached))
         if is_final and invocation.policy.on_failure is not OnFailure.PARK:
             return False
@@ -240,11 +259,11 @@ class Executor:
         return StoredOperation(record, self._waiters, len(packed), packed)
 
     def _keep(self, work: Work, failure: Failure, *, is_new: bool) -> bool:
-        if (
-            is_new
-            and not work.owner
-            and not self.retries.backlog.has_room(failure.user, work.size + ENTRY_BYTES)
-        ):
+        user = failure.user
+        is_remote_flood = is_new and user in self._backlog.full and not self._router.is_local(user)
+        if is_remote_flood and self.dispatcher.level >= FeatureLevel.RETRIES:
+            self._router.send_volatile(user, BacklogFull(user, failure.method))
+        if is_new and not work.owner and not self._backlog.has_room(failure.user, work.size + ENTRY_BYTES):
             self._report_discarded(failure, "too much work is parked already; see `cs-cluster call list`")
             return False
         work.store(failure)

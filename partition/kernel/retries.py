@@ -48,7 +48,7 @@ class Retries:
         self.parked = 0
         self.backlog = Backlog()
         self.entries: dict[Hashable, Entry] = {}
-        self._resumed: Entry | None = None
+        self.resumed: Entry | None = None
         """The entry whose work is running."""
         self._turn = turn
         self._by_target: dict[int, dict[Hashable, Entry]] = {}
@@ -144,15 +144,15 @@ class Retries:
     def resume(self, entry: Entry, guard: CrashGuard) -> None:
         """Run failed work now."""
         self.forget(entry.work.key)
-        outer, self._resumed = self._resumed, entry
+        outer, self.resumed = self.resumed, entry
         entry.work.resume(guard, entry.failures)
-        self._resumed = outer
+        self.resumed = outer
 
     def take_resumed(self, method: str) -> Entry | None:
         """Return the former entry of work that has failed again. Other work that it leads to gets None."""
-        if (entry := self._resumed) is None or entry.failure.method != method:
+        if (entry := self.resumed) is None or entry.failure.method != method:
             return None
-        self._resumed = None
+        self.resumed = None
         return entry
 
     def abandon(self, entry: Entry, error: Refusal | None = None) -> None:

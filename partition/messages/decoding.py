@@ -11,6 +11,7 @@ from connserver.protocol.records import record_reader
 from partition.messages.operations import (
     ActAsBot,
     Answered,
+    BacklogFull,
     Borrow,
     CallObject,
     CallRoom,
@@ -85,7 +86,7 @@ Known: TypeAlias = (
     | Handover | CallEntity | SyncAvatar | SetController | ClearZone | Ghosts | GhostsWanted | EntityMessage
     | StartFlight
     | Borrow | ReleaseRoom | WriteBack | TransactionEnded | DeleteGuest | UserDeleted
-    | RoomHook | ObjectDeleted
+    | RoomHook | ObjectDeleted | BacklogFull
     | ChunksWanted | ChunkReplicas | SetBlockers
     | StateWanted | ReplicateState | SetTracked | LocateEntities | Sightings
 )  # fmt: skip

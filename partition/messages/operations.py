@@ -476,6 +476,13 @@ class ObjectDeleted(Operation, tag="object.deleted"):
     oid: int
 
 
+class BacklogFull(Operation, tag="backlog.full"):
+    """Tells a user's group that the sender keeps too much of that user's failed work for a method."""
+
+    user: int
+    method: str
+
+
 class Sweep(Operation, tag="sweep"):
     """A `ctx.each`: run a method on all objects of a kind, starting at `partition`.
 

@@ -39,7 +39,7 @@ def receiver_of(operation: op.Operation) -> int | None:
             return operation.body or operation.entity
         case world.CallEntity():
             return operation.body or operation.call.target
-        case world.SyncAvatar() | world.SetTracked() | op.DeleteGuest():
+        case world.SyncAvatar() | world.SetTracked() | op.DeleteGuest() | op.BacklogFull():
             return operation.user
         case world.SetController():
             return operation.body

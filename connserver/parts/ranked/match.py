@@ -293,7 +293,7 @@ class RankedMatch(RoomObject):
             ctx.call(self, self._run_end_match, then=self._note_end)
 
     def _run_end_match(self, ctx: Context) -> None:
-        """If this fails, closing the room repeats it. A parked call would be deleted with the room."""
+        """If this fails, closing the room repeats it. A parked call would find no members."""
         if self.ranked_owes_end:
             self.ranked_owes_end = False
             self.end_match(ctx)

@@ -157,7 +157,7 @@ class Boards(Part):
         key = self._resolve_key(ctx, me, self.drop, epoch, place, scan, erase=erase)
         if key is not None:
             was_found = self._remove_row(ctx, me, key)
-            # No move will remove a former row: an erasure discards it, and a board that has paid ignores it.
+            # No move will remove a former row: it may be abandoned, and a board that has paid ignores it.
             if (erase or (me.paid >= 0 and not was_found)) and order.may_have_strays(key[2]):
                 ctx.call(
                     me,

@@ -336,8 +336,9 @@ class Members:
 
     def _on_close(self, close: Close) -> None:
         room = self._rooms.get(close.room)
+        if room is not None and room.object:
+            self.overdue.cancel_timers(room)
         if room is not None and not room.closing:
-            self.overdue.cancel_parked_timers(room)
             self.close_now(room)
 
     def _object_deleted(self, oid: int) -> None:

@@ -15,9 +15,12 @@ from partition.features.rooms.room import Room
 from partition.features.rooms.room_registry import RoomRegistry
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.outcomes import Outcomes
+from partition.kernel.timers import Timer
 from partition.messages.operations import ReleaseRoom
 
 CHECK_S: Final = 1.0
+LATE_S: Final = 0.1
+"""A timer this late is behind a backlog, or has failed on the former primary."""
 
 
 class OverdueWork:
@@ -36,29 +39,39 @@ class OverdueWork:
 
     def hold(self, room: Room) -> None:
         """Keep a room that is about to end, if it has overdue work other than repeating timers."""
-        dispatcher = self._outcomes.dispatcher
-        if dispatcher.level < FeatureLevel.RETRIES or len(self._held) >= UNFINISHED_ROOMS:
+        if self._outcomes.dispatcher.level < FeatureLevel.RETRIES or len(self._held) >= UNFINISHED_ROOMS:
             return
         timers = self._timers.of_objects({room.object})
-        others = [timer for timer in timers if timer.every_s or not self._timers.is_waiting(timer)]
+        others = [timer for timer in timers if timer.every_s or not self._is_overdue(timer)]
         has_failed_work = any(entry.work.KIND != "timer" for entry in self._retries.of_target(room.object))
         if not has_failed_work and len(others) == len(timers):
             return
-        for timer in others:
-            self._timers.remove(timer)
-        if dispatcher.causes is not None:
-            dispatcher.causes.add(SYSTEM_CALLER, "room.close")
+        self._cancel(others)
         room.closing = room.has_overdue_work = True
         room.transactions += 1
         self.watch(room)
+
+    def _is_overdue(self, timer: Timer) -> bool:
+        return self._timers.is_waiting(timer) or timer.due < self._outcomes.now - LATE_S
+
+    def _cancel(self, timers: list[Timer]) -> None:
+        for timer in timers:
+            self._timers.remove(timer)
+        if timers and (causes := self._outcomes.dispatcher.causes) is not None:
+            causes.add(SYSTEM_CALLER, "room.close")
 
     def watch(self, room: Room) -> None:
         """Check a held room from now on."""
         self._held[room.object] = room.name
         self.due = min(self.due, self._outcomes.now + CHECK_S)
 
-    def cancel_parked_timers(self, room: Room) -> None:
-        """A game that closes a room relies on that to cancel its timers, such as the time limit of a turn."""
+    def cancel_timers(self, room: Room) -> None:
+        """Cancel the overdue timers that are not under way, because the game closes their room.
+
+        It relies on that for the time limit of a turn, for example.
+        """
+        overdue = filter(self._is_overdue, self._timers.of_objects({room.object}))
+        self._cancel([timer for timer in overdue if not self._timers.is_waiting(timer)])
         for entry in self._retries.of_target(room.object):
             if entry.work.KIND == "timer" and entry.failure.is_parked:
                 self._executor.discard(entry, f"{room.name} was closed")

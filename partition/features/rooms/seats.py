@@ -52,6 +52,13 @@ class Seats:
             room = self._rooms.get(name)
             kind = self.kind_of(room) if room is not None and room.search == search else None
             free = self.free(room, kind) if room is not None and kind is not None else 0
+            if (
+                room is not None
+                and kind is not None
+                and room.transactions
+                and not (room.viewers or kind.declared.kept_s)
+            ):
+                free = 0  # it would have ended, but has unfinished work
             self._router.send(search, Report(search, name.partition(":")[0], name, free, int(answered)))
 
     # --- parties ---

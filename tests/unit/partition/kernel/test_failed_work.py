@@ -107,7 +107,7 @@ class Table(RoomObject):
         attempt("on_leave")
 
 
-@plugin.room("match", members=(1, 2))
+@plugin.room("match", members=(1, 2), late=True)
 class Match(RoomObject):
     def on_join(self, ctx: Context, member: Member, payer: str) -> None:
         ctx.timer("prize").set(self.pay, after_s=1, winner=member.user, payer=payer)
@@ -116,6 +116,9 @@ class Match(RoomObject):
     def pay(self, ctx: Context, winner: Player, payer: Player) -> None:
         winner.gold += 1
         attempt("pay")
+
+    def on_leave(self, ctx: Context, member: Member) -> None:
+        attempt("on_leave")
 
     def on_end(self, ctx: Context) -> None:
         attempt("on_end")
@@ -321,7 +324,7 @@ def test_endless_loops_are_retried_once_a_second_and_delay_no_other_method(game)
     del FAULTS["tax"]
     assert game.gold_after(1) == 1
     game.world.advance(9)
-    assert RUNS["earn"] == 50 + 10
+    assert RUNS["earn"] == 3 + 10
     FAULTS.clear()
     assert game.gold_after(3) == 51
 
@@ -336,6 +339,24 @@ def test_a_player_with_a_backlog_is_refused_and_loses_nothing(game):
     assert game.do(lambda ctx, me: ctx.call(me, released))["status"] == 0
     game.deploy()
     assert game.gold_after(1) == 6 and game.do(flood)["status"] == 0
+
+
+def test_a_backlog_in_another_group_refuses_the_player_too(game):
+    def flood(ctx, me):
+        ctx.call(game.ann.oid, earn, note="x" * 50_000)
+
+    FAULTS["earn"] = KeyError
+    assert [game.do(flood, game.bob).get("code") for _ in range(9)] == [None] * 7 + ["backlog"] * 2
+    game.deploy()
+    assert game.gold_after(1) == 7 and game.do(flood, game.bob)["status"] == 0
+
+
+def test_one_players_timeouts_do_not_put_off_the_calls_of_another(game):
+    FAULTS["earn"] = HandlerTimeout
+    game.do(lambda ctx, me: [ctx.call(me, earn) for _ in range(50)])
+    FAULTS.clear()
+    game.do(lambda ctx, me: ctx.call(game.ann.oid, earn, gold=100), game.bob)
+    assert [game.world.fields(game.ann)["gold"], game.gold_after(1)] == [100, 150]
 
 
 def test_a_flood_from_another_group_is_bounded_and_spares_other_players(game, monkeypatch):
@@ -405,6 +426,13 @@ def test_an_operator_retries_or_abandons_parked_work(game, kind, command, gold):
     assert game.gold_after(1) == gold and not game.parked
 
 
+def test_the_loss_of_a_parked_then_in_memory_is_reported(game):
+    FAULTS["thank"] = KeyError
+    game.do(WORK["then of a thread"])
+    game.world.restart(1)
+    assert any("is lost" in text for text in game.world.incidents.values())
+
+
 def test_what_an_earlier_release_has_parked_waits_for_the_operator(game):
     FAULTS["thank"] = KeyError
     game.do(WORK["then"])
@@ -465,6 +493,24 @@ def test_a_room_outlasts_a_timer_that_is_borrowing(game):
         home.close_room(room, game.world.now)
         game.world.advance(3)
     assert game.gold_after(3) == 1 and not game.world.all(Match)
+
+
+@pytest.mark.parametrize(("is_closed", "gold"), [(False, 1), (True, 0)])
+def test_a_room_that_is_left_outlasts_a_timer_behind_a_backlog(game, is_closed, gold):
+    room = game.ann.join("match:1", payer=game.bob.oid)
+    with patch("partition.kernel.timers.Timers.next_due", float("inf")):
+        game.world.advance(2)
+        game.do(lambda ctx, me: ctx.room(room).close()) if is_closed else game.ann.call(
+            "room.leave", room=room
+        )
+    assert game.gold_after(5) == gold and not game.world.all(Match)
+
+
+def test_matchmaking_avoids_a_room_that_only_awaits_its_parked_hook(game):
+    FAULTS["on_leave"] = KeyError
+    room = game.ann.join("match", payer=game.bob.oid)
+    game.ann.call("room.leave", room=room)
+    assert game.bob.join("match", payer=game.ann.oid) != room
 
 
 def test_a_parked_timer_does_not_block_the_name_of_its_room(game):
