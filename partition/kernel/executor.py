@@ -235,8 +235,8 @@ class Executor:
         is_timeout = error.error == "timeout"
         if is_timeout and (resumed or count > 1):
             self.retries.pause(name)
-        elif is_timeout and error.incident:  # it has run
-            self._breaker.count(invocation, self._turn.world_time)
+        elif error.incident and not resumed:  # it has run
+            self._breaker.count(invocation, self._turn.world_time, is_timeout=is_timeout)
         is_final = count > HANDLER_RETRIES or not (is_timeout or isinstance(error, MemoryLimitReached))
         if is_final and invocation.policy.on_failure is not OnFailure.PARK:
             return False
@@ -301,8 +301,11 @@ class Executor:
         """Return when `run` is next needed."""
         if self.loans.returned or self.loans.ready:
             return 0.0
-        due = min(self.retries.due, self.postponed.due, self.loans.due)
-        return inf if due == inf else max(due - self.dispatcher.world_offset, 0.0)
+        if self.retries.due == self.postponed.due == self.loans.due == inf:
+            return inf
+        return max(
+            min(self.retries.due, self.postponed.due, self.loans.due) - self.dispatcher.world_offset, 0.0
+        )
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Resume kept work until the time slice ends. Its three sources take turns."""

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 from heapq import heappop, heappush
-from math import inf
 from typing import Any
 
 from msgspec.structs import replace
@@ -398,9 +397,9 @@ class Members:
 
     def next_due(self) -> float:
         """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
-        return (
-            0.0 if self._closing else min(self._starting[0][0] if self._starting else inf, self.overdue.due)
-        )
+        if self._closing:
+            return 0.0
+        return min(self._starting[0][0], self.overdue.due) if self._starting else self.overdue.due
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Start the rooms that have waited long enough, and continue to close large ones."""

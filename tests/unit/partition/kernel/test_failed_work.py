@@ -173,6 +173,15 @@ def test_a_backlog_of_timers_drains_in_linear_time(game):
     assert pop.call_count == game.gold_after(2) == 200
 
 
+def test_a_burst_of_failing_timers_makes_way_for_other_timers(game):
+    FAULTS["earn"] = KeyError
+    game.do(lambda ctx, me: [ctx.timer(f"t{n}").set(earn, after_s=1) for n in range(200)])
+    game.set(last_round, after_s=1.01)
+    assert (game.gold_after(1.1), RUNS["earn"]) == (1, 30)
+    game.world.advance(1)
+    assert len(game.parked) == 200
+
+
 def test_a_repeating_timer_keeps_its_rhythm_and_skips_missed_runs(game):
     game.set(earn, every_s=10)
     assert [game.gold_after(9), game.gold_after(12)] == [0, 2]
