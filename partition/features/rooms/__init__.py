@@ -8,6 +8,7 @@ the same way. A plain room is the built-in kind without an object (`PLAIN` in
 * `search` does matchmaking, and `seats` tracks free and reserved seats.
 * `members` handles disconnects, leaves, and the start and end of a room. `attendance` lists members for
   plugins.
+* `hooks` runs `on_leave` and the like, and `overdue_work` delays the end of a room for failed timers.
 * `room_requests` executes members' requests, and `resumes` moves viewers to new connections.
 * `downtime` measures an outage, and `outages` adds it to the `deadlines` of each room.
 
