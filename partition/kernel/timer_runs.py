@@ -75,7 +75,9 @@ class TimerRuns:
         invocation.error = invocation.error or guarded(guard, key, name, method.plugin, method.version)
         if (outcome := self.attempt(timer, invocation, failures)) is None:
             return
-        if outcome.effects and outcome.caller is None:
+        # Undo expects a timer to be consumed in the first transaction of its action.
+        is_consumed = not (outcome.is_restarted and self.follows_transactions)
+        if is_consumed and outcome.effects and outcome.caller is None:
             dispatcher.record_cause(outcome, SYSTEM_CALLER, name)
         self._outcomes.apply(outcome, SYSTEM_CALLER)
         if outcome.error is not None and timer.target in dispatcher.store:
