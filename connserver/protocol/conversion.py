@@ -182,12 +182,12 @@ def _anything(value: Value) -> Value:
         for name, member in value.items():
             if type(member) is Siblings:
                 raise ValueError(f"the element {name!r} occurs {len(member)} times")
-            out[name] = _anything(member)
+            out[name] = _anything(member) if isinstance(member, (dict, list)) else member
         return out
     if isinstance(value, list):
         if type(value) is Siblings:
             raise ValueError(f"an element occurs {len(value)} times")
-        return [_anything(item) for item in value]
+        return [_anything(item) if isinstance(item, (dict, list)) else item for item in value]
     return value
 
 
