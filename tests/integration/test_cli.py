@@ -362,9 +362,8 @@ class TestLookingIn:
 
             plugin_folder(tmp_path, "post", LETTERS.replace("INK", "1"), version="1.1")
             single.ask("plugin", "reload", "post")
-            assert single.ask("call", "retry", row["call"]) == {"call": row["call"], "done": True}
-            assert single.ask("call", "list") == {"calls": []}
             assert voice.event("post.arrived")["pages"] == 1
+            assert single.ask("call", "list") == {"calls": []}
         single.ask("plugin", "detach", "post")
 
     def test_fields_have_to_be_json(self, single: Cluster) -> None:

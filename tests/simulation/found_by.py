@@ -103,7 +103,7 @@ TRACES: dict[str, str] = {
 SEEDS: dict[str, int] = {
     "confirmations_without_round": 2,
     "errors_without_barrier": 44,
-    "half_done_goes_on": 13,
+    "half_done_goes_on": 26,
     "outputs_from_the_beginning": 10,
     "replies_before_commit": 3,
     "resumed_client_told_again": 3,

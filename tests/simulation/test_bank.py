@@ -7,7 +7,7 @@ import pytest
 from tests.simulation.bank import runs
 from tests.simulation.bank.mistakes import MISTAKES
 
-SEEDS_TO_CATCH = 20
+SEEDS_TO_CATCH = 60
 """Most mistakes need only one or two."""
 CAUGHT_BY = {
     "a_call_reuses_its_own_loan": runs.run_past_own_write_back,

@@ -120,6 +120,8 @@ class Failpoints:
         def watched(this: Any, *arguments: Any, **named: Any) -> Any:
             frame = sys._getframe(1)
             name = self._known.get((frame.f_code.co_filename, frame.f_lineno))
+            if name is None and frame.f_code.co_name == "<lambda>" and (caller := frame.f_back):
+                name = self._known.get((caller.f_code.co_filename, caller.f_lineno))
             if name is not None and self.armed:
                 self._hit(name)
             return original(this, *arguments, **named)
