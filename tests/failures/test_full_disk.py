@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from partition.serving.intake import OVERLOADED_AFTER_RESEND
 from tests.failures.line import Line
 from tests.failures.nodes import World, new_world
 from tests.failures.wire import Fields
@@ -101,7 +102,9 @@ def test_requests_are_refused_while_disks_are_full_and_run_once_afterwards(world
             nonlocal asked
             asked += 1
             add(asked)
-            return next((answer for answer in answers.values() if answer["status"]), None)
+            # At the start of a gateway's stream, the worker cannot tell new requests from resent ones.
+            refusals = (answer for answer in answers.values() if answer["status"])
+            return next((each for each in refusals if each["reason"] != OVERLOADED_AFTER_RESEND.reason), None)
 
         def open_ones() -> list[int]:
             return [n for n in range(1, asked + 1) if n not in answers or answers[n]["status"]]
