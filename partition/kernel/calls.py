@@ -245,6 +245,7 @@ class Calls:
         """Store a request that awaits work in memory, and return the ID for `release`.
 
         Nothing of the work is stored. If it is lost, the next worker fails the request with INTERRUPTED.
+        Without a request, the ID stands for a parked `then`, whose loss is an incident.
         """
         oid = self._objects.allocate(partition_of(origin))
         self._objects.put(oid, Continuation(origin, "", {}, caller, request, is_held=True))

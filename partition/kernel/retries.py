@@ -2,7 +2,7 @@
 
 This is only an index. Each piece of work is stored by its owner, which adds it again after a failover.
 
-Invariant: failed work holds no loan and delays no other work. A method that keeps exceeding
+Invariant: failed work holds no loan, and no handler queues behind it. A method that keeps exceeding
 its time limit pauses between retries, so that a backlog of endless loops cannot occupy the worker.
 """
 

@@ -66,7 +66,7 @@ class OverdueWork:
         self.due = min(self.due, self._outcomes.now + CHECK_S)
 
     def cancel_timers(self, room: Room) -> None:
-        """Cancel the overdue timers that are not under way, because the game closes their room.
+        """Cancel the overdue timers that are not in progress, because the game closes their room.
 
         It relies on that for the time limit of a turn, for example.
         """

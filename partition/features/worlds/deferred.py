@@ -33,6 +33,7 @@ class _Deferrable(Work):
         return replace(call, method=name, arguments=arguments)
 
     def _fields(self) -> Message:
+        """Return the call's arguments. Few handlers wait, so subclasses can compute them on demand."""
         raise NotImplementedError
 
     def _stored(self) -> tuple[str, Message]:

@@ -1,6 +1,6 @@
 """The rules for a handler that cannot finish: every kind of handler, crossed with every fault.
 
-`TABLE` states each outcome, which is the same with 1, 2 and 4 groups:
+`TABLE` states each outcome, which is the same with 1, 2 and 4 groups, except for `STALE` and `SKIPPED`:
 
     done       the handler has committed, exactly once
     parked     the work is in `call list`
