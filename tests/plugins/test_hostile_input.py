@@ -14,6 +14,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice, product
@@ -41,6 +42,8 @@ from tests.support.identity_provider import IdentityProvider
 
 SLOW_S: Final = 0.1
 """CPU time of this thread. Linear work on the largest message takes a fraction of it."""
+SLOW_COPIES: Final = 5
+"""On a slower machine, the limit is the time in which it copies the largest message this many times."""
 
 NEVER_SUCCEED: Final = dict.fromkeys(
     ("trade", "world", "survival"), frozenset({"account.connect", "account.disconnect"})
@@ -70,6 +73,13 @@ class Target:
     rest: bool = False
     fixed: tuple[tuple[str, Any], ...] = ()
     is_sampled: bool = False
+
+
+def copying_s() -> float:
+    """Measure the machine's present speed, which on a shared host varies by more than a factor of two."""
+    largest, began = [[] for _ in range(SPACE // len("[],"))], time.thread_time()
+    deepcopy(largest)
+    return time.thread_time() - began
 
 
 class Attack:
@@ -127,7 +137,7 @@ class Attack:
         if cpu_s >= SLOW_S:  # the first use of a module or a word list loads it
             self.reset()
             succeeded, cpu_s = self.timed(action)
-        if cpu_s >= SLOW_S:
+        if cpu_s >= SLOW_S and cpu_s >= SLOW_COPIES * copying_s():
             self.harm.append(f"{what}: took {cpu_s * 1000:.0f} ms")
         if succeeded:
             self.stage.world.advance(0.05)
