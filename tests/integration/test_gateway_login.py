@@ -20,7 +20,7 @@ from joserfc import jwt
 from joserfc.jwk import OctKey
 from websockets.sync.client import connect
 
-from tests.support.certificates import REQUEST_CERTIFICATE
+from tests.support.certificates import REQUEST_CERTIFICATE, threaded_client_context
 from tests.support.gateway_process import (
     WAIT_TIMEOUT_S,
     Client,
@@ -119,6 +119,7 @@ def test_tls_and_plain_text_share_the_port(tmp_path: Path) -> None:
             secure.send({"msg": "kick"})
             assert [secure.receive()["msg"], secure.receive()["msg"]] == ["kick", "goodbye"]
             assert secure.rest() == b""
+        context = threaded_client_context(certificate)
         with connect(f"wss://localhost:{gateway.port}/", ssl=context, sock=_connected(gateway.port)) as web:
             web.send('{"msg":"echo","id":1}')
             assert web.recv(WAIT_TIMEOUT_S) == '{"msg":"echo","id":1,"status":0}'

@@ -9,7 +9,6 @@ import re
 import shutil
 import signal
 import socket
-import ssl
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -21,7 +20,7 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
 
-from tests.support.certificates import REQUEST_CERTIFICATE
+from tests.support.certificates import REQUEST_CERTIFICATE, threaded_client_context
 from tests.support.fake_workers import FakeCluster
 from tests.support.gateway_process import WAIT_TIMEOUT_S, Client, GatewayProcess, running, until
 from tests.support.ports import free_port
@@ -107,7 +106,7 @@ class Site:
 
     def page(self, address: str, origin: str = f"https://{HOST}") -> ClientConnection:
         """A browser at this address of the machine, with a page of the site."""
-        context = ssl.create_default_context(cafile=str(self.certificate))
+        context = threaded_client_context(self.certificate)
         own = socket.create_connection(("127.0.0.1", self.secure), WAIT_TIMEOUT_S, (address, 0))
         return connect(f"wss://{HOST}/game/", ssl=context, sock=own, origin=Origin(origin))
 

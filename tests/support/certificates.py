@@ -29,3 +29,13 @@ REQUEST_CERTIFICATE = [
     *("-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"),
 ]
 """The arguments of `openssl` that create a certificate for localhost."""
+
+
+def threaded_client_context(certificate: Path) -> ssl.SSLContext:
+    """Return a context for `websockets.sync`, which reads and writes one TLS socket from two threads.
+
+    With TLS 1.3, its request can be lost while the other thread is reading the server's session tickets.
+    """
+    context = ssl.create_default_context(cafile=str(certificate))
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    return context
