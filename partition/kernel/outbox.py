@@ -53,6 +53,8 @@ class Outbox:
     ) -> None:
         self.unserved_s = unserved_s
         """For how long the routing table has had no primary for a group, or None if it has one."""
+        self.just_sent: dict[int, int] = {}
+        """By target group, the number of the last message since the host has cleared this."""
         self._objects = objects
         self._partition = partition
         self._targets: dict[int, _Target] = {}
@@ -82,7 +84,7 @@ class Outbox:
         group = self._targets.setdefault(target, _Target())
         if not group.unconfirmed:
             group.silent_since = self._objects.turn.world_time
-        group.last += 1
+        self.just_sent[target] = group.last = group.last + 1
         group.overtakable = group.overtakable + 1 if may_be_overtaken else 0
         oid = self._objects.allocate(self._partition)
         self._write(target, group.last, oid, body)
@@ -139,6 +141,11 @@ class Outbox:
     def is_confirmed(self, target: int) -> bool:
         """Whether the target has confirmed all messages."""
         return target not in self._targets or not self._targets[target].unconfirmed
+
+    def pending(self, target: int) -> range:
+        """Return the numbers of the messages that a target has yet to confirm."""
+        group = self._targets[target]
+        return range(group.last + 1 - len(group.unconfirmed), group.last + 1)
 
     def is_unreachable(self, target: int) -> bool:
         """Whether a message would have to wait, perhaps only for a failover."""

@@ -69,10 +69,11 @@ class Ticks:
     def run_one(self, part: TimedWork, share_s: float = SHARE_S) -> None:
         """Give one task its time slice."""
         self._until = self.clock() + share_s
-        part.run(self.crash_guard, self._has_time_left)
+        part.run(self.crash_guard, self.has_time_left)
         self.crash_guard.enter(0)
 
-    def _has_time_left(self) -> bool:
+    def has_time_left(self) -> bool:
+        """Whether the running task may continue. If not, the next tick is due at once."""
         if self.clock() < self._until:
             return True
         self._is_unfinished = True

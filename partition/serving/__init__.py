@@ -1,8 +1,9 @@
 """What a worker does as the primary of its group, and how it applies the log as a backup.
 
 Start with `primary`: input arrives through `inbound_streams`, `intake` executes it, and `commit_queue` holds
-each output back until the log entry that caused it has committed. `outbox_delivery` sends calls to other
-groups, and `backup` applies the entries of another primary.
+each output back until the log entry that caused it has committed. Under load, users take turns in
+`request_queue`. `outbox_delivery` sends calls to other groups, and `backup` applies the entries of another
+primary.
 
 Outputs reach gateways exactly once:
 

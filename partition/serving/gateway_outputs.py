@@ -122,12 +122,14 @@ class GatewayOutputs:
             if (resent := self.resending.get(batch.gateway)) is not None:
                 resent.add_replies(batch)
 
-    def end_resending(self) -> None:
+    def end_resending(self, is_needed: Callable[[ResentRequests], bool]) -> None:
         """Stop tracking the gateways that have resent everything. No input may be waiting for its slice."""
         for boot, resent in list(self.resending.items()):
             stream = self._streams.of_gateway(boot)
             if stream is None or stream.caught_up_at >= resent.opened_at + MIN_RESEND_S:
-                del self.resending[boot]
+                resent.is_complete = True
+                if not is_needed(resent):
+                    del self.resending[boot]
 
     def tick(self, now: float) -> set[int]:
         """Returns the gateways that have failed: their stream has timed out, or was not opened in time."""

@@ -2,6 +2,9 @@
 
 Before a request runs, it is recorded in shared memory that outlives the process, so that a crash can be
 attributed to it. Quarantined requests are answered without being run. Long input is executed in time slices.
+
+Requests run on arrival while the worker keeps up with them. Otherwise they wait in `request_queue`, where
+users take turns.
 """
 
 from __future__ import annotations
@@ -10,6 +13,8 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import filterfalse, repeat
+from math import inf
 from typing import TypeVar
 
 from connserver.cluster.activity_page import ActivityWriter
@@ -24,13 +29,23 @@ from partition.group import Group
 from partition.kernel.turn import TURN_BYTES
 from partition.messages.decoding import read_operation
 from partition.messages.pending_requests import pack_reply
+from partition.serving.request_queue import RequestQueue
 from partition.serving.resent_requests import RequestRow, ResentRequests
+from partition.serving.send_windows import SendWindows
 from partition.serving.slice_queue import SlicedInput
 
 T = TypeVar("T")
 
 TIME_SLICE_S = 0.02
 """How long input is executed without a break. Outputs are sent between slices."""
+
+ARRIVAL_SLICES = 0.5
+"""The part of a time slice after which the further requests of an event loop iteration are queued."""
+
+MIN_QUEUED_SLICES = 0.2
+"""Queued requests get twice the time of the work that has interrupted them, from this part of a time slice to
+a whole one. Short slices matter, because a call waits for several: to be read, to run and to commit.
+"""
 
 OVERLOADED = ClientError(
     "overloaded",
@@ -75,28 +90,63 @@ class Intake:
         self._deadline = deadline
         self._checked_runs = 0
         """`Dispatcher.runs` when descriptors were last checked."""
+        self.queue = RequestQueue(group.sessions, SendWindows(group.outbox), stopwatch)
+        self.arrivals_s = 0.0
+        """The time that arriving requests have taken in this event loop iteration. The primary resets it."""
+        self._interrupted_at = inf
         self._budgets = group.input_runs.budgets = InputBudgets()
         group.dispatcher.schedule.aligns_ticks = group.worlds.ticks.awaits_gateways = True
 
     def requests(
         self, boot: int, items: Requests, turn_full: Callable[[], None], resent: ResentRequests | None = None
     ) -> SlicedInput:
-        """Return a function that executes a gateway's requests in order, one time slice per call."""
-        return partial(self._requests, boot, _rows(items, resent), turn_full)
+        """Return a function that executes or queues a gateway's requests, one time slice per call."""
+        return partial(self._receive, _rows(boot, items, resent), turn_full, resent)
 
-    def _requests(self, boot: int, rows: Iterator[RequestRow], turn_full: Callable[[], None]) -> bool:
-        group, note, quarantine = self._group, self._note, self._quarantine
+    def _receive(
+        self, rows: Iterator[RequestRow], turn_full: Callable[[], None], resent: ResentRequests | None
+    ) -> bool:
+        if self.queue.connections and self.queue.is_full:
+            self.queue.unblock()
+            self.run_queued(turn_full)
+            return False
+        return self._requests(rows, turn_full, resent, are_new=True)
+
+    def run_queued(self, turn_full: Callable[[], None]) -> None:
+        """Execute queued requests for one time slice."""
+        began = self._stopwatch()
+        slice_s = min(max(2 * (began - self._interrupted_at), MIN_QUEUED_SLICES * TIME_SLICE_S), TIME_SLICE_S)
+        self._requests(self.queue.take(began + slice_s), turn_full, None, are_new=False)
+        self._interrupted_at = self._stopwatch() if self.queue.ready else inf
+        if self.queue.ready:
+            self._budgets.fall_behind(self._group.dispatcher.clock())
+
+    def _requests(
+        self,
+        rows: Iterator[RequestRow],
+        turn_full: Callable[[], None],
+        resent: ResentRequests | None,
+        *,
+        are_new: bool,
+    ) -> bool:
+        group, note, quarantine, queue = self._group, self._note, self._quarantine, self.queue
         check_quarantine = quarantine.any
         now = self.clock()
         group.set_time(now)
-        receive_input, stopwatch = group.inputs.receive, self._stopwatch
-        began = stopwatch()
-        until = began + TIME_SLICE_S
+        receive_input, stopwatch, just_sent = group.inputs.receive, self._stopwatch, group.outbox.just_sent
+        began = ended = stopwatch()
+        until = began + TIME_SLICE_S if are_new else inf
+        busy_at = began + ARRIVAL_SLICES * TIME_SLICE_S - self.arrivals_s if are_new else inf
+        may_wait = are_new and bool(queue.connections or queue.windows.full or began >= busy_at)
         group.input_runs.defers = self._budgets.must_defer(began)
         is_finished, after_inputs, have_inputs_run = True, False, False
+        just_sent.clear()
         note.enter(0, 0, 0)
         with note, self._deadline:
-            for connection, kind, sequence, body in rows:
+            for row in rows:
+                if may_wait and queue.offer(row, resent, is_busy=ended >= busy_at):
+                    continue
+                boot, connection, kind, sequence, body = row
                 if kind == _INPUT:
                     if not after_inputs:
                         after_inputs = True
@@ -112,21 +162,38 @@ class Intake:
                     if after_inputs:
                         after_inputs = False
                         self._check_descriptors()  # or this request would take the blame for them
+                        just_sent.clear()
                     note.enter(boot, connection, sequence)
                     group.request(boot, connection, kind, sequence, body, now)
                     self._check_descriptors()
+                    if just_sent and self._fill_windows(row):
+                        may_wait = are_new
                 if group.turn_size > TURN_BYTES:
                     turn_full()
-                if stopwatch() >= until:
-                    # Let commits and ticks run. The next call continues `rows` where this one stops.
-                    self._budgets.fall_behind(group.dispatcher.clock())
-                    is_finished = False
-                    break
+                if (ended := stopwatch()) >= busy_at:
+                    may_wait = True
+                    if ended >= until:
+                        # Let commits and ticks run. The next call continues `rows` where this one stops.
+                        self._budgets.fall_behind(group.dispatcher.clock())
+                        is_finished = False
+                        break
             note.step()  # shows progress, so that a long queue is not mistaken for a blocked worker
             if have_inputs_run:
                 self._check_descriptors()
                 self._budgets.charge_arrivals(began, stopwatch())
+        self.arrivals_s += ended - began
         return is_finished
+
+    def _fill_windows(self, row: RequestRow) -> bool:
+        """Count a request's outbox messages, and return whether its sender must now wait."""
+        sender, windows, just_sent = (
+            self.queue.sender_of(row),
+            self.queue.windows,
+            self._group.outbox.just_sent,
+        )
+        while just_sent:
+            windows.add(sender, *just_sent.popitem())
+        return sender in windows.full
 
     def refuse(
         self, boot: int, items: Requests, resent: ResentRequests | None
@@ -138,7 +205,7 @@ class Intake:
         refusals = OutputBatch(boot, [], [], [], [])
         rest = Requests(items.grant, items.number, items.acked, [], [], [], [])
         error = OVERLOADED if resent is None else OVERLOADED_AFTER_RESEND
-        for connection, kind, sequence, body in _rows(items, resent):
+        for _, connection, kind, sequence, body in _rows(boot, items, resent):
             if kind == _INPUT:
                 self._group.inputs.receive(boot, connection, body, OVERLOADED)
                 continue
@@ -218,9 +285,9 @@ class Intake:
         return self._quarantine.outbox_message(source, number, lambda: read_operation(body).called)
 
 
-def _rows(items: Requests, resent: ResentRequests | None) -> Iterator[RequestRow]:
-    rows = zip(items.connections, items.kinds, items.sequences, items.bodies, strict=False)
-    return rows if resent is None else resent.unanswered(rows)
+def _rows(boot: int, items: Requests, resent: ResentRequests | None) -> Iterator[RequestRow]:
+    rows = zip(repeat(boot), items.connections, items.kinds, items.sequences, items.bodies, strict=False)
+    return rows if resent is None else filterfalse(resent.is_answered, rows)
 
 
 def _refusal(kind: int, body: bytes, error: ClientError) -> bytes | None:

@@ -172,6 +172,8 @@ class Primary:
         self._archived = 0
         self._archived_at = loop.time()
         self._flush = EndOfTurn(loop.call_soon, self._end_loop_turn)
+        self._requests = intake.queue
+        self._next_slice = EndOfTurn(loop.call_soon, self._run_queued)
         self._slices = SliceQueue(
             loop.call_soon, self._set_reading, self._flush.mark, self._drain_if_requested
         )
@@ -221,13 +223,15 @@ class Primary:
         work = self._streams.receive(identity, message, now)
         if work is None:
             if self._gateways.resending and not self._slices:
-                self._gateways.end_resending()
+                self._gateways.end_resending(self._requests.needs)
             return
         stream, items = work
         if isinstance(items, OutboxBatch):
             self._outbox_messages(stream, items)
         else:
             resent = self._gateways.resending.get(stream.boot)
+            if resent is not None and resent.is_complete:
+                resent = None
             if self.queue.overloaded:
                 refusals, items = self._intake.refuse(stream.boot, items, resent)
                 # refusals do not depend on executed entries, so they are sent at once
@@ -246,6 +250,15 @@ class Primary:
     def _execute(self, run_slice: SlicedInput) -> None:
         self._slices.execute(run_slice)
         self._flush.mark()
+
+    def _may_execute(self) -> bool:
+        return not (self._stopped or self.draining or self._pending_split or self.queue.overloaded)
+
+    def _run_queued(self) -> None:
+        """After a handoff or a split, the gateways resend what is still queued."""
+        if self._may_execute():
+            self._intake.run_queued(self._end_turn)
+            self._flush.mark()
 
     def _set_reading(self, reading: bool) -> None:
         self._streams.set_reading(reading, self._loop.time())
@@ -277,6 +290,7 @@ class Primary:
             cursor = self.group.outbox.cursor(source)
             self.queue.submit(Turn(confirmations=[(source, cursor)], opened=[stream.serial]))
         else:
+            self._requests.drop_gateway(stream.boot)
             self._gateways.stream_opened(stream, message.received, now)
         self._flush.mark()
 
@@ -362,12 +376,13 @@ class Primary:
             return
         self._intake.step()
         self._ticked_at = now = self._loop.time()
-        may_tick = not (self.draining or self._pending_split or self.queue.overloaded)
+        may_tick = self._may_execute()
         if may_tick:
             self._start_committed_work()
             self._intake.tick()
         if self._busy_since == inf:  # once in a batch of ticks is enough
             for boot in self._gateways.tick(now):
+                self._requests.drop_gateway(boot)
                 self.when_active(partial(self._gateways.gateway_lost, boot))
             self._report_archived(now)
         # suspended work stays due; work that ran out of time continues after the next requests
@@ -435,6 +450,11 @@ class Primary:
         if token:
             self._log.request_barrier(token)
         self._release_all(self.queue.ready())
+        self._intake.arrivals_s = 0.0
+        if self._requests.windows.in_flight:
+            self._requests.unblock()
+        if self._requests.ready:
+            self._next_slice.mark()
         interval_s = self.group.send_interval_s
         if (
             self._tick_at - now > SHARE_TICK_INTERVALS * interval_s

@@ -10,14 +10,12 @@ Replies are tracked only at the start of a stream, so that later requests cost n
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-
 from connserver.cluster.messages import OutputBatch, OutputKind, RequestKind
 from connserver.protocol.model import unpack_trusted
 from partition.kernel.turn import TurnBuilder
 
-RequestRow = tuple[int, int, int, bytes]
-"""One item of `Requests`: (connection, kind, sequence, body)."""
+RequestRow = tuple[int, int, int, int, bytes]
+"""One item of `Requests`: (gateway boot, connection, kind, sequence, body)."""
 
 _REPLY = int(OutputKind.REPLY)
 _LOGINS = (int(RequestKind.LOGIN), int(RequestKind.RESUME))
@@ -28,6 +26,8 @@ class ResentRequests:
 
     def __init__(self, boot: int, turn: TurnBuilder, opened_at: float) -> None:
         self.opened_at = opened_at
+        self.is_complete = False
+        """Whether everything that the gateway resends has arrived."""
         self._boot = boot
         self._turn = turn
         self._replies: dict[tuple[int, int], bytes] = {}
@@ -42,13 +42,11 @@ class ResentRequests:
                 self._replies[batch.targets[index][0], batch.answers[index]] = batch.bodies[index]
         self._last_batch, self._last_length = batch, len(batch.kinds)
 
-    def unanswered(self, rows: Iterable[RequestRow]) -> Iterator[RequestRow]:
-        """Yield the requests to execute. It is lazy, because executing one can answer a later one."""
-        for row in rows:
-            if (batch := self._turn.outputs_for(self._boot)) is not None:
-                self.add_replies(batch)
-            connection, kind, sequence, _ = row
-            reply = self._replies.get((connection, sequence))
-            # A successful login is recognized by its session, and takes the place of its connection's rebind.
-            if reply is None or (kind in _LOGINS and not unpack_trusted(reply).get("status")):
-                yield row
+    def is_answered(self, row: RequestRow) -> bool:
+        """Whether to drop a request. Ask just before it runs, because an earlier one can answer it."""
+        if (batch := self._turn.outputs_for(self._boot)) is not None:
+            self.add_replies(batch)
+        _, connection, kind, sequence, _ = row
+        reply = self._replies.get((connection, sequence))
+        # A successful login is recognized by its session, and takes the place of its connection's rebind.
+        return reply is not None and (kind not in _LOGINS or bool(unpack_trusted(reply).get("status")))

@@ -323,6 +323,7 @@ class PrimaryHarness:
     def check(self) -> None:
         """Check all invariants."""
         self.worker.queue.check_invariants()
+        self.worker._requests.check_invariants()
         self.backup.retained.check_invariants()
         self.group.check_invariants()
 

@@ -123,7 +123,7 @@ class ClientCalls:
                 self._group.executor.soon(self._held(session.binding))
 
     def _held(self, binding: Binding) -> Repeat:
-        return Repeat(binding, self._group.held.retry, (binding,))
+        return Repeat(binding, self._group.held.retry, (binding, self._group.scheduler.ticks.has_time_left))
 
     def _run(self, session: Session, request: PendingRequest, message: Message) -> None:
         group = self._group

@@ -57,9 +57,11 @@ class HeldCalls:
         """Retry the held calls. A connection's first call may be held again."""
         self._tried_at = self._turn.now
         for binding in list(self.calls):
+            if not has_time_left():
+                return  # the connections that have run are now last
             self.retry(binding, has_time_left)
 
-    def retry(self, binding: Binding, has_time_left: Callable[[], bool] = lambda: True) -> None:
+    def retry(self, binding: Binding, has_time_left: Callable[[], bool]) -> None:
         """Retry the held calls of one connection."""
         calls = self.calls.pop(binding, None)
         while calls and binding not in self.calls and has_time_left():

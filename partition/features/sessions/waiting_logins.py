@@ -26,6 +26,7 @@ from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller
 from partition.features.sessions.logins import LoginMustWait
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.suspects import key_of
+from partition.kernel.ticks import SHARE_S
 from partition.kernel.work import Repeat
 from partition.messages.operations import Binding
 from partition.objects.transaction import Blocked
@@ -128,12 +129,18 @@ class WaitingLogins:
         logins = group.session_services.logins
         self._drop(wait)
         logins.finished = wait.finished
+        ticks, is_late = group.scheduler.ticks, False
+        until = ticks.clock() + SHARE_S
         for sequence, (kind, body) in requests.items():
-            group.scheduler.ticks.crash_guard.enter(_crash_key(wait.binding))
+            if is_late and kind == RequestKind.CALL and group.sessions.at(*wait.binding):
+                group.held.hold(wait.binding, sequence, body)  # so that other users get their turn
+                continue
+            ticks.crash_guard.enter(_crash_key(wait.binding))
             group.request(*wait.binding, kind, sequence, body, group.now)
             if logins.finished is not None and isinstance(self.waits.get(wait.binding), _WorkWait):
                 self.waits[wait.binding].deadline = wait.deadline  # `then` waits for another function
             logins.finished = None
+            is_late = ticks.clock() >= until and wait.binding not in self.waits
             group.turn.end_if_large()
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:

@@ -16,6 +16,7 @@ from partition.kernel.event_log import last_within
 from partition.kernel.turn import TurnBuilder
 from partition.serving import intake
 from partition.serving import primary as serving
+from partition.serving.request_queue import RequestQueue
 from tests.support.primary import GRANT, PrimaryHarness
 
 CALLS = 5
@@ -27,6 +28,7 @@ def primary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PrimaryHarness:
     made.open()
     made.login()
     monkeypatch.setattr(intake, "TIME_SLICE_S", -1.0)  # every item takes too long
+    monkeypatch.setattr(RequestQueue, "offer", lambda *_, **__: False)  # as for inputs; see test_fairness
     return made
 
 
