@@ -186,6 +186,10 @@ ARCHIVE_DIRTY_BYTES = 256 << 20
 group is written when PostgreSQL is back."""
 ARCHIVE_ROW_BYTES = 200
 """Memory overhead of a buffered image, in addition to its data."""
+PACKED_TABLE_ROWS = 256
+"""A worker packs the idle objects of one kind in one partition only if they are at most this many."""
+PACKED_ROW_BYTES = 512
+"""Idle objects are packed only if their average size is at most this."""
 ARCHIVE_STATEMENT_ROWS = 1_000
 """Rows in one statement. More are not faster, and cost memory in PostgreSQL."""
 ARCHIVE_STATEMENT_BYTES = 2 << 20

@@ -1,4 +1,4 @@
-"""Lets the threads that load a worker's state import its plugins in the main thread.
+"""Lets the threads that load a worker's state import its plugins, and pack its tables, in the main thread.
 
 Callbacks run in the main thread, and a plugin may create objects at import that belong to their thread, such
 as an SQLite connection. A worker without a state serves nothing, so its event loop can wait.

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 
 from msgspec import Struct
 
@@ -22,6 +23,8 @@ from connserver.errors import AwaitingSplit, StorageError, WireError
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
 from connserver.transport import channels, sockets
 from partition.archive.sql import Snapshot, open_snapshot
+from partition.main_thread import run_in_main_thread
+from partition.objects.bulk_load import BulkLoad
 from partition.objects.store import Store
 from partition.serving.snapshots import SnapshotReceiver
 
@@ -65,7 +68,7 @@ class StateLoader:
     `route()` returns the route to the primary, and `required()` the oldest acceptable (era, op), where the
     log begins. `on_waiting(why, code)` is called after each failed attempt, and `on_prepared(store)` with the
     objects of a new group before the split that creates it. `split_again(access)` splits groups in an archive
-    that `recover` has rewound to before their split.
+    that `recover` has rewound to before their split. `on_progress` receives the number of objects read.
     """
 
     def __init__(
@@ -80,6 +83,7 @@ class StateLoader:
         on_waiting: Callable[[str, str], None],
         on_prepared: Callable[[Store], object],
         split_again: Callable[[ArchiveAccess], object],
+        on_progress: Callable[[int], None] = lambda objects: None,
     ) -> None:
         self._loop = loop
         self._context = context
@@ -99,7 +103,9 @@ class StateLoader:
         time.
         """
         self._split_again = split_again
-        self._batches_read = 0
+        self._on_progress = on_progress
+        self._steps = 0
+        """Counts the batches and other steps of loading, to tell a large archive from a hung one."""
         self._primary_sends = False
         """Whether the primary is sending the state in this attempt, which ends a read of the archive."""
 
@@ -137,9 +143,9 @@ class StateLoader:
     async def _try(self) -> LoadedState | None:
         self._primary_sends = False
         reading = asyncio.ensure_future(asyncio.to_thread(self._read_archive))
-        batches_before = -1
-        while not reading.done() and self._batches_read != batches_before:
-            batches_before = self._batches_read
+        steps_before = -1
+        while not reading.done() and self._steps != steps_before:
+            steps_before = self._steps
             await asyncio.wait([reading], timeout=ARCHIVE_TIMEOUT_S)
         if not reading.done():
             reading.add_done_callback(_ignore_outcome)
@@ -183,14 +189,26 @@ class StateLoader:
     def _read_objects(self, snapshot: Snapshot) -> Store:
         """Read all objects or, if they were prefetched before a split, only those changed since then."""
         (store, since), self._prepared = self._prepared, (Store(), 0)
-        if since <= snapshot.unknown_upto:
-            store, since = Store(), 0
-        for batch in snapshot.batches(since):
+        if since > snapshot.unknown_upto:
+            self._read_steps(map(store.load, snapshot.batches(since)))
+            return store
+        del store  # two copies may not fit into memory
+        load = self._new_load()
+        self._read_steps(snapshot.read_into(load))
+        return load.finish()
+
+    def _read_steps(self, steps: Iterator[None]) -> None:
+        for _ in steps:
             if self._primary_sends:
                 raise StorageError("PostgreSQL answered more slowly than the group's primary")
-            store.load(batch)
-            self._batches_read += 1
-        return store
+            self._steps += 1
+
+    def _new_load(self) -> BulkLoad:
+        return BulkLoad(partial(run_in_main_thread, self._loop), self._advance)
+
+    def _advance(self, objects: int) -> None:
+        self._steps += 1
+        self._on_progress(objects)
 
     def _prepare(self, store: Store, snapshot: Snapshot) -> None:
         """Keep the prefetched objects of a group that a split will create, and load its plugins."""
@@ -204,15 +222,17 @@ class StateLoader:
         route = self._route()
         if route is None or route.state != "ready" or route.endpoint in ("", self._endpoint):
             return None
-        fetch = _SnapshotFetch(self._loop, self._context, self._group, route.endpoint, self._on_part)
+        load = self._new_load()
+        fetch = _SnapshotFetch(self._loop, self._context, self._group, route.endpoint, load, self._on_part)
         try:
             received = await fetch.finished()
         finally:
             fetch.close()
         if received is None:
             return None
-        log.info("worker.loaded_from_primary", op=received.op, objects=len(fetch.store))
-        return LoadedState(fetch.store, received.op, received.era, received.archived)
+        store = await asyncio.to_thread(load.finish)
+        log.info("worker.loaded_from_primary", op=received.op, objects=len(store))
+        return LoadedState(store, received.op, received.era, received.archived)
 
     def _on_part(self) -> None:
         self._primary_sends = True
@@ -221,7 +241,7 @@ class StateLoader:
 class _SnapshotFetch:
     """Fetches one snapshot from the primary's worker, over a socket of its own.
 
-    Each part goes into `store` as it arrives, so that the group is never in memory twice.
+    Each part goes into `load` as it arrives, so that the group is never in memory twice.
     """
 
     def __init__(
@@ -230,11 +250,12 @@ class _SnapshotFetch:
         context: sockets.Context,
         group: int,
         endpoint: str,
+        load: BulkLoad,
         on_part: Callable[[], None],
     ) -> None:
         self._on_part = on_part
         self._loop = loop
-        self.store = Store()
+        self._load = load
         request = secrets.randbits(62)
         self._receiver = SnapshotReceiver(group, request, loop.time())
         self._end: asyncio.Future[None] = loop.create_future()
@@ -278,7 +299,7 @@ class _SnapshotFetch:
         if isinstance(part, SnapshotPart):
             self._send(self._receiver.receive(part, self._loop.time()))
             self._on_part()
-            self.store.load(self._receiver.images)
+            self._load.add(self._receiver.images)
             self._receiver.images.clear()
             if self._receiver.done:
                 self._finish()

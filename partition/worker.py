@@ -232,6 +232,7 @@ class Worker:
             on_loaded=self._on_loaded,
             on_refused=self._on_plugins_refused,
             on_waiting=self._lifeline.waiting,
+            memory=self._memory,
         )
 
     def _start_services(self) -> None:

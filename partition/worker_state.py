@@ -22,7 +22,9 @@ from connserver.transport import sockets
 from partition.archive import outcomes as outcomes
 from partition.archive.archiver import Archiver
 from partition.archived_groups import split_again
+from partition.load_progress import LoadProgress
 from partition.objects.groups import GROUPS, groups_in, known_groups
+from partition.objects.memory import MemoryLimit
 from partition.objects.rounds import stored_round
 from partition.objects.store import Store
 from partition.reclaimer import Reclaimer
@@ -57,6 +59,7 @@ class WorkerState:
         on_loaded: Callable[[], None],
         on_refused: Callable[[str], None],
         on_waiting: Callable[[str, str], None],
+        memory: MemoryLimit | None,
     ) -> None:
         self.backup: Backup | None = None
         self.archiver: Archiver | None = None
@@ -79,7 +82,8 @@ class WorkerState:
         self._required = (0, 0)
         self._view = 0
         self._task: asyncio.Task[None] | None = None
-        self.reclaimer = Reclaimer(loop, lambda: self.backup)
+        self.reclaimer = Reclaimer(loop, lambda: self.backup, memory)
+        self._progress = LoadProgress(loop.time, on_waiting)
         self._loader = StateLoader(
             loop,
             context,
@@ -91,6 +95,7 @@ class WorkerState:
             self._waiting,
             self._prepare,
             split_again,
+            self._progress.advance,
         )
 
     @property
@@ -123,7 +128,9 @@ class WorkerState:
             self._load_plugins(store)
 
     async def _finish(self) -> None:
+        self._progress.start()
         loaded = await self._loader.load()
+        self._progress.finish()
         try:
             await asyncio.to_thread(self._load_plugins, loaded.store)
         except PluginLoadError as error:

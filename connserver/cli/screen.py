@@ -49,6 +49,7 @@ class Screen:
         self._hint = f"this is taking a while; run `{command('status', file)}` in another terminal to see why"
         self._started_at = self._advanced_at = time.monotonic()
         self._steps: tuple[str, ...] = ()
+        self._was_loading = False
         self._quiet = quiet
         self._text = ChangingText()
         self._printed: set[str] = set()
@@ -59,8 +60,11 @@ class Screen:
         now = progress(records)
         if self._quiet:
             return now
-        if now.steps != self._steps:
+        if now.steps != self._steps or now.loading or self._was_loading:
             self._steps, self._advanced_at = now.steps, time.monotonic()
+        if now.loading or self._was_loading:
+            self._started_at = time.monotonic()  # a load explains itself, so it does not count as slow
+        self._was_loading = bool(now.loading)
         is_slow = now.waits and not blockers and time.monotonic() - self._started_at >= SLOW_S
         hint = [self._hint] if is_slow else []
         if time.monotonic() - self._advanced_at >= SLOW_S:
@@ -69,7 +73,7 @@ class Screen:
             waits = "".join(f"\n  {line}" for line in (*blockers, *now.waits[:5], *hint))
             self._text.show(f"{self._title}: {' · '.join(now.steps)}{waits}")
         else:
-            for line in (*now.reached, *blockers, *self._lasting(now.waits), *hint):
+            for line in (*now.reached, *blockers, *now.loading, *self._lasting(now.waits), *hint):
                 self._print_once(line)
         return now
 

@@ -11,6 +11,9 @@ from msgspec import Struct
 
 OBJECT_BYTES: Final = 200
 """The memory of a stored object in a worker, in addition to its packed size."""
+PACKABLE_OBJECT_BYTES: Final = 36
+"""Replaces OBJECT_BYTES for an object in a packed table, with its share of the table's overhead."""
+MIN_OBJECT_BYTES: Final = 10
 EMPTY_WORKER_BYTES: Final = 100 << 20
 """What a worker without objects counts against `worker_memory_mb`."""
 EMPTY_WORKER_RESIDENT_BYTES: Final = 30 << 20
@@ -23,20 +26,25 @@ OUT_OF_MEMORY: Final = "out_of_memory"
 
 
 class GroupSize(Struct, frozen=True):
-    """The number of a group's stored objects, and their total packed size."""
+    """The number of a group's stored objects, and their total packed size.
+
+    About `packable` of them are in tables that a worker packs while they are idle.
+    """
 
     objects: int
     packed_bytes: int
+    packable: int = 0
 
     @property
     def memory(self) -> int:
         """The estimated memory of the objects in a worker."""
-        return self.objects * OBJECT_BYTES + self.packed_bytes
+        overhead = (self.objects - self.packable) * OBJECT_BYTES + self.packable * PACKABLE_OBJECT_BYTES
+        return overhead + self.packed_bytes
 
     @property
     def least_memory(self) -> int:
         """A lower bound of that memory, which is certain enough to refuse a load."""
-        return self.objects * OBJECT_BYTES // 2 + self.packed_bytes
+        return self.objects * MIN_OBJECT_BYTES + self.packed_bytes
 
 
 def mebibytes(size: int) -> str:

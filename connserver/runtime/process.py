@@ -49,6 +49,8 @@ MEMORY_LIMIT_STATUS: Final = 76
 HOST_MEMORY_STATUS: Final = 77
 """Exit status of a worker that needs more memory than its machine or container has free."""
 
+LOADING: Final = "loading"
+"""The `reason_code` of a worker whose `reason` says how many objects it has read."""
 STATUS_REASON_CHARS: Final = 400
 """Longest reason in a status line. A line must fit into one atomic write to a pipe."""
 

@@ -9,6 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from connserver.cluster.messages import Image
+from connserver.limits import PACKED_ROW_BYTES, PACKED_TABLE_ROWS
 from connserver.protocol.ids import from_bigint
 from connserver.runtime.memory_needs import GroupSize
 from connserver.storage.connection import BoundedConnection, Bounds
@@ -33,15 +34,21 @@ READ_RANGES: Final = (
 READ_GROUPS: Final = READ_RANGES.replace("SELECT ", "SELECT group_id, ")
 READ_TABLE_BYTES: Final = "SELECT pg_relation_size('objects')"
 MEASURE_OBJECTS: Final = """
-SELECT count(*), coalesce(sum(octet_length(data)), 0) FROM objects {sample}
+SELECT oid, octet_length(data) AS size FROM objects {sample}
 WHERE oid BETWEEN %(low)s AND %(high)s AND NOT EXISTS (SELECT FROM newer WHERE newer.oid = objects.oid)
 """
 MEASURE_NEWER: Final = """
-SELECT count(size), coalesce(sum(size), 0) FROM (
-    SELECT DISTINCT ON (oid) octet_length(data) AS size FROM newer WHERE oid BETWEEN %(low)s AND %(high)s
-    ORDER BY oid, round DESC
-) AS latest
+SELECT DISTINCT ON (oid) oid, octet_length(data) AS size FROM newer WHERE oid BETWEEN %(low)s AND %(high)s
+ORDER BY oid, round DESC
 """
+SUM_SIZES: Final = """
+SELECT sum(objects), sum(bytes), sum(small) FILTER (WHERE objects <= %(crowded)s) FROM (
+    SELECT count(size) AS objects, sum(size) AS bytes, count(*) FILTER (WHERE size <= %(small)s) AS small
+    FROM ({sizes}) AS sizes GROUP BY oid >> 48
+) AS partitions
+"""
+CROWDED_OBJECTS: Final = 3 * PACKED_TABLE_ROWS
+"""A partition with more objects is assumed to have them in tables that are too large to pack."""
 SAMPLE: Final = "TABLESAMPLE SYSTEM (%(percent)s::real)"
 SAMPLE_BYTES: Final = 128 << 20
 """Sizes are extrapolated from about this much of a larger `objects` table."""
@@ -76,13 +83,15 @@ def group_sizes(connection: BoundedConnection, groups: Sequence[int] | None = No
     for group, first, last in connection.execute(
         READ_GROUPS, (groups is None, list(groups or ()))
     ).fetchall():
-        objects = packed_bytes = 0
+        totals = [0, 0, 0]
         for (low, high), (statement, measured) in product(bigint_ranges(first, last), measures):
             arguments = {"low": low, "high": high, "percent": 100 * share}
-            count, size = connection.execute(statement, arguments).fetchall()[0]
-            objects += round(count / measured)
-            packed_bytes += round(size / measured)
-        sizes[group] = GroupSize(objects, packed_bytes)
+            arguments |= {"small": PACKED_ROW_BYTES, "crowded": CROWDED_OBJECTS * measured}
+            row = connection.execute(SUM_SIZES.format(sizes=statement), arguments).fetchall()[0]
+            totals = [
+                total + round(int(more or 0) / measured) for total, more in zip(totals, row, strict=True)
+            ]
+        sizes[group] = GroupSize(*totals)
     return sizes
 
 

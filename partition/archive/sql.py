@@ -17,6 +17,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import StorageError
 from connserver.limits import ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS
 from connserver.protocol.ids import (
+    PARTITIONS,
     SPLIT_ERA,
     Groups,
     from_bigint,
@@ -30,13 +31,18 @@ from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.ranges import bigint_ranges
 from partition.archive import history
 from partition.archive.arrays import bytes_array, id_array, integer_array, text_array
+from partition.archive.bulk_read import read_chunks
 from partition.archive.outcomes import GroupRow, WentBack, Write
+from partition.objects.bulk_load import BulkLoad
 from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT, NEXT_LOCAL, groups_in
 from partition.objects.rounds import ROUND
 from partition.objects.store import FIRST_LOCAL
 
 FIRST_ROWS: Final = 16
 """The size of the first fetch. Later fetches grow according to the observed row size."""
+
+MIN_SCAN_PARTITIONS: Final = PARTITIONS // 8
+"""A smaller group is read through the index, because most rows of the table belong to other groups."""
 
 FENCE: Final = (
     "UPDATE partition_groups SET view = %(view)s, archived_op = %(op)s, round = %(round)s, "
@@ -79,6 +85,7 @@ DELETE: Final = "DELETE FROM objects WHERE oid = ANY(%b::bigint[])"
 DELETE_NEWER: Final = "DELETE FROM newer WHERE oid BETWEEN %s AND %s"
 READ_IDS: Final = "SELECT oid FROM objects WHERE oid BETWEEN %s AND %s"
 READ_OBJECTS: Final = "SELECT oid, kind, schema, data FROM objects WHERE oid BETWEEN %s AND %s"
+READ_LISTED: Final = "SELECT oid, kind, schema, data FROM objects WHERE oid = ANY(%b::bigint[])"
 READ_NEWER: Final = (
     "SELECT DISTINCT ON (oid) oid, kind, schema, data FROM newer WHERE oid BETWEEN %s AND %s "
     "ORDER BY oid, round DESC"
@@ -361,7 +368,26 @@ class Snapshot:
                 for rows in self._read(READ_OBJECTS, low, high):
                     yield _images([row for row in rows if row[0] not in changed] if changed else rows)
 
-    def _read(self, statement: str, *arguments: int) -> Iterator[list[TupleRow]]:
+    def read_into(self, load: BulkLoad) -> Iterator[None]:
+        """Like `batches`, but faster. Adds the objects to `load`, and yields after each step."""
+        first, last = self.first_partition, self.last_partition
+        if last - first + 1 < MIN_SCAN_PARTITIONS:
+            yield from map(load.add, self.batches())
+            return
+        with storage_errors(self._dsn):
+            changed: set[int] = set()
+            for low, high in bigint_ranges(first, last):
+                for images in map(_images, self._read(READ_NEWER, low, high)):
+                    changed.update(image.oid for image in images)
+                    load.add([image for image in images if image.data is not None])
+                    yield
+            for chunks, large in read_chunks(self._connection, first, last):
+                load.add_chunks(chunks, changed)
+                yield
+                if oids := [oid for oid in map(from_bigint, large) if oid not in changed]:
+                    yield from map(load.add, map(_images, self._read(READ_LISTED, id_array(oids))))
+
+    def _read(self, statement: str, *arguments: object) -> Iterator[list[TupleRow]]:
         with self._connection.cursor(name="snapshot", binary=True) as cursor:
             cursor.execute(statement, arguments)
             count = FIRST_ROWS

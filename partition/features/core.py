@@ -63,7 +63,7 @@ class Core:
         self.reply_sender = ReplySender(self.sessions, self.router, turn)
         executor = self.executor = Executor(dispatcher, objects, self.router)
         self.loans = executor.loans
-        self.timers = Timers(objects, executor.retries)
+        self.timers = Timers(objects, executor.retries, dispatcher.store.due_times)
         self.transients = Transients(objects, dispatcher, executor.loans)
         self.outcomes = Outcomes(executor, self.reply_sender, self.transients, self.timers, turn)
         self.calls = Calls(objects, self.router, self.outcomes, lambda oid: locator_id(oid) in store)

@@ -54,6 +54,7 @@ class TimerRuns:
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Run the due timers, until the time slice ends."""
+        self.timers.drop_idle()
         if self.timers.next_due > self._turn.now:
             return
         for timer in self.timers.due(self._turn.now):

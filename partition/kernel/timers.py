@@ -5,20 +5,26 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator, Set
 from math import inf
-from typing import ClassVar
+from operator import itemgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from connserver.protocol.ids import partition_of
+from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.model import Message
 from partition.callbacks.effects import SetTimer
 from partition.kernel.retries import Retries
-from partition.kernel.system_objects import StoredRecord, SystemObjects
+from partition.kernel.system_objects import SystemObjects
+from partition.objects.due_times import DueTimes
 from partition.objects.kinds import TIMER
 
 MAX_STALE_ENTRIES = 1_024
 """The heap is rebuilt when its stale entries outnumber the timers by more than this."""
+
+DROP_PARTITIONS = 256
+"""The timers of this many idle partitions are dropped in one tick, in a few milliseconds."""
+
+_required_fields = itemgetter("target", "name", "method", "due", "arguments")
 
 
 class Timer(Struct, frozen=True):
@@ -44,30 +50,27 @@ def _stored(timer: Timer) -> Message:
     return {**stored, "every_s": timer.every_s} if timer.every_s else stored
 
 
-class _DueTime(StoredRecord):
-    """The only field of a stored timer that a new primary reads at once."""
-
-    KIND: ClassVar[str] = TIMER
-
-    due: float
-
-
 class Timers:
     """All timers of a group's objects. Setting a timer replaces the one with the same object and name.
 
-    A timer is stored in its object's partition. The queue has every timer, but the rest of a partition's
-    timers is read only when one of them is needed, so that a failover does not wait for all of them.
+    A timer is stored in its object's partition. A partition's timers are decoded when one of them is needed,
+    and dropped once the store has packed them. An unread partition has one entry in the queue: its first due
+    time with its local id 0, which sorts before its timers.
     """
 
-    def __init__(self, objects: SystemObjects, retries: Retries) -> None:
+    def __init__(self, objects: SystemObjects, retries: Retries, due_times: DueTimes) -> None:
         self._retries = retries
         self._objects = objects
+        self._due_times = due_times
         self._by_target: dict[int, dict[str, Timer]] = {}
         self._by_oid: dict[int, Timer] = {}
-        self._read_partitions: set[int] = set()
-        """The partitions whose timers are in `_by_target` and `_by_oid`."""
-        self._unread = 0
-        """The number of timers in the other partitions."""
+        self._by_partition: dict[int, set[int]] = {}
+        """The ids of the decoded timers."""
+        self._unread: dict[int, float] = {}
+        """The first due time of each partition whose timers are not decoded."""
+        self._idle: set[int] = set()
+        """The partitions that the store has packed, for `drop_idle`."""
+        due_times.on_idle = self._idle.add
         self._queue: list[tuple[float, int]] = []
         self._waiting: set[int] = set()
         """The overdue timers that the executor keeps, and that are therefore not queued."""
@@ -76,17 +79,35 @@ class Timers:
 
     def load(self) -> None:
         """Load the due times from the group's objects."""
-        self._queue = [(record.due, oid) for oid, record in self._objects.scan(_DueTime)]
-        heapq.heapify(self._queue)
-        self._unread = len(self._queue)
+        self._unread = self._due_times.by_partition(self._objects.on_progress)
+        self._rebuild_queue()
 
     def _read_partition(self, partition: int) -> None:
-        if partition not in self._read_partitions:
-            for oid, stored in self._objects.of_kind(TIMER, partition):
-                fields = (stored[name] for name in ("target", "name", "method", "due", "arguments"))
-                self._index(replace(Timer(oid, *fields), every_s=stored.get("every_s", 0.0)))
-                self._unread -= 1
-            self._read_partitions.add(partition)
+        if partition not in self._unread:
+            return
+        self.drop_idle(2)  # so that a burst of reads frees as much as it takes
+        for oid, stored in self._objects.of_kind(TIMER, partition):
+            try:
+                target, name, method, due, arguments = _required_fields(stored)
+            except KeyError:
+                continue  # damaged
+            self._index(Timer(oid, target, name, method, due, arguments, stored.get("every_s", 0.0)))
+            heapq.heappush(self._queue, (due, oid))
+        del self._unread[partition]
+        self._idle.discard(partition)
+
+    def drop_idle(self, partitions: int = DROP_PARTITIONS) -> None:
+        """Drop the decoded timers of some partitions that the store has packed."""
+        while self._idle and partitions:
+            partition = self._idle.pop()
+            oids = self._by_partition.get(partition)
+            if oids and self._waiting.isdisjoint(oids):  # `is_current` needs the instance of a waiting timer
+                timers = [self._by_oid.pop(oid) for oid in self._by_partition.pop(partition)]
+                for timer in timers:
+                    self._by_target.pop(timer.target, None)
+                due = self._unread[partition] = min(timer.due for timer in timers)
+                self._enqueue(due, object_id(partition, 0))
+                partitions -= 1
 
     def _get(self, oid: int) -> Timer | None:
         self._read_partition(partition_of(oid))
@@ -114,6 +135,7 @@ class Timers:
     def delay(self, targets: Set[int], since: float, seconds: float) -> None:
         """Postpone these objects' timers that were due after `since` by `seconds`."""
         for timer in [timer for timer in self.of_objects(targets) if timer.due > since]:
+            self._read_partition(partition_of(timer.oid))
             later = replace(timer, due=timer.due + seconds)
             self._objects.write(later.oid, TIMER, _stored(later))
             self._add(later)
@@ -154,6 +176,8 @@ class Timers:
         try:
             while self._queue and self._queue[0][0] <= now:
                 due, oid = heapq.heappop(self._queue)
+                if due < self._unread.get(oid >> 48, due):
+                    continue  # a stale entry is no reason to read its partition
                 timer = self._get(oid)  # an earlier one may have cancelled or replaced it
                 if timer is not None and timer.due == due and oid not in self._waiting:
                     yield timer
@@ -165,6 +189,7 @@ class Timers:
 
     def put_back(self, timer: Timer) -> None:
         """Store a removed timer again that has to wait. It is not queued, but can still be cancelled."""
+        self._read_partition(partition_of(timer.oid))
         self._objects.write(timer.oid, TIMER, _stored(timer))
         self._index(timer)
         self._waiting.add(timer.oid)
@@ -184,15 +209,19 @@ class Timers:
     def _index(self, timer: Timer) -> None:
         self._by_target.setdefault(timer.target, {})[timer.name] = timer
         self._by_oid[timer.oid] = timer
+        self._by_partition.setdefault(timer.oid >> 48, set()).add(timer.oid)
 
     def _add(self, timer: Timer) -> None:
         self._index(timer)
         self._end_wait(timer.oid)
+        self._enqueue(timer.due, timer.oid)
+
+    def _enqueue(self, due: float, oid: int) -> None:
         if self._added is None:
-            heapq.heappush(self._queue, (timer.due, timer.oid))
+            heapq.heappush(self._queue, (due, oid))
             self._compact()
         else:
-            self._added.append((timer.due, timer.oid))
+            self._added.append((due, oid))
 
     def _end_wait(self, oid: int) -> None:
         if oid in self._waiting:
@@ -200,15 +229,21 @@ class Timers:
             self._retries.forget(oid)
 
     def _compact(self) -> None:
-        if len(self._queue) > 2 * (len(self._by_oid) + self._unread) + MAX_STALE_ENTRIES:
-            # Most entries belong to timers that were replaced before they were due.
-            unread = [entry for entry in self._queue if partition_of(entry[1]) not in self._read_partitions]
-            read = {(timer.due, timer.oid) for timer in self._by_oid.values()}
-            self._queue = [*unread, *read]
-            heapq.heapify(self._queue)
+        if len(self._queue) > 2 * (len(self._by_oid) + len(self._unread)) + MAX_STALE_ENTRIES:
+            self._rebuild_queue()  # most entries belong to timers that were replaced or dropped
+
+    def _rebuild_queue(self) -> None:
+        self._queue = [(due, partition << 48) for partition, due in self._unread.items()]
+        self._queue += [(timer.due, timer.oid) for timer in self._by_oid.values()]
+        heapq.heapify(self._queue)
 
     def remove(self, timer: Timer) -> None:
         """Cancel a timer."""
+        partition = timer.oid >> 48
+        self._read_partition(partition)  # the caller may have held the timer while it was dropped
+        self._by_partition[partition].remove(timer.oid)
+        if not self._by_partition[partition]:
+            del self._by_partition[partition]
         self._end_wait(timer.oid)
         del self._by_target[timer.target][timer.name]
         if not self._by_target[timer.target]:

@@ -1,6 +1,7 @@
 """The objects of a partition group: in memory, as stored images, and in transactions.
 
-* `store` holds all objects, packed in `image_tables`, and `indexes` finds them by the value of a field.
+* `store` holds all objects, in the `columns` of `image_tables`, which `bulk_load` fills at a start.
+* `indexes` finds objects by the value of a field, and `due_times` the partitions with due timers.
   `queries` combines the indexes and their sorted `orders` with the changes of a transaction.
 * `kinds` and `fields` convert between a plugin's classes and images. `invisible` preserves data that is no
   longer declared, and `conversion` carries transient fields over to another version of a plugin.

@@ -2,11 +2,13 @@
 
 Indexes are updated lazily. A changed object is only *marked*, and is read when the index is next used or when
 too many are marked. An index is therefore cheap on a backup, yet nearly complete when the backup becomes
-primary. A large new index is built in batches with `read` before its first lookup. A lookup reads the
+primary. A large new index is built in batches with `build` before its first lookup. A lookup reads the
 remaining marked objects; if the callback's time limit interrupts it, the next lookup continues there.
 
 To save memory, an index does not remember under which values it lists each object. It reads them from the
 former image when the object changes.
+
+Packed tables are omitted until a lookup in their partition, unless the index is searched across partitions.
 
 An `Order` sorts the objects that have equal values in some fields by another field. It is built by the first
 query that needs it, so that backups and games without such queries have none.
@@ -28,6 +30,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import PARTITIONS, format_oid, partition_of
 from connserver.protocol.objects import Object
+from partition.objects.columns import Rows
 from partition.objects.image_tables import ImageTables
 from partition.objects.kinds import Kind
 from partition.objects.orders import EVERYTHING, Key, Order, key_of
@@ -72,8 +75,18 @@ class KindIndex:
         self.fields = tuple(dict.fromkeys((*kind.index, *kind.unique)))
         self._images = images
         self._decode = _decoder(self.fields, *(kind.fields[name].default for name in self.fields))
-        self._unlisted = images.id_batches(stored_as, BUILD_BATCH_OBJECTS)
-        """The objects that a new index has yet to add."""
+        self._unlisted: list[list[int]] = []
+        """The objects that have yet to be added, in batches from one table each."""
+        self._omitted: set[int] = set()
+        """The partitions whose objects may be missing, because they have been packed."""
+        self._includes_packed = False
+        self._missing: list[int] = []
+        """The omitted partitions that `build` has yet to add, after `include_packed`."""
+        for partition, rows in images.tables(stored_as):
+            if rows is None:
+                self._omitted.add(partition)
+            else:
+                self._add_unlisted(rows)
         self._marked: dict[int, None] = {}
         self._values: dict[int, Values] = {}
         """The values under which marked and large objects are listed."""
@@ -136,6 +149,19 @@ class KindIndex:
             self._list_batch(unlisted[-1])
             count -= len(unlisted.pop())
         return bool(marked or unlisted)
+
+    def build(self, count: int) -> bool:
+        """Like `read`, but continue with the objects that `include_packed` has asked for."""
+        remaining = count
+        while not self.read(count):
+            if not self._missing or remaining <= 0:
+                return bool(self._missing)
+            remaining -= self._include(self._missing.pop())
+        return True
+
+    def _add_unlisted(self, rows: Rows) -> None:
+        oids, size = list(rows), BUILD_BATCH_OBJECTS
+        self._unlisted += [oids[first : first + size] for first in range(0, len(oids), size)]
 
     def _list_batch(self, oids: list[int]) -> None:
         """Add objects of one partition to a new index. No object is marked."""
@@ -201,6 +227,37 @@ class KindIndex:
                 if not order:
                     del orders[scope]
 
+    # --- packed tables ---
+
+    def include_packed(self) -> None:
+        """List packed objects too from now on, as `partitions` requires. `build` adds the omitted ones."""
+        if not self._includes_packed:
+            self._missing = list(self._omitted)
+            self._includes_packed = True
+
+    def _include(self, partition: int) -> int:
+        """Have `read` add the objects of an omitted partition, and return their number."""
+        tables = [rows for _, _, rows in self._images.peek(self.stored_as, partition)]
+        for rows in tables:
+            self._add_unlisted(rows)
+        self._omitted.discard(partition)
+        return sum(map(len, tables))
+
+    def on_pack(self, kind: str, schema: int, partition: int, rows: Rows) -> None:
+        """Free the entries of a table that is being packed. Its objects stay in their orders."""
+        for oid in rows.keys() & self._marked.keys():  # reading them later would unpack the table
+            self._unlist(oid, self._values.pop(oid))
+            self._list(oid, self._read(Image(oid, kind, schema, rows[oid])))
+            del self._marked[oid]
+        if self._includes_packed:
+            return
+        self._omitted.add(partition)
+        for oid, data in rows.items():
+            values = self._values.pop(oid, None) or self._read(Image(oid, kind, schema, data))
+            for holders, value in zip(self._holders.values(), values or (), strict=False):
+                if value in holders:
+                    _remove(holders, value, oid)
+
     # --- splits ---
 
     def keep(self, first: int, last: int) -> None:
@@ -231,6 +288,9 @@ class KindIndex:
 
     def holders(self, name: str, value: Any, partition: int) -> set[int]:
         """The ids of the objects in a partition whose field has this value."""
+        # `ids_in` unpacks the partition, so that the entries are freed when it is packed again.
+        if partition in self._omitted and self._images.ids_in(self.stored_as, partition):
+            self._include(partition)
         entry = self._entry(name, value)
         if isinstance(entry, dict):
             ids = entry.get(partition, ())
@@ -245,8 +305,8 @@ class KindIndex:
 
     def order(self, name: str, equal: Mapping[str, Any], partition: int) -> Order:
         """The objects of `holders_of_all`, sorted by a field."""
-        while self.read(MARKED_OBJECTS):
-            pass
+        while self._marked or self._unlisted:
+            self.read(MARKED_OBJECTS)
         names = sorted(equal)
         columns, scope = tuple(map(self.fields.index, (name, *names))), (partition, *map(equal.get, names))
         order = self._orders.get(columns, {}).get(scope)
@@ -267,6 +327,9 @@ class KindIndex:
 
     def partitions(self, name: str, value: Any) -> list[int]:
         """The partitions with an object whose field has this value."""
+        self.include_packed()
+        while self._missing:
+            self.build(MARKED_OBJECTS)
         entry = self._entry(name, value)
         partitions = entry if isinstance(entry, dict) else set(map(partition_of, _members(entry)))
         return list(filter(self._partitions.__contains__, partitions) if self._untrimmed else partitions)
@@ -279,18 +342,15 @@ class KindIndex:
     def check_invariants(self) -> None:
         """Assert that the index equals one that is rebuilt from the images."""
         fresh = KindIndex(self.kind, self.stored_as, self._images)
-        while fresh.read(MARKED_OBJECTS) or self.read(MARKED_OBJECTS) or self.trim(MARKED_OBJECTS):
+        fresh.include_packed()
+        while fresh.build(MARKED_OBJECTS) or self.read(MARKED_OBJECTS) or self.trim(MARKED_OBJECTS):
             pass
         for oid, values in self._values.items():
             assert values == self._read(self._images.get(oid)), self.kind.name
         for name in self.fields:
-            assert fresh._holders[name].keys() == self._holders[name].keys(), self.kind.name
-            for value in self._holders[name]:
-                partitions = sorted(self.partitions(name, value))
-                assert partitions == sorted(fresh.partitions(name, value)), (self.kind.name, value)
-                for partition in partitions:
-                    ids = self.holders(name, value, partition)
-                    assert ids == fresh.holders(name, value, partition) != set()
+            listed, expected = _pairs(self._holders[name]), _pairs(fresh._holders[name])
+            assert listed <= expected and all(self._holders[name].values()), self.kind.name
+            assert {oid >> 48 for _, oid in expected - listed} <= self._omitted, self.kind.name
         for columns, orders in self._orders.items():
             name, *names = (self.fields[column] for column in columns)
             for partition, *equal in orders:
@@ -328,6 +388,16 @@ def _is_large(image: Image | None) -> bool:
 
 def _members(ids: Ids) -> Collection[int]:
     return (ids,) if isinstance(ids, int) else ids
+
+
+def _pairs(holders: Holders) -> set[tuple[Any, int]]:
+    """Return every value with each of its ids."""
+    return {
+        (value, oid)
+        for value, entry in holders.items()
+        for ids in (entry.values() if isinstance(entry, dict) else [entry])
+        for oid in _members(ids)
+    }
 
 
 def _few(oids: list[int]) -> int | tuple[int, ...]:

@@ -439,6 +439,8 @@ class Kinds(Struct, eq=False):
     tracked: frozenset[type[Object]] = frozenset()
     """The classes of the kinds with `is_tracked`."""
     has_public: bool = False
+    searched: frozenset[str] = frozenset()
+    """The kinds whose indexes periodic tasks search across all partitions."""
     _names: dict[type[Object], tuple[str, ...]] = msgspec.field(default_factory=dict)
 
     def __post_init__(self) -> None:

@@ -15,8 +15,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
-from itertools import islice
+from functools import partial
+from itertools import chain, islice
+from operator import attrgetter
 from typing import Any
+from weakref import proxy
 
 import msgpack
 from msgspec import Struct
@@ -26,6 +29,7 @@ from connserver.errors import PluginLoadError
 from connserver.limits import ID_RANGE
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, LOCALS, local_of, object_id, partition_of
 from connserver.protocol.objects import Object, copied
+from partition.objects.columns import Rows
 from partition.objects.conversion import (
     Conversion,
     PackedValues,
@@ -34,6 +38,7 @@ from partition.objects.conversion import (
     convert,
     unpacked,
 )
+from partition.objects.due_times import DueTimes
 from partition.objects.image_tables import ImageSnapshot, ImageTables
 from partition.objects.indexes import KindIndex
 from partition.objects.kinds import MISFIT_ERRORS, SYSTEM, TIMER, TRANSIENT, USER, Kind, Kinds
@@ -70,6 +75,9 @@ class Store:
 
     def __init__(self) -> None:
         self._images = ImageTables()
+        # A reference cycle would never be freed, because a worker freezes the garbage collector's objects.
+        self._images.on_pack = partial(Store._on_pack, proxy(self))
+        self.due_times = DueTimes(self._images)
         self._live: dict[int, Object] = {}
         self._idle: set[int] = set()
         """The live objects that have not been used since `mark_idle`."""
@@ -153,6 +161,30 @@ class Store:
         while batch := list(islice(remaining, LOAD_BATCH_OBJECTS)):
             self.receive_all(batch)
 
+    def add_column(self, kind: str, schema: int, block: int, tables: Mapping[int, Rows]) -> None:
+        """Add undamaged objects to a store that is not in use yet; see `ImageTables.add_column`."""
+        self._images.add_column(kind, schema, block, tables)
+
+    def allow_growth(self, memory: float) -> None:
+        """See `ImageTables.allow_growth`."""
+        self._images.allow_growth(memory)
+
+    def pack_idle(self, count: int) -> bool:
+        """Pack about `count` objects of idle partitions, and return whether more remain."""
+        return self._images.pack_idle(count)
+
+    @property
+    def unpacked_bytes(self) -> int:
+        """The size of the packed tables that have been unpacked since `mark_idle`."""
+        return self._images.unpacked_bytes
+
+    def _on_pack(self, kind: str, schema: int, partition: int, rows: Rows) -> None:
+        if kind == TIMER:
+            self.due_times.on_pack(partition, rows)
+        for index in self._indexes:
+            if kind in index.stored_as:
+                index.on_pack(kind, schema, partition, rows)
+
     def image(self, oid: int) -> Image | None:
         """The image of an object or system object."""
         return self._images.get(oid)
@@ -163,8 +195,8 @@ class Store:
 
     def images(self, kind: str = "") -> Iterator[Image]:
         """All images, or those of a kind, in the order of their ids."""
-        oids = self._images.ids([kind] if kind else self._images.kinds())
-        return iter([self._images[oid] for oid in sorted(oids)])
+        images = chain.from_iterable(map(self._images.images, [kind] if kind else self._images.kinds()))
+        return iter(sorted(images, key=attrgetter("oid")))
 
     def scan(self, kind: str) -> tuple[Iterator[int], Iterator[bytes]]:
         """The ids and the data of a kind, unsorted and so much faster than `images`. They must not change."""
@@ -403,8 +435,9 @@ class Store:
         return len(self._live)
 
     def mark_idle(self) -> None:
-        """Count all live objects as idle until they are next used."""
+        """Count all live objects and partitions as idle until they are next used."""
         self._idle = set(self._live)
+        self._images.mark_idle()
 
     def drop_idle(self, count: int) -> bool:
         """Drop up to `count` idle live objects, and return whether more remain. Not during a callback."""
@@ -412,7 +445,11 @@ class Store:
             return False
         for _ in range(min(count, len(self._idle))):
             oid = self._idle.pop()
-            if oid in self._live and self.size_of(oid) <= IDLE_OBJECT_BYTES and self._can_drop(oid):
+            if (
+                oid in self._live
+                and not self._images.is_larger(oid, IDLE_OBJECT_BYTES)
+                and self._can_drop(oid)
+            ):
                 del self._live[oid]
         if not self._idle:
             self._live = dict(self._live)  # a dictionary never shrinks by itself
@@ -606,7 +643,7 @@ class Store:
 
     def read_indexes(self, kinds: Kinds, count: int) -> bool:
         """Index up to `count` more objects of these kinds, ahead of `bind`. Returns whether any remain."""
-        return any(self._index_of(kind, kinds).read(count) for kind in kinds.indexed())
+        return any(self._index_of(kind, kinds).build(count) for kind in kinds.indexed())
 
     def drop_unused_indexes(self) -> None:
         """Drop the indexes of kinds that are not bound."""
@@ -623,6 +660,8 @@ class Store:
         if not fitting:
             fitting.append(KindIndex(kind, stored_as, self._images))
             self._indexes += fitting
+        if kind.name in kinds.searched:
+            fitting[0].include_packed()
         return fitting[0]
 
     def trim_indexes(self, count: int) -> bool:

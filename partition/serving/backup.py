@@ -74,7 +74,7 @@ class Backup:
         if self._obsolete:
             self._obsolete.discard(count)
             return True
-        return self.store.trim_indexes(count) or self.store.drop_idle(count)
+        return self.store.trim_indexes(count) or self.store.drop_idle(count) or self.store.pack_idle(count)
 
     def deliver(self, message: Deliver, step: Callable[[], None] = lambda: None) -> bool:
         """Apply committed entries. Return False if earlier ones are missing.

@@ -27,6 +27,7 @@ PACKAGES = (
     "ws@8",
 )
 NODE_VERSION = 22
+HEALTHY_TIMEOUT_S = 180.0
 
 
 def install_colyseus(folder: Path) -> None:
@@ -88,3 +89,19 @@ def cluster(file: Path) -> Iterator[ServerProcesses]:
         yield of_cluster(msgspec.convert(status(file)["processes"], list[ProcessSummary]))
     finally:
         cs_cluster(file, "down", check=False)
+
+
+def healthy_status(file: Path) -> Any:
+    """Wait until all processes are ready and every replica could take over, and return the status."""
+    deadline = time.monotonic() + HEALTHY_TIMEOUT_S
+    while time.monotonic() < deadline:
+        result = cs_cluster(file, "status", "--json", check=False)
+        status = json.loads(result or "{}")
+        if (
+            "groups" in status
+            and all(row["state"] == "ready" for row in status["processes"])
+            and all(member["ready"] for group in status["groups"] for member in group["members"])
+        ):
+            return status
+        time.sleep(1)
+    raise TimeoutError(f"the cluster was not healthy within {HEALTHY_TIMEOUT_S:g} s")

@@ -16,20 +16,22 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+import msgpack
 import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from connserver.cluster.messages import Image
 from connserver.errors import StorageError
-from connserver.protocol.ids import even_groups, object_id
+from connserver.protocol.ids import even_groups, object_id, to_bigint
 from connserver.storage.connection import Bounds, connect, major_version
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.schema import ensure_schema
-from partition.archive import sql
+from partition.archive import bulk_read, sql
 from partition.archive.archiver import Archiver
 from partition.archive.outcomes import Behind, Deposed, Down, Flushed, Outcome, Overflowed, WentBack
 from partition.archive.sql import open_snapshot
+from partition.objects.bulk_load import LARGE_BYTES, BulkLoad
 
 pytestmark = pytest.mark.integration
 access = partial(ArchiveAccess, cluster_id="c" * 16, has_log=True)
@@ -66,6 +68,9 @@ class Bench:
         """archived_op, view and objects of a group."""
         with open_snapshot(access(self.dsn), group) as snapshot:
             images = [image for batch in snapshot.batches() for image in batch]
+            load = BulkLoad()
+            list(snapshot.read_into(load))
+        assert list(load.finish().images()) == sorted(images, key=lambda each: each.oid)
         assert len({image.oid for image in images}) == len(images)
         return snapshot.archived_op, snapshot.view, {image.oid: image for image in images}
 
@@ -331,6 +336,22 @@ def test_a_restored_backup_is_detected_and_updated(bench: Bench) -> None:
     archiver.readd_all(3, list(state.values()))
     assert until(outcomes, Flushed) == Flushed(3)
     assert bench.stored() == (3, 1, state)
+
+
+def test_a_bulk_read_has_the_latest_state_of_one_group(
+    postgres: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(bulk_read, "STATEMENT_PAGES", 1)
+    ensure_schema(postgres, "demo", 3)
+    ids = [to_bigint(object_id(at, local)) for local in range(70) for at in (0, 32767, 32768, 65535)]
+    sizes = 0, 300, LARGE_BYTES
+    rows = [(oid, f"kind{at % 5}", msgpack.packb({at: "x" * sizes[at % 3]})) for at, oid in enumerate(ids)]
+    changes = [(oid, None) for oid in ids[:40]] + [(oid, b"\x80") for oid in ids[40:80]]
+    assert Bench(postgres).stored()[2] == {}
+    with connect(postgres, "test", Bounds()) as connection:
+        connection.cursor().executemany("INSERT INTO objects VALUES (%s, %s, 1, %s)", rows)
+        connection.cursor().executemany("INSERT INTO newer VALUES (5, %s, 'other', 2, %s)", changes)
+    assert [len(Bench(postgres).stored(group)[2]) for group in range(3)] == [60, 120, 60]
 
 
 def test_a_snapshot_is_consistent(bench: Bench) -> None:

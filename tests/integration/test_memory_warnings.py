@@ -51,7 +51,7 @@ def test_check_warns_about_the_limit_and_the_machine(
     config: ClusterConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(memory, "usable_memory", lambda: (0, 200 * MIB, "this machine"))
-    monkeypatch.setattr(memory_needs, "OBJECT_BYTES", 10 * MIB)
+    monkeypatch.setattr(memory_needs, "PACKABLE_OBJECT_BYTES", 10 * MIB)
     store(config.storage.dsn, 16, 10)
     with Admin(config, Locations(config), lazy=True) as admin:
         assert [note for note in check_config(admin).notes if "memory" in note] == [
@@ -91,7 +91,10 @@ def test_sizes_are_of_the_latest_state_and_sampled_in_a_large_table(
             connection.execute(
                 "INSERT INTO newer VALUES (%s, %s, 'thing', 1, %s)", (round_, FIRST + number, data)
             )
-        assert counts.group_sizes(connection) == {0: GroupSize(0, 0), 1: GroupSize(10_000, 9_998 * 500 + 9)}
+        assert counts.group_sizes(connection) == {
+            0: GroupSize(0, 0),
+            1: GroupSize(10_000, 9_998 * 500 + 9, packable=2),
+        }
         monkeypatch.setattr(counts, "SAMPLE_BYTES", 3 * MIB)
         monkeypatch.setattr(counts, "SAMPLE", f"{counts.SAMPLE} REPEATABLE (1)")
         (sampled,) = counts.group_sizes(connection, [1]).values()

@@ -11,6 +11,7 @@ from typing import Final
 
 from connserver.cluster.messages import ProcessRecord
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
+from connserver.runtime.process import LOADING
 from connserver.supervisor.plan import CONSOLE, FORK_SERVER, METRICS, SQL, STORAGE, group_of_worker
 
 ROLES: Final = {
@@ -37,6 +38,8 @@ class Progress:
     steps: tuple[str, ...]
     reached: tuple[str, ...]
     waits: tuple[str, ...]
+    loading: tuple[str, ...]
+    """The `waits` that report the progress of a large group's load."""
     silent: tuple[ProcessRecord, ...]
     """Processes that are running, but have reported neither that they are ready nor what they wait for."""
     failed: tuple[ProcessRecord, ...]
@@ -99,6 +102,7 @@ def progress(records: Sequence[ProcessRecord]) -> Progress:
             for record in records
             if record.reason and (record.state == "starting" or record.state == "backoff")
         ),
+        loading=tuple(f"{row.name}: {row.reason}" for row in records if row.reason_code == LOADING),
         silent=tuple(row for row in records if row.state == "starting" and row.pid and not row.reason),
         failed=failed,
         ready=all(

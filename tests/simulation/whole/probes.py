@@ -50,7 +50,7 @@ def _probes(count: Counter[str]) -> list[tuple[type, str, Probe]]:
         count["expiries"] += len(result)
 
     def timers_loaded(result: Any, timers: Any) -> None:
-        loaded.update(oid for _, oid in timers._queue)
+        loaded.update(oid for oid, _ in timers._objects.of_kind("cs.timer"))
 
     def fired(result: Any, timers: Any, now: float) -> None:
         count["timers_fired"] += 1

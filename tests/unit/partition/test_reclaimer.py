@@ -8,6 +8,7 @@ import pytest
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import object_id
 from partition import reclaimer
+from partition.objects.memory import MemoryLimit
 from partition.objects.store import FIRST_LOCAL, Store
 from partition.reclaimer import IDLE_S, STEP_OBJECTS, Reclaimer
 from partition.serving.backup import Backup
@@ -37,9 +38,22 @@ def test_objects_are_dropped_after_a_whole_pass_without_use() -> None:
     assert [at for at in range(COUNT) if store.live(oid(at)) is objects[at]] == [7]
 
 
+def test_idle_tables_are_packed_unless_memory_is_short() -> None:
+    loop, backup, used = Loop(), started()[1], 900
+    passes = Reclaimer(loop, lambda: backup, MemoryLimit(1000, lambda: used, "group 0"))
+    loop.run(2 * IDLE_S + 1)
+    assert all(rows for _, rows in backup.store._images.tables(["thing"]))
+    used = 100
+    passes.check_growth()
+    assert all(backup.store.live(oid(at)) for at in range(COUNT))
+    loop.run(2 * IDLE_S + 1)
+    assert not any(rows for _, rows in backup.store._images.tables(["thing"]))
+
+
 def test_a_scan_does_not_leave_all_objects_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reclaimer, "BURST_OBJECTS", 100)
     loop, backup = started()
+    loop.run(2 * IDLE_S + 1)  # packs the tables, so that each later pass takes one step
     passes, busy = Reclaimer(loop, lambda: backup), backup.store.live(oid(0))
     for at in range(COUNT):
         backup.store.live(oid(at))

@@ -127,7 +127,7 @@ def test_the_primary_is_not_asked_for_a_second_copy_while_the_archive_sends(
 ) -> None:
     may_send, has_sent = threading.Semaphore(0), threading.Semaphore(0)
 
-    def batches(since: int) -> Iterator[list[Image]]:
+    def batches() -> Iterator[list[Image]]:
         for number in range(3):
             assert may_send.acquire(timeout=30)
             yield [Image(1 << 30 | number, "thing", 1, b"\x80")]
@@ -140,7 +140,7 @@ def test_the_primary_is_not_asked_for_a_second_copy_while_the_archive_sends(
         assert await asyncio.to_thread(has_sent.acquire, timeout=30)
 
     async def run() -> None:
-        snapshot = Mock(unknown_upto=0, batches=batches)
+        snapshot = Mock(unknown_upto=0, read_into=lambda load: map(load.add, batches()))
         sources: Sources = Sources([lambda: LoadedState(sources._read_objects(snapshot), 40, 1, 40)], [])
         assert len((await sources.load()).store) == 3
 

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from connserver import Context, Member, Object, Plugin, RoomObject, method, shared
 from connserver.cluster.messages import Image
 from partition.group import Group
 from partition.kernel import timers
+from partition.objects import due_times
 from partition.objects.kinds import TIMER
 from partition.testing import TestWorld
+from tests.unit.partition.objects.test_packing import pack
 
 KEPT_S = 100
 plugin = Plugin("game", "1")
@@ -81,6 +85,56 @@ def test_rebuilding_the_queue_keeps_unread_timers(world: TestWorld, monkeypatch:
     assert len(group_of(world).timers._queue) <= 4
     world.advance(60)
     assert [world.fields(player)["rung"] for player in (ann, bob)] == [["bell 20"], ["bell 30"]]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_timers_run_on_time_although_they_are_dropped(world: TestWorld, seed: int) -> None:
+    rng, players = random.Random(seed), [world.login(name) for name in ("ann", "bob", "cat")]
+    pending: dict[tuple[int, str], tuple[float, str]] = {}
+    rung: list[list[str]] = [[], [], []]
+    for second in range(40):
+        who, name, after_s = rng.randrange(3), rng.choice("abc"), rng.randrange(9) + (second + 30) / 100
+        if rng.random() < 0.8:
+            players[who].call("game.set", name=name, after_s=after_s)
+            pending[who, name] = second + after_s, f"{name} {after_s:g}"
+        else:
+            players[who].call("game.cancel", name=name)
+            pending.pop((who, name), None)
+        if rng.random() < 0.5:
+            pack(group_of(world).store)
+            group_of(world).timers.drop_idle()
+            assert not group_of(world).timers._by_oid
+            if rng.random() < 0.5:
+                group_of(world).timers.load()
+        world.advance(1)
+        for key in sorted(pending, key=pending.get):
+            if pending[key][0] < second + 1:
+                rung[key[0]].append(pending.pop(key)[1])
+        assert [world.fields(player)["rung"] for player in players] == rung
+
+
+def test_packed_timers_are_dropped_and_a_promotion_reads_none(
+    world: TestWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.login("ann").call("game.set", name="bell", after_s=20)
+    group, due = group_of(world), world.now + 20
+    pack(group.store)
+    group.scheduler.ticks.run()
+    assert not group.timers._by_oid
+    monkeypatch.delattr(due_times, "_decode")
+    group.timers.load()
+    assert group.timers.next_due == due
+
+
+def test_a_waiting_timer_is_not_dropped(world: TestWorld) -> None:
+    ann, group = world.login("ann"), group_of(world)
+    ann.call("game.set", name="bell", after_s=20)
+    (timer,) = group.timers._by_oid.values()
+    for step in (group.timers.remove, group.timers.put_back, group.timers.is_waiting):
+        pack(group.store)
+        group.timers.drop_idle()
+        step(timer)
+    assert group.timers.is_current(timer)
 
 
 def test_a_damaged_timer_does_not_affect_the_others(world: TestWorld) -> None:
