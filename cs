@@ -71,7 +71,19 @@ if ! is_made; then
     done
     echo python3
   }
-  python=${PYTHON:-$(find_python)}
+  prefer_optimized() (  # pyenv's builds lack profile-guided optimization, and take a tenth more time
+    name=$("$1" -c 'import sys; sys.stdout.write("python%d.%d" % sys.version_info[:2])' 2>/dev/null) || name=
+    is_optimized() {  # distributions optimize their builds without that option
+      "$1" -c 'import sys, sysconfig, ensurepip
+sys.exit(sys.base_prefix != "/usr" and "--enable-optimizations" not in sysconfig.get_config_var("CONFIG_ARGS"))'
+    } 2>/dev/null
+    IFS=:
+    is_optimized "$1" || for folder in $PATH; do
+      ! is_optimized "$folder/$name" || { echo "$folder/$name"; exit; }
+    done
+    echo "$1"
+  )
+  python=${PYTHON:-$(prefer_optimized "$(find_python)")}
   command -v "$python" >/dev/null || { say "there is no $python; install Python 3.11 or newer"; exit 1; }
   exec 9<"$home/requirements.lock"  # the lock below is on this descriptor, so it ends with this shell
   "$python" -c 'import fcntl, glob, subprocess, sys, sysconfig

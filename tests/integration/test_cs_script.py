@@ -49,6 +49,7 @@ echo "python $*" | head -n 1 >>"$here/calls"
 case "$1 $2" in
   "-c import ensurepip"*) [ ! -e "$here/no-venv" ] ;;
   "-c import sys; print("*) echo python3.11-venv ;;
+  *enable-optimizations*) ;;
   "-c "*) exec {python} "$@" ;;
   "-m venv")
     rm -rf "$4/bin"; mkdir -p "$4/bin"  # the stamp stays, because this can be interrupted, too
@@ -195,6 +196,16 @@ def test_test_in_a_game_runs_the_games_tests(tree: Tree) -> None:
 def test_a_newer_python_is_found_if_python3_is_too_old(tree: Tree) -> None:
     (tree.tools / "python3").symlink_to("/bin/false")
     (tree.tools / "python3.14").symlink_to(tree.tools / "fake-python")
+    status, _, errors = tree.run("status", path=f"{tree.tools}:/usr/bin:/bin", PYTHON="")
+    assert status == 0, errors
+    assert tree.calls("-m venv") == 1
+
+
+def test_an_optimized_build_of_the_same_version_is_preferred(tree: Tree) -> None:
+    slow = tree.tools / "python3"
+    slow.write_text("#!/bin/sh\ncase $2 in *stdout*) echo python3.12 ;; *optimizations*) exit 1 ;; esac\n")
+    slow.chmod(0o755)
+    (tree.tools / "python3.12").symlink_to(tree.tools / "fake-python")
     status, _, errors = tree.run("status", path=f"{tree.tools}:/usr/bin:/bin", PYTHON="")
     assert status == 0, errors
     assert tree.calls("-m venv") == 1
