@@ -169,7 +169,7 @@ class Group:
         self.people = People(core.sessions, core.rooms, self.room_services.members.attendance)
         self._borrowers = Borrowers(core, self.recall, self.worlds.zones.terrains.replicas, self.people)
         self._background = BackgroundWork(core, self.people, background)
-        dispatcher.serve(self.people, self.worlds.zones)
+        dispatcher.serve(self.people, self.worlds.zones, core.timer_runs.is_new)
         core.router.handle(Wake, lambda operation: None)
 
         self._registries = (

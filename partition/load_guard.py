@@ -15,7 +15,7 @@ from typing import Final
 from connserver import system, telemetry
 from connserver.errors import StorageError
 from connserver.runtime.free_space import usable_memory
-from connserver.runtime.memory_needs import OUT_OF_MEMORY, GroupSize, over_host, over_limit
+from connserver.runtime.memory_needs import OUT_OF_MEMORY, GroupSize, over_host, over_limit, overdraft
 from connserver.runtime.process import HOST_MEMORY_STATUS, MEMORY_LIMIT_STATUS, Lifeline
 from connserver.storage.connection import storage_errors
 from connserver.storage.counts import SIZE_BOUNDS, group_sizes
@@ -24,9 +24,7 @@ from partition import half_done
 
 CHECK_INTERVAL_S: Final = 0.025
 HEADROOM_BYTES: Final = 128 << 20
-"""While the guard watches, the kernel allows this much beyond the limit: more than one interval's growth."""
-MARGIN_SHARE: Final = 128
-"""A group fits if it leaves the limit divided by this. Admission control leaves a running worker more."""
+"""While the guard watches, the kernel allows this much extra: more than one interval's growth."""
 MIN_HOST_FREE_BYTES: Final = 48 << 20
 """A growing worker gives up when the host has less than this left."""
 HOST_CHECK_BYTES: Final = 4 << 20
@@ -57,7 +55,7 @@ class LoadGuard:
         self._size = GroupSize(0, 0)
         self._estimating: asyncio.Future[GroupSize | None] | None = None
         if limit:
-            system.set_memory_limit(limit + HEADROOM_BYTES)
+            system.set_memory_limit(limit + overdraft(limit) + HEADROOM_BYTES)
         self._timer = loop.call_later(CHECK_INTERVAL_S, self._tick)
 
     def finish(self) -> None:
@@ -67,7 +65,7 @@ class LoadGuard:
             self._estimating.remove_done_callback(self._estimated)
         if self._limit:
             self._require_limit(system.used_memory())
-            system.set_memory_limit(self._limit)
+            system.set_memory_limit(self._limit + overdraft(self._limit))
 
     def _tick(self) -> None:
         self._timer = self._loop.call_later(CHECK_INTERVAL_S, self._tick)
@@ -111,7 +109,8 @@ class LoadGuard:
             self._give_up(HOST_MEMORY_STATUS, over_host(self._group, self._size.memory, total, scope))
 
     def _require_limit(self, needed: int) -> None:
-        if self._limit and needed > self._limit - self._limit // MARGIN_SHARE:
+        # Admission control stops a running worker's growth well before this.
+        if self._limit and needed > self._limit + overdraft(self._limit) // 2:
             self._give_up(MEMORY_LIMIT_STATUS, over_limit(self._group, self._size.memory, self._limit))
 
     def _give_up(self, status: int, reason: str) -> None:

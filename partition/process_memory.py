@@ -1,7 +1,7 @@
 """The memory limit of a worker process, `worker_memory_mb`.
 
-On Linux the kernel refuses what exceeds it, so that an allocation raises MemoryError. Elsewhere only
-`MemoryLimit` applies it, to the calls that store something.
+On Linux the kernel refuses what exceeds it and its overdraft, so that an allocation raises MemoryError.
+Elsewhere only `MemoryLimit` applies it, to the calls that store something.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from connserver import system
+from connserver.runtime.memory_needs import overdraft
 from partition.objects.memory import MemoryLimit
 
 MALLOC_ARENAS = 8
@@ -33,7 +34,9 @@ def limit_memory(mebibytes: int, what: str) -> tuple[MemoryLimit | None, Callabl
     """
     if not mebibytes:
         return None, lambda: None
-    limit = system.set_memory_limit(mebibytes << 20)
+    wanted = mebibytes << 20
+    allowed = system.set_memory_limit(wanted + overdraft(wanted))
+    limit = wanted if allowed == wanted + overdraft(wanted) else allowed - overdraft(allowed)
     spare = [bytearray(_SPARE_BYTES)]
 
     def remove() -> None:

@@ -30,6 +30,15 @@ def free_memory(cgroup: Path | None = None) -> tuple[int, int, str]:
     return free, limit, scope
 
 
+def total_memory() -> tuple[int, str]:
+    """Return the memory of this machine, or of the container if that has less, and which of them it is."""
+    import psutil
+
+    _, own_limit, own_scope = _cgroup_memory(memory_cgroup(), ())
+    total = psutil.virtual_memory().total
+    return (own_limit, own_scope) if 0 < own_limit < total else (total, "this machine")
+
+
 def usable_memory(cgroup: Path | None = None) -> tuple[int, int, str]:
     """Like `free_memory`, but the free bytes are all that can be allocated before the OOM killer acts.
 

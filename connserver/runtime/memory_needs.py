@@ -9,6 +9,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from connserver.config.checks import MIN_WORKER_MB
+
 OBJECT_BYTES: Final = 200
 """The memory of a stored object in a worker, in addition to its packed size."""
 PACKABLE_OBJECT_BYTES: Final = 36
@@ -20,6 +22,11 @@ EMPTY_WORKER_RESIDENT_BYTES: Final = 30 << 20
 """The part of EMPTY_WORKER_BYTES that occupies the machine's memory. The rest is mostly unused stacks."""
 LIMIT_STEP_MIB: Final = 64
 """A suggested limit is a multiple of this."""
+MIN_OVERDRAFT_BYTES: Final = 64 << 20
+MACHINE_SHARE: Final = 0.8
+"""The share of a machine's memory that is available to workers. Other processes need the rest."""
+OTHER_PROCESSES_BYTES: Final = 256 << 20
+"""What a suitable limit leaves them in addition, because a share of a small machine is too little."""
 
 OUT_OF_MEMORY: Final = "out_of_memory"
 """The `reason_code` of a worker that is down because its group does not fit into memory."""
@@ -50,6 +57,18 @@ class GroupSize(Struct, frozen=True):
 def mebibytes(size: int) -> str:
     """Format a number of bytes, such as "1,024 MiB"."""
     return f"{size >> 20:,} MiB"
+
+
+def overdraft(limit: int) -> int:
+    """How far a worker may exceed its limit, so that a full group can serve, fail over and restart."""
+    return max(limit // 8, MIN_OVERDRAFT_BYTES)
+
+
+def suitable_limit(total: int, workers: int) -> int:
+    """The highest `worker_memory_mb` at which this many full workers fit into `total` bytes."""
+    share = int(total * MACHINE_SHARE - OTHER_PROCESSES_BYTES) // workers
+    share += EMPTY_WORKER_BYTES - EMPTY_WORKER_RESIDENT_BYTES
+    return max((share - overdraft(share) >> 20) // LIMIT_STEP_MIB * LIMIT_STEP_MIB, MIN_WORKER_MB)
 
 
 def suggested_limit(needed: int) -> int:

@@ -42,7 +42,9 @@ from partition.callbacks.effects import (
     SYSTEM_CALLER,
     Caller,
     Outcome,
+    SetTimer,
     any_durable,
+    memory_demand,
 )
 from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People, Zones
 from partition.callbacks.hang_guard import HangGuard
@@ -126,6 +128,7 @@ class Dispatcher:
         self.schedule = TaskSchedule(store)
         self._people: People = Nobody()
         self._zones: Zones | None = None
+        self._is_new_timer: Callable[[SetTimer], bool] = lambda timer: True
         self._level: int = KNOWN
         self.use(plugins)
 
@@ -141,9 +144,9 @@ class Dispatcher:
             self.report(problem)
         self.schedule.use(plugins.periodic_tasks)
 
-    def serve(self, people: People, zones: Zones) -> None:
-        """Give callbacks access to the group's sessions, rooms and zones."""
-        self._people, self._zones = people, zones
+    def serve(self, people: People, zones: Zones, is_new_timer: Callable[[SetTimer], bool]) -> None:
+        """Give callbacks access to the group's sessions, rooms, zones and timers."""
+        self._people, self._zones, self._is_new_timer = people, zones, is_new_timer
         self._environment = replace(self._environment, people=people, zones=zones)
 
     @property
@@ -431,14 +434,17 @@ class Dispatcher:
         outcome.has_stored_cause = policy.is_stored
         if value is not None:
             outcome.result, outcome.error, outcome.deferred = read_return_value(value, context, caller.http)
+        demand = None
         if effects:
+            if self.memory is not None:
+                demand = memory_demand(effects, self._is_new_timer)
             if len(effects) > 1:
                 context.check_size()
             if invocation.barred:
                 _refuse_barred(invocation, context)
         if caller.http and (me := context.me):
             outcome.before = self.store.image(me) or Image(me, "", 0, None)
-        outcome.images = transaction.finish(self.memory, begun=policy.is_begun)
+        outcome.images = transaction.finish(self.memory, demand, begun=policy.is_begun)
         if transaction.borrowed:
             outcome.edits = transaction.edits()
         if caller.action and is_payment(caller.action):

@@ -6,6 +6,7 @@ in that order. If the callback raised, `images` and `effects` are empty.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from msgspec import Struct, field
@@ -16,6 +17,7 @@ from connserver.protocol.model import Message, Value, pack
 from connserver.protocol.records import Record, replace
 from partition.callbacks.blocked import Rerun
 from partition.objects.edits import Edit
+from partition.objects.memory import Demand
 from partition.objects.transaction import Blocked
 
 
@@ -333,6 +335,27 @@ def carried_bytes(effects: list[CallEffect]) -> int:
         if type(effect) in _LOGGED_FIELD:
             size += len(pack(getattr(effect, _LOGGED_FIELD[type(effect)])))
     return size
+
+
+_RECORDS = frozenset({StartJob, EachObject})
+PASSING_BYTES = 2_048
+"""A message of this size is not growth: it is soon deleted, or takes the place of an older one."""
+
+
+def memory_demand(effects: list[CallEffect], is_new: Callable[[SetTimer], bool]) -> Demand | None:
+    """Return what these effects store, or None if they store nothing."""
+    demand = Demand()
+    for effect in effects:
+        if name := _LOGGED_FIELD.get(type(effect)):
+            size = len(pack(getattr(effect, name)))
+            is_record = type(effect) in _RECORDS or (
+                type(effect) is SetTimer and not effect.cancel and is_new(effect)
+            )
+            demand.written += size
+            demand.records += is_record
+            if is_record or size > PASSING_BYTES:
+                demand.growth += size
+    return demand if demand.written else None
 
 
 VOLATILE = frozenset({RoomUpdate, BotUpdate, SetView, SendToEntity, Launch, EmitEvent, WakeEntity})

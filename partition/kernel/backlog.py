@@ -2,7 +2,7 @@
 
 First, the player's requests are refused if they would add work for a method that keeps failing for them. That
 loses nothing, but it reaches only the requests in this group and in the player's own. Far beyond that,
-further failures are final.
+further failures are final. In a worker that has reached its memory limit, refusals begin at once.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ class Backlog:
     def __init__(self) -> None:
         self.full: set[int] = set()
         """The owners whose requests must be checked."""
+        self.is_memory_short = False
+        """Whether the worker was at its memory limit when work last failed."""
         self._by_owner: dict[int, Counter[str]] = {}
         self._of_users = 0
         self.remote: dict[int, tuple[frozenset[str], float]] = {}
@@ -38,7 +40,7 @@ class Backlog:
             del by_method[method]
         if not by_method:
             del self._by_owner[owner]
-        if owner and by_method.total() > PARKED_REFUSAL_BYTES:
+        if owner and by_method.total() > (0 if self.is_memory_short else PARKED_REFUSAL_BYTES):
             self.full.add(owner)
         else:
             self.full.discard(owner)

@@ -259,7 +259,8 @@ class Executor:
         return StoredOperation(record, self._waiters, len(packed), packed)
 
     def _keep(self, work: Work, failure: Failure, *, is_new: bool) -> bool:
-        user = failure.user
+        user, memory = failure.user, self.dispatcher.memory
+        self._backlog.is_memory_short = memory is not None and not memory.has_room(self.dispatcher.store.size)
         is_remote_flood = is_new and user in self._backlog.full and not self._router.is_local(user)
         if is_remote_flood and self.dispatcher.level >= FeatureLevel.RETRIES:
             self._router.send_volatile(user, BacklogFull(user, failure.method))

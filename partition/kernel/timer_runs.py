@@ -40,6 +40,7 @@ class TimerRuns:
         self.timers = timers
         self.dispatcher = outcomes.dispatcher
         self._outcomes = outcomes
+        self._running: Timer | None = None
         self._router = router
         self._turn = turn
         outcomes.handle(SetTimer, self._set)
@@ -88,13 +89,22 @@ class TimerRuns:
         """Like `Executor.execute`. The timer is consumed if its handler has come to an end."""
         work = _DueTimer(timer.oid, self, timer, failures)
         self.timers.remove(timer)  # first, because the history shows it as the handler's change
+        self._running = timer
         outcome = self._outcomes.executor.execute(invocation, work)
+        self._running = None
         if outcome is None or outcome.is_skipped or (outcome.is_restarted and self.follows_transactions):
             self.timers.put_back(timer)
             (self.dispatcher.store.previous_images or {}).pop(timer.oid, None)
         else:
             self.repeat(timer, outcome)
         return outcome
+
+    def is_new(self, change: SetTimer) -> bool:
+        """Whether setting a timer adds one. A running timer can pass its place on, as from dusk to dawn."""
+        if self._running is not None and not self._running.every_s:
+            self._running = None
+            return False
+        return self.timers.find(change.oid, change.name) is None
 
     def repeat(self, timer: Timer, outcome: Outcome) -> None:
         """Set a repeating timer again, as if that had been the first thing that its handler did."""

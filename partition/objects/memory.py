@@ -1,17 +1,24 @@
 """Admission control for a worker with a memory limit, so that its own work always has memory. Pure.
 
-A fraction of the limit is a reserve. Every call is admitted until only the reserve is left. After that, a
-call can use the memory that deleted objects have freed, or a small share of what remains. A growing world
-therefore never exhausts the reserve, and small changes, replies, logins and deletions keep working. Data that
-the server stores for clients, such as responses and events, is refused sooner, so that it cannot take the
-game's share of the reserve.
+Every call is admitted until only a reserve, a fraction of the limit, is left. Growth then stops in stages, so
+that each stage leaves room for the next:
+
+1. new users, large writes, and the responses that the server stores for clients;
+2. new objects, timers, jobs and rooms, at half of the reserve;
+3. the same for work that was accepted earlier, which is then parked;
+4. small changes, small messages and logins, in the *overdraft* that the process has beyond its limit.
+
+Reads, deletions and changes that add nothing continue, and the rest of the overdraft lets a worker restart.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec import Struct
+
 from connserver.errors import ClientError
+from connserver.runtime.memory_needs import overdraft
 
 COPIES = 6
 """Copies of a change in memory until it commits: in objects, images, the log entry and messages."""
@@ -21,13 +28,29 @@ REST_SHARE = 256
 """Within the reserve, one call can store at most the remaining memory divided by this."""
 MEASURE_SHARE = 64
 """Memory is measured again when the store has changed by the reserve divided by this."""
+SMALL_BYTES = 256
+"""A call that adds no record and at most this much is ordinary play, which a full group keeps serving."""
+RECORD_BYTES = 256
+"""The memory of a new object, timer or job besides its data."""
+MIN_SESSIONS = 500
+"""This many sessions are admitted however full the worker is."""
+MEMORY_LIMIT = "memory_limit"
+"""The `code` of a refusal."""
+
+
+class Demand(Struct, gc=False):
+    """What a call stores: the bytes that it writes, how many of them are additional, and its new records."""
+
+    written: int = 0
+    growth: int = 0
+    records: int = 0
 
 
 class MemoryLimitReached(ClientError):
     """A call needs more memory than the worker has left."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__("too_large", reason)
+        super().__init__("too_large", reason, code=MEMORY_LIMIT)
 
 
 class MemoryLimit:
@@ -36,6 +59,7 @@ class MemoryLimit:
     def __init__(self, limit: int, used: Callable[[], int], what: str) -> None:
         self.limit = limit
         self._reserve = limit // RESERVE_SHARE
+        self._overdraft = overdraft(limit)
         self._measure = used
         self._worker = what
         self._used = used()
@@ -46,6 +70,7 @@ class MemoryLimit:
         """The memory in use when data was last dropped. The process keeps it, and reuses it for objects."""
         self._largest = 0
         """The peak total size of all images. That much memory remains available to them."""
+        self._most_sessions = MIN_SESSIONS
         self._measured_at = 0
         """The total size of all images when `has_room` last measured."""
 
@@ -108,34 +133,50 @@ class MemoryLimit:
             self.measure()
         return self._has_freed(stored) or self.limit - self._used > self._reserve
 
+    @property
+    def is_overdrawn(self) -> bool:
+        """Whether so much of the overdraft is used that more growth could prevent a restart."""
+        return self._used - self.limit > self._overdraft // 4
+
+    def admits_sessions(self, count: int) -> bool:
+        """Whether a session can be added to `count`. Those that have ended leave their memory to new ones."""
+        if not self.is_overdrawn:
+            self._most_sessions = max(self._most_sessions, count)
+        return count <= self._most_sessions
+
     def require_room(self, stored: int, what: str) -> None:
         """Raise MemoryLimitReached unless `has_room`. `what` names the data that the server would store."""
         if not self.has_room(stored):
-            self._has_refused = True
-            raise MemoryLimitReached(f"{self._worker} has no memory for {what}; nothing was changed")
+            raise self.refusal(what)
 
-    def check(self, written: int, growth: int, stored: int, *, begun: bool) -> None:
+    def refusal(self, what: str) -> MemoryLimitReached:
+        """Return the error for something that does not fit, and raise the alert."""
+        self._has_refused = True
+        return MemoryLimitReached(f"{self._worker} has no memory for {what}; nothing was changed")
+
+    def check(self, demand: Demand, stored: int, *, begun: bool = False) -> None:
         """Raise MemoryLimitReached if a call needs more memory than it may use.
 
-        `written` is the size of the images that it changes. `stored` is the total size of all images, and
-        `growth` what the call adds to that. `begun` says that it continues another call, whose changes could
-        be lost without it, so it may use more of the reserve.
+        `stored` is the total size of all images. `begun` says that the call continues another one, whose
+        changes could be lost without it, so it may use more of the reserve.
         """
-        self._largest = max(self._largest, stored)
-        needed = COPIES * written
+        if stored > self._largest:
+            self._largest = stored
+        needed = COPIES * (demand.written + RECORD_BYTES * demand.records)
         self._changed += needed
         if self._used + self._changed <= self.limit - self._reserve:
             return
-        rest = self.limit - self.measure()
+        if self._changed > self._reserve // MEASURE_SHARE:
+            self.measure()
+        if not self._fits(demand, needed, self._largest - stored, begun):
+            raise self.refusal(f"the {demand.written} bytes that this call writes")
+
+    def _fits(self, demand: Demand, needed: int, freed: int, begun: bool) -> bool:
+        rest, growth = self.limit - self._used, demand.growth + RECORD_BYTES * demand.records
         if rest - needed > self._reserve:
-            return
-        if needed <= rest and (
-            growth <= 0
-            or (growth <= self._largest - stored and rest - needed > self._reserve // 4)
-            or growth * REST_SHARE <= rest - self._reserve // (8 if begun else 2)
-        ):
-            return
-        self._has_refused = True
-        raise MemoryLimitReached(
-            f"{self._worker} has no memory for the {written} bytes that this call writes; nothing was changed"
-        )
+            return True
+        if growth <= 0 or (growth <= SMALL_BYTES and not demand.records and not self.is_overdrawn):
+            return needed <= rest + self._overdraft * 3 // 4
+        if growth <= freed and rest - needed > self._reserve // 4:
+            return True
+        return needed <= rest and growth * REST_SHARE <= rest - self._reserve // (8 if begun else 2)

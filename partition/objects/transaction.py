@@ -26,7 +26,7 @@ from partition.objects.drafts import Draft
 from partition.objects.edits import Edit
 from partition.objects.invisible import Parts, parts_of
 from partition.objects.kinds import REQUIRED, USER, Kind, Kinds
-from partition.objects.memory import MemoryLimit
+from partition.objects.memory import Demand, MemoryLimit
 from partition.objects.shared_change import SharedChange
 from partition.objects.store import Entries, IdRange, Store
 from partition.objects.storing import Change
@@ -213,21 +213,29 @@ class Transaction(Struct, eq=False):
         """Make `finish` raise a ValueError with this reason if anything has changed."""
         self._read_only_reason = reason
 
-    def finish(self, memory: MemoryLimit | None = None, *, begun: bool = False) -> list[Image]:
+    def finish(
+        self, memory: MemoryLimit | None = None, effects: Demand | None = None, *, begun: bool = False
+    ) -> list[Image]:
         """Check the changes, apply them to the store and return the new images.
 
         Raises ValueError or TypeError for a value that cannot be stored, and ClientError if a unique value is
         taken (`conflict`) or there is not enough `memory` (`too_large`). After an exception, call
         `roll_back`. If `is_applied` is set, though, the store is partly changed and the process must exit.
+        `effects` is what the handler stores besides objects.
         """
         touched = self._touched
-        if len(touched) == 1 and not (self._created or self._deleted or self.borrowed or self._id_images):
+        if len(touched) == 1 and not (
+            effects or self._created or self._deleted or self.borrowed or self._id_images
+        ):
             (draft,) = touched.values()
             if not draft.used and self._finish_in_memory(draft):
                 return []
         changes: list[Change] = []
-        if self._collect_changes(changes):
-            self._check(changes, memory, begun)
+        if has_changed := self._collect_changes(changes):
+            self._check(changes)
+        if memory is not None and (changes or effects):
+            memory.check(self._add_demand(effects or Demand(), changes), self._store.size, begun=begun)
+        if has_changed:
             self.is_applied = True
             if self._kinds.tracked:
                 self._report_tracked()
@@ -273,7 +281,7 @@ class Transaction(Struct, eq=False):
             changed |= self._check_borrowed(known)
         return changed
 
-    def _check(self, changes: list[Change], memory: MemoryLimit | None, begun: bool) -> None:
+    def _check(self, changes: list[Change]) -> None:
         """Check a transaction that has changed something against the loans, limits and unique indexes."""
         if self._store.lent and (changes or self._deleted) and (conflict := self.conflict()):
             raise conflict
@@ -287,8 +295,6 @@ class Transaction(Struct, eq=False):
             if change.kind.unique:
                 self._check_unique(changes)
                 break
-        if memory is not None and (changes or self._deleted):
-            self._check_memory(changes, memory, begun)
 
     def _finish_in_memory(self, draft: Draft) -> bool:
         """Commit the only object of most inputs and AI updates, which assign at most transient scalars.
@@ -381,11 +387,16 @@ class Transaction(Struct, eq=False):
         used = (*self._touched.values(), *self._deleted.values(), *self.borrowed.values())
         return parts_of(draft.live._invisible for draft in used)
 
-    def _check_memory(self, changes: list[Change], memory: MemoryLimit, begun: bool) -> None:
+    def _add_demand(self, demand: Demand, changes: list[Change]) -> Demand:
         size_of = self._store.size_of
-        written = sum(len(change.image.data or b"") for change in changes)
-        former = sum(size_of(change.image.oid) for change in changes) + sum(map(size_of, self._deleted))
-        memory.check(written, written - former, self._store.size, begun=begun)
+        for change in changes:
+            size = len(change.image.data or b"")
+            demand.written += size
+            demand.growth += size - size_of(change.image.oid)
+        if self._created or self._deleted:
+            demand.growth -= sum(map(size_of, self._deleted))
+            demand.records = max(demand.records + len(self._created) - len(self._deleted), 0)
+        return demand
 
     def _apply(self, changes: list[Change]) -> list[Image]:
         images = self._id_images

@@ -8,13 +8,16 @@ from typing import TYPE_CHECKING, Final
 from connserver.admin.host.database import existing_database, is_running
 from connserver.admin.host.stored_state import groups_on
 from connserver.errors import ClusterError, StorageError
-from connserver.runtime.free_space import usable_memory
+from connserver.runtime.free_space import total_memory, usable_memory
 from connserver.runtime.memory_needs import (
     EMPTY_WORKER_BYTES,
     EMPTY_WORKER_RESIDENT_BYTES,
+    MACHINE_SHARE,
     GroupSize,
     mebibytes,
+    overdraft,
     suggested_limit,
+    suitable_limit,
 )
 from connserver.util.quantities import counted
 from partition.objects.memory import RESERVE_SHARE
@@ -22,8 +25,6 @@ from partition.objects.memory import RESERVE_SHARE
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
-MACHINE_SHARE: Final = 0.8
-"""The share of a machine's memory that workers may need without a warning. Other processes need the rest."""
 MAX_EXPANSION: Final = 4
 """Objects are assumed to need at most this many times the disk space of their database as memory."""
 
@@ -39,12 +40,29 @@ def memory_warnings(config: ClusterConfig) -> list[str]:
     return [*limit_warnings(sizes, config.limits.worker_memory_mb << 20), *host_warnings(local, total, scope)]
 
 
+def limit_advice(config: ClusterConfig, groups: int) -> str:
+    """Explain that `worker_memory_mb` does not protect this machine; "" if it does."""
+    workers = sum(len(groups_on(config, node.name, range(groups))) for node in config.host_nodes)
+    (total, scope), limit = total_memory(), config.limits.worker_memory_mb
+    if (
+        not workers
+        or 0 < workers * ((limit << 20) - EMPTY_WORKER_BYTES + EMPTY_WORKER_RESIDENT_BYTES) <= total
+    ):
+        return ""
+    problem = f"`worker_memory_mb = {limit}` is too high" if limit else "workers have no memory limit"
+    return (
+        f"Warning: {problem}, so a growing game would be killed instead of refusing new data. For "
+        f"{counted(workers, 'worker')} in the {mebibytes(total)} that {scope} has, set "
+        f"`worker_memory_mb = {suitable_limit(total, workers)}` in `[limits]`."
+    )
+
+
 def limit_warnings(sizes: Mapping[int, GroupSize], limit: int) -> Iterator[str]:
     """Describe each group that would raise a memory alert under `limit`, or not start at all."""
     reserve = limit // RESERVE_SHARE
     for group, size in sorted(sizes.items()) if limit else ():
         needed = EMPTY_WORKER_BYTES + size.memory
-        if needed > limit:
+        if needed > limit + overdraft(limit) // 2:
             effect = "its workers cannot start"
         elif needed > limit - reserve:
             effect = "its workers may not start, and calls that store more data are rejected"

@@ -26,6 +26,7 @@ from partition.features.sync.shared_state import SharedState
 from partition.kernel.call_routing import CallRouter
 from partition.kernel.outcomes import Outcomes
 from partition.messages.operations import Join, Joined, Refusal, Return
+from partition.objects.memory import Demand, MemoryLimitReached
 
 DIFFERENT = "different"
 """The error code for a join whose matchmaking criteria do not match the room."""
@@ -150,11 +151,21 @@ class Joins:
         self._members.overdue.release(room)
         return is_freed
 
+    def _memory_refusal(self, kind: RoomKind, join: Join) -> ClientError | None:
+        """Other new rooms are checked with the object that their handler creates."""
+        dispatcher = self._outcomes.dispatcher
+        if kind is PLAIN and dispatcher.memory is not None:
+            try:
+                dispatcher.memory.check(Demand(len(join.room), records=1), dispatcher.store.size)
+            except MemoryLimitReached:
+                return dispatcher.memory.refusal("new rooms")
+        return None
+
     def _refusal(self, room: Room | None, kind: RoomKind, join: Join) -> ClientError | None:
         """Return why the room's rules reject this join, or None if `on_join` decides."""
         if room is None:
             gone = ClientError("refused", f"there is no room {join.room}", code=CLOSED)
-            return None if join.create else gone
+            return self._memory_refusal(kind, join) if join.create else gone
         if room.kind != kind.name:
             return ClientError("unavailable", f"{room.name}: the plugin of this room is not attached")
         if join.search not in (0, room.search):

@@ -20,7 +20,7 @@ from partition.kernel.executor import RequestMustWait
 from partition.kernel.work import Repeat
 from partition.messages.operations import Binding, TransactionEnded
 from partition.messages.pending_requests import PendingRequest, pack_reply, request_key
-from partition.objects.memory import MemoryLimitReached
+from partition.objects.memory import Demand, MemoryLimitReached
 
 if TYPE_CHECKING:
     from partition.group import Group
@@ -171,7 +171,7 @@ def memory_refusal(group: Group, session: Session, msg: str, size: int) -> Memor
         if sum(other.replies.size for other in group.sessions.of_user(session.user)) > USER_REPLY_BYTES:
             memory.require_room(stored, "more replies to this user")
         if msg == "room.send":
-            memory.check(size, size, stored, begun=False)
+            memory.check(Demand(size, size), stored)
     except MemoryLimitReached as error:
         return error
     return None

@@ -28,6 +28,7 @@ from partition.features.sessions.user_states import UserStates
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.turn import TurnBuilder
 from partition.messages.pending_requests import PendingRequest, pack_reply
+from partition.objects.memory import MEMORY_LIMIT
 
 
 class LoginGrant(NamedTuple):
@@ -119,8 +120,8 @@ class Logins:
             send_binding(turn, session)
             self._user_states.send_own(session)
             fields = self._sessions.describe(session)
-        if message is None and error is not None and error.code == NEW_USER_LIMIT:
-            message = {}  # Even after an implicit login, the client must learn how long to wait.
+        if message is None and error is not None and error.code in (NEW_USER_LIMIT, MEMORY_LIMIT):
+            message = {}  # Even after an implicit login, the client must learn why, and how long to wait.
         if message is not None:
             answer = {**error.fields()} if error is not None else {"status": 0, **fields}
             data = pack_reply("login", message.get("id"), answer)
@@ -155,7 +156,7 @@ class Logins:
     def authenticate(
         self, user: int, name: str, login: LoginRequest
     ) -> tuple[LoginGrant, ClientError | None]:
-        """Return what a login grants, and the error if a plugin or the limit on new users refuses it.
+        """Return what a login grants, and the error if a plugin or a limit on new users refuses it.
 
         Raises LoginMustWait, so the request must not have had an effect yet.
         """
@@ -163,6 +164,9 @@ class Logins:
         is_new = self._outcomes.dispatcher.user_name(user) is None
         if is_new and (limited := self._new_users.refusal(address, now)) is not None:
             return LoginGrant(), limited
+        memory, stored = self._outcomes.dispatcher.memory, self._outcomes.dispatcher.store.size
+        if is_new and memory is not None and not memory.has_room(stored):
+            return LoginGrant(), memory.refusal("new users")
         grant, error = self._ask_plugins(user, name, login)
         if is_new and error is None:
             self._new_users.count(address, now)
@@ -233,6 +237,10 @@ class Logins:
 
     def _admit(self, user: int, name: str) -> ClientError | None:
         """Create the user's object if needed; at the limit of sessions, end a disconnected one or refuse."""
+        if (memory := self._outcomes.dispatcher.memory) is not None and not memory.admits_sessions(
+            len(self._sessions)
+        ):
+            return memory.refusal("more sessions")
         outcome = self._outcomes.dispatcher.open_user(user, name)
         self._outcomes.apply(outcome, SYSTEM_CALLER)
         if outcome.error is not None:

@@ -57,12 +57,12 @@ def process(monkeypatch: pytest.MonkeyPatch) -> Process:
     return Process(monkeypatch)
 
 
-def test_a_small_group_costs_no_query_and_then_has_the_exact_limit(process: Process) -> None:
+def test_a_small_group_costs_no_query_and_then_has_its_limit_and_overdraft(process: Process) -> None:
     guard = process.start(256)
     process.grow_to(150)
     guard.finish()
     process.loop.run_in_executor.assert_not_called()
-    assert process.kernel_limits == [256 * MIB + HEADROOM_BYTES, 256 * MIB]
+    assert process.kernel_limits == [320 * MIB + HEADROOM_BYTES, 320 * MIB]
 
 
 def test_a_group_that_is_certainly_too_large_is_not_loaded_to_the_limit(process: Process) -> None:
@@ -93,12 +93,12 @@ def test_without_the_archive_the_measured_growth_decides(process: Process) -> No
     process.grow_to(170)
     process.estimate(None)
     with pytest.raises(Exit, match=r"group 3 needs more than the worker's limit of 256 MiB; .* to 384 or"):
-        process.grow_to(257)
+        process.grow_to(289)
 
 
 def test_growth_since_the_last_check_counts_at_the_end(process: Process) -> None:
     guard = process.start(256)
-    process.used_mb = 255
+    process.used_mb = 289
     with pytest.raises(Exit, match="limit of 256 MiB"):
         guard.finish()
 
@@ -121,3 +121,10 @@ def test_a_group_that_exceeds_the_machine_is_refused_early(process: Process) -> 
     process.grow_to(170)
     with pytest.raises(Exit, match=f"^{HOST_MEMORY_STATUS}: .* about 3,030 MiB"):
         process.estimate(GroupSize(1, 3000 * MIB))
+
+
+def test_a_group_that_has_used_part_of_its_overdraft_restarts(process: Process) -> None:
+    guard = process.start(256)
+    process.grow_to(285)
+    guard.finish()
+    process.lifeline.waiting.assert_not_called()

@@ -139,6 +139,7 @@ def test_a_flood_of_the_servers_own_objects_leaves_the_reserve(world: TestWorld,
     group.dispatcher.memory = MemoryLimit(limit, lambda: base + group.store.size, "group 0")
     ann, bob = world.login("ann"), world.login("bob", ["cashier"])
     bob.join("hall")
+    world.login("cleo").call("logout")
 
     def is_refused(number: int) -> bool:
         if flood == "answers":

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin
-from partition.objects.memory import COPIES, MemoryLimit, MemoryLimitReached
+from connserver.runtime.memory_needs import overdraft
+from partition.objects.memory import COPIES, Demand, MemoryLimit, MemoryLimitReached
 from partition.objects.store import Store
 from tests.unit.partition.stages import ANN, Stage
 
@@ -53,7 +54,9 @@ class Machine:
 
 def fits(memory: MemoryLimit, size: int, growth: int | None = None, **more: Any) -> bool:
     try:
-        memory.check(size, size if growth is None else growth, 10 * MIB, begun=more.get("begun", False))
+        memory.check(
+            Demand(size, size if growth is None else growth), 10 * MIB, begun=more.get("begun", False)
+        )
     except MemoryLimitReached:
         return False
     return True
@@ -76,16 +79,16 @@ def test_all_calls_are_admitted_until_only_the_reserve_is_left() -> None:
     assert not memory.is_reached
 
 
-def test_a_world_that_grows_never_uses_up_the_reserve() -> None:
+def test_a_world_that_grows_can_always_restart() -> None:
     """This holds even for the smallest steps, and if memory is never released."""
     machine = Machine()
     memory = machine.memory
     stored = 0
-    for size in (MIB, 100_000, 1_000, 50):
+    for size in (MIB, 100_000, 1_000, 200):
         refused = 0
         while refused < 3:
             try:
-                memory.check(size, size, stored, begun=True)
+                memory.check(Demand(size, size), stored, begun=True)
             except MemoryLimitReached:
                 refused += 1
             else:
@@ -93,17 +96,17 @@ def test_a_world_that_grows_never_uses_up_the_reserve() -> None:
                 machine.used += size
             if stored > LIMIT:
                 raise AssertionError("it has stored more than there is")
-    assert LIMIT - machine.used > LIMIT // 100
+    assert machine.used < LIMIT + overdraft(LIMIT) // 3
 
 
 def test_memory_freed_by_deletions_can_be_reused() -> None:
     machine = Machine()
     memory = machine.memory
-    memory.check(MIB, MIB, 80 * MIB, begun=False)
+    memory.check(Demand(MIB, MIB), 80 * MIB, begun=False)
     machine.use(230)
-    memory.check(MIB, MIB, 70 * MIB, begun=False)
+    memory.check(Demand(MIB, MIB), 70 * MIB, begun=False)
     with pytest.raises(MemoryLimitReached):
-        memory.check(MIB, MIB, 80 * MIB, begun=False)
+        memory.check(Demand(MIB, MIB), 80 * MIB, begun=False)
 
 
 def test_memory_is_freed_once_until_more_is_used() -> None:
