@@ -40,7 +40,8 @@ def read_chunks(
     connection.execute(SETTINGS)
     starts = range(0, connection.execute(READ_PAGE_COUNT).fetchall()[0][0] + 1, STATEMENT_PAGES)
     for start, end in zip(starts, [*starts[1:], END_OF_TABLE], strict=True):
-        chunks, large = [], []
+        chunks: list[Chunk] = []
+        large: list[int] = []
         arguments = f"({start},0)", f"({end},0)", first, last
         rows = connection.execute(READ_CHUNKS, arguments, binary=True, prepare=False).fetchall()
         for kind, schema, block, count, entries, large_ids in rows:

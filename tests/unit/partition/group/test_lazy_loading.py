@@ -13,7 +13,7 @@ from partition.kernel import timers
 from partition.objects import due_times
 from partition.objects.kinds import TIMER
 from partition.testing import TestWorld
-from tests.unit.partition.objects.test_packing import pack
+from tests.support.idle import pack
 
 KEPT_S = 100
 plugin = Plugin("game", "1")

@@ -10,14 +10,33 @@ import pytest
 from connserver import Context, Object, Plugin
 from connserver.cluster.messages import Image
 from connserver.limits import PACKED_ROW_BYTES, PACKED_TABLE_ROWS
+from connserver.protocol.ids import object_id
 from partition.callbacks.assembly import assemble
 from partition.objects import bulk_load, image_tables
 from partition.objects.bulk_load import LARGE_BYTES, BulkLoad
-from partition.objects.store import Store
-from tests.unit.partition.objects.test_store import PET, TABLE, image, oid
+from partition.objects.store import FIRST_LOCAL, Store
+from tests.support.idle import pack
 
 PARTITIONS = (0, 1, 255, 256, 40_000, 65_535)
 COLOURS = ("red", "green", "blue")
+shop = Plugin("shop", "1")
+
+
+@shop.kind("pet", index=["colour"])
+class Pet(Object):
+    colour: str = ""
+
+
+TABLE = assemble([shop])
+PET = TABLE.kinds.by_name["pet"]
+
+
+def oid(number: int, partition: int = 3) -> int:
+    return object_id(partition, FIRST_LOCAL + number)
+
+
+def image(number: int, kind: str = "pet", partition: int = 3, **fields: str) -> Image:
+    return Image(oid(number, partition), kind, 1, msgpack.packb(fields))
 
 
 def loaded(images: list[Image]) -> Store:
@@ -32,12 +51,6 @@ def loaded(images: list[Image]) -> Store:
 
 def pets(partitions: int) -> Store:
     return loaded([image(1, partition=at, colour="red") for at in range(partitions)])
-
-
-def pack(store: Store) -> None:
-    store.mark_idle()
-    while store.drop_idle(10) or store.pack_idle(10):
-        pass
 
 
 def unpacked(store: Store) -> set[int]:
