@@ -1,6 +1,6 @@
 """Compares what the workers of several source trees spend on the game of scripts/bench/world.
 
-    .venv/bin/python scripts/bench/world_path.py [--small] [--profile] [--costs] TREE...
+    .venv/bin/python scripts/bench/world_path.py [--small] [--build] [--profile] [--costs] TREE...
 
 Each tree plays in a process of its own, with a simulated clock, so it does all its work however slow it is.
 They take turns at every tick, and their ratio therefore holds even on a busy machine. Figures are per
@@ -64,7 +64,9 @@ def play(options: argparse.Namespace, folder: Path) -> None:
     from realm.offline import STEP_S, OfflineWorld
 
     scale = 2 if options.small else 1
-    world = OfflineWorld(folder, 512 // scale, options.players // scale**2, options.groups, options.monsters)
+    world = OfflineWorld(
+        folder, 512 // scale, options.players // scale**2, options.groups, options.monsters, options.build
+    )
     gc.freeze()
     gc.set_threshold(50_000, 20, 100)  # as in a worker
     for _ in range(round(options.warm_up / STEP_S)):
@@ -140,6 +142,7 @@ def main() -> None:
     parser.add_argument("--players", type=int, default=2_000)
     parser.add_argument("--groups", type=int, default=2)
     parser.add_argument("--small", action="store_true", help="a quarter of the map, monsters and players")
+    parser.add_argument("--build", action="store_true", help="each player changes a tile every two seconds")
     parser.add_argument("--seconds", type=int, default=4)
     parser.add_argument("--warm-up", type=float, default=5.0, metavar="SECONDS")
     parser.add_argument("--profile", action="store_true", help="print where the time goes")

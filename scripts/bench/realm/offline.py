@@ -58,6 +58,7 @@ T = TypeVar("T")
 STEP_S = 0.05
 """Gateways forward inputs this often."""
 GATEWAYS = (1, 2, 3)
+ACTIONS_PER_BUILD, BUILD_TILES = 4, 3
 JOINS_PER_STEP = 100
 
 
@@ -134,6 +135,8 @@ class Client:
     group: int = 0
     epoch: int = 0
     inputs: int = 0
+    actions: int = 0
+    wall: tuple[float, float] | None = None
     route: list[int] = field(default_factory=list)
     pending: deque[tuple[int, bytes]] = field(default_factory=deque)
 
@@ -142,9 +145,18 @@ class OfflineWorld:
     """`totals` has the milliseconds of CPU time of each stage, and counts of the work done."""
 
     def __init__(
-        self, folder: Path, tiles: int, players: int, groups: int, has_monsters: bool = True
+        self,
+        folder: Path,
+        tiles: int,
+        players: int,
+        groups: int,
+        has_monsters: bool = True,
+        builds: bool = False,
     ) -> None:
         write_plugin(folder / "plugin", tiles, has_monsters)
+        self._builds = builds
+        if builds:
+            (folder / "plugin" / "editable").touch()
         plugins = assemble([load_plugin(folder / "plugin")])
         self.totals: defaultdict[str, float] = defaultdict(float)
         self.digest = 0
@@ -221,17 +233,32 @@ class OfflineWorld:
         client.group = self._groups.of(named_id("user", user))
         login = {"user": user, "roles": [], "encoding": 3, "message": {"msg": "login"}, "next": "secret"}
         self._request(client, RequestKind.LOGIN, 1, pack({**login, "address": "127.0.0.1"}))
-        self._request(client, RequestKind.CALL, 2, pack({"msg": "room.join", "room": "realm", "id": 2}))
+        join = {"msg": "room.join", "room": "realm", "id": 2, **({"chunks": True} if self._builds else {})}
+        self._request(client, RequestKind.CALL, 2, pack(join))
 
     def _act(self, client: Client) -> None:
-        client.inputs += 1
+        client.actions += 1
+        if self._builds and (client.actions + client.connection // 50) % ACTIONS_PER_BUILD == 0:
+            self._build(client)
         call = b'"realm.act",{}'
-        if client.inputs % 2:
+        if client.actions % 2:
             x, y = (
                 self._random.uniform(max(0, at - STEP_TILES), min(self._tiles, at + STEP_TILES))
                 for at in Route(client.route, b"").position(self.now())
             )
             call = b'"avatar.walk",{"x":%.2f,"y":%.2f}' % (x, y)
+        self._send(client, call)
+
+    def _build(self, client: Client) -> None:
+        x, y = client.wall or (
+            self._random.uniform(max(0, at - BUILD_TILES), min(self._tiles - 1, at + BUILD_TILES))
+            for at in Route(client.route, b"").position(self.now())
+        )
+        client.wall = None if client.wall else (x, y)
+        self._send(client, b'"realm.build",{"x":%d,"y":%d}' % (x, y))
+
+    def _send(self, client: Client, call: bytes) -> None:
+        client.inputs += 1
         client.pending.append((client.inputs, call))
         self._input(client, client.inputs, call)
 
