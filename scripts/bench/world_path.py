@@ -85,6 +85,8 @@ def play(options: argparse.Namespace, folder: Path) -> None:
 
 def take_turns(games: list[tuple[Path, str]], seconds: int) -> list[tuple[Counter[str], int, str]]:
     """Play on each tree with its further options. Returns their totals per second, digests and profiles."""
+    if hasattr(os, "sched_setaffinity"):  # the cores of a virtual machine differ in speed
+        os.sched_setaffinity(0, [max(os.sched_getaffinity(0))])
     players = [
         subprocess.Popen(
             [sys.executable, *sys.argv, "--play", *variant.split()],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from array import array
 from collections.abc import Callable, Iterable, Sequence
-from itertools import compress, count
+from itertools import chain, compress, count
 from operator import ne
 from typing import Any, Final, TypeAlias
 
@@ -17,6 +17,8 @@ CHUNK_TILES: Final = 32
 """The width and height of the squares in which a map is generated, stored and sent."""
 CHUNK_AREA: Final = CHUNK_TILES**2
 MAX_TILE_ID: Final = 2**32 - 1
+FEW_TILES: Final = 32
+"""Up to this many changed tiles are cheaper to apply one by one than with their whole chunk."""
 
 SOLID: Final = 1
 OPAQUE: Final = 2
@@ -32,6 +34,7 @@ Spawn: TypeAlias = tuple[str, float, float, dict[str, Any]]
 
 Changes: TypeAlias = dict[str, list[int | None]]
 """The IDs that handlers have set, by the name of the layer. An unchanged tile has None."""
+_UNCHANGED: Final[list[int | None]] = [None] * CHUNK_AREA
 
 Blocker: TypeAlias = tuple[str, list[int]]
 """The kind of a blocking entity, and the indexes of its tiles."""
@@ -89,15 +92,51 @@ class ChunkTiles(Struct, frozen=True, eq=False):
         )
         return ChunkTiles(layers, changed_flags(self.flags, self.layers, layers, rule), self.spawns)
 
+    def updated(
+        self, base: ChunkTiles, old: Changes, new: Changes, names: Sequence[str], rule: TileFlags
+    ) -> ChunkTiles:
+        """Like `base.with_changes(new)`, but faster, for the result of `base.with_changes(old)`."""
+        layers, flags, indexes = list(self.layers), bytearray(self.flags), set[int]()
+        for number, name in enumerate(names):
+            ids = new.get(name, _UNCHANGED)
+            if changed := differing_tiles(old.get(name, _UNCHANGED), ids):
+                if len(changed) > FEW_TILES:
+                    return base.with_changes(new, names, rule)
+                layer = list(layers[number])
+                for index in changed:
+                    layer[index] = base.layers[number][index] if (tile := ids[index]) is None else tile
+                layers[number] = compact(layer)
+                indexes.update(changed)
+        for index in indexes:
+            flags[index] = base.flags_with(index, [layer[index] for layer in layers], rule)
+        return ChunkTiles(tuple(layers), bytes(flags), base.spawns)
+
+    def flags_with(self, index: int, ids: Sequence[int], rule: TileFlags) -> int:
+        """Return the flags that a tile of this unchanged chunk has with these IDs in its layers."""
+        old = new = 0
+        for number, layer in enumerate(self.layers):
+            old |= rule(number, layer[index])
+            new |= rule(number, ids[number])
+        if old == self.flags[index]:
+            return new
+        before = [[layer[index]] for layer in self.layers]
+        return changed_flags(self.flags[index : index + 1], before, [[tile] for tile in ids], rule)[0]
+
     def differences(self, other: ChunkTiles) -> list[int]:
         """Return the indexes of the tiles whose IDs or flags differ in another snapshot."""
-        indexes: set[int] = set()
-        for ours, theirs in zip((self.flags, *self.layers), (other.flags, *other.layers), strict=True):
-            for first in range(0, CHUNK_AREA, CHUNK_TILES) if ours != theirs else ():
-                row = slice(first, first + CHUNK_TILES)
-                if ours[row] != theirs[row]:
-                    indexes.update(compress(count(first), map(ne, ours[row], theirs[row])))
-        return sorted(indexes)
+        by_layer = map(differing_tiles, (self.flags, *self.layers), (other.flags, *other.layers))
+        return sorted(set(chain.from_iterable(by_layer)))
+
+
+def differing_tiles(ours: Sequence[int | None], theirs: Sequence[int | None], first: int = 0) -> list[int]:
+    """Return the indexes, counted from `first`, at which two layers differ. It is fastest if few do."""
+    if ours == theirs:
+        return []
+    if len(ours) <= CHUNK_TILES:
+        return list(compress(count(first), map(ne, ours, theirs)))
+    half = len(ours) // 2
+    earlier = differing_tiles(ours[:half], theirs[:half], first)
+    return earlier + differing_tiles(ours[half:], theirs[half:], first + half)
 
 
 def tiles_outside(key: ChunkKey, width: int, height: int) -> bytes:

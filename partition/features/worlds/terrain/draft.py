@@ -21,7 +21,6 @@ from connserver.world.maps.chunks import (
     Changes,
     ChunkKey,
     ChunkTiles,
-    changed_flags,
     pack_blockers,
     pack_changes,
     read_blockers,
@@ -120,10 +119,8 @@ class TileDraft(Struct, eq=False):
         return self._changes[terrain, key]
 
     def _paint(self, terrain: Terrain, key: ChunkKey, index: int) -> None:
-        base = terrain.loaded[key].base
-        before = [[ids[index]] for ids in base.layers]
-        after = [[self.tile(terrain, key, number, index)] for number in range(len(before))]
-        (flags,) = changed_flags(base.flags[index : index + 1], before, after, terrain.contents.tile_flags)
+        ids = [self.tile(terrain, key, number, index) for number in range(len(terrain.layers))]
+        flags = terrain.loaded[key].base.flags_with(index, ids, terrain.contents.tile_flags)
         if blockers := self._blockers[terrain, key]:
             flags |= terrain.blocked_tiles(blockers).get(index, 0)
         column, row = tile_of(key, index)

@@ -20,11 +20,13 @@ from msgspec.structs import replace
 from connserver.world.maps.chunks import (
     CHUNK_AREA,
     CHUNK_TILES,
+    FEW_TILES,
     OPAQUE,
     SOLID,
     Blocker,
     ChunkKey,
     ChunkTiles,
+    differing_tiles,
     read_blockers,
 )
 from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Grid
@@ -52,6 +54,7 @@ _IS_SOLID, _IS_OPAQUE = (bytes(bool(flags & flag) for flags in range(256)) for f
 class LoadedChunk(Struct, frozen=True):
     """A chunk as it is stored, without its changes, and with them. Blocking entities are not included."""
 
+    oid: int
     data: ChunkData
     base: ChunkTiles
     tiles: ChunkTiles
@@ -108,7 +111,7 @@ class Terrain(TileMap):
                 flags[index] |= added
             snapshot = replace(snapshot, flags=bytes(flags))
         self._unknown.discard(key)
-        self._paint(key, snapshot.flags)
+        self._paint(key, snapshot.flags, self._snapshots.get(key))
         self.version += 1
         self._terrains.note_change(self, key, self._snapshots.get(key), snapshot)
         self.loaded[key], self._snapshots[key] = chunk, snapshot
@@ -154,7 +157,12 @@ class Terrain(TileMap):
 
     # --- the grids ---
 
-    def _paint(self, key: ChunkKey, flags: bytes) -> None:
+    def _paint(self, key: ChunkKey, flags: bytes, former: ChunkTiles | None = None) -> None:
+        if former is not None and len(indexes := differing_tiles(former.flags, flags)) <= FEW_TILES:
+            for index in indexes:
+                if self._contains(*(tile := tile_of(key, index))):
+                    self.paint_tile(*tile, flags[index])
+            return
         left, top, width = key[0] * CHUNK_TILES, key[1] * CHUNK_TILES, self.width
         columns, rows = min(CHUNK_TILES, width - left), min(CHUNK_TILES, self.height - top)
         for cells, table in zip(self._cells, (_IS_SOLID, _IS_OPAQUE), strict=True):

@@ -79,6 +79,8 @@ class Terrains:
 
     def id_of(self, terrain: Terrain, key: ChunkKey) -> int:
         """Return the ID of a chunk's object."""
+        if key in terrain.loaded:
+            return terrain.loaded[key].oid
         world, (x, y) = terrain.world, key
         side = CHUNK_TILES // terrain.resolution
         region = region_at(world.declared, terrain.place, x * side, y * side)
@@ -114,7 +116,13 @@ class Terrains:
             if (grown := self.unchanged(terrain, key, wait=wait)) is None:
                 return None
             base = base.extended(grown)
-        return LoadedChunk(data, base, base.with_changes(changes, terrain.layers, rule))
+        if changes and former is not None and base is former.base:
+            # A chunk whose changes were damaged has shown none.
+            shown = {} if former.tiles is base else read_changes(former.data.changes)
+            return LoadedChunk(
+                oid, data, base, former.tiles.updated(base, shown, changes, terrain.layers, rule)
+            )
+        return LoadedChunk(oid, data, base, base.with_changes(changes, terrain.layers, rule))
 
     def unchanged(self, terrain: Terrain, key: ChunkKey, *, wait: bool) -> ChunkTiles | None:
         """Return a chunk as the map's file or generator has it."""
