@@ -298,6 +298,7 @@ class Group:
         self.room_services.members.load()
         self._start_world_time()
         self.worlds.plugins_changed(former)
+        self.transients.report_resets()
         self._end_orphans()
 
     def set_level(self, level: int) -> None:

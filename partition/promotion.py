@@ -113,6 +113,7 @@ class ActivePrimary(Struct, frozen=True):
         self.primary.stop()
         self.background.stop()
         self.primary.group.worlds.zones.terrains.generation.thread.cancel()
+        self.primary.group.store.reset_transients(None)
         self.delivery.close()
         if self.purger is not None:
             self.purger.stop()

@@ -140,8 +140,7 @@ class Dispatcher:
         self._environment = CallbackEnvironment(
             plugins, self.random, self._on_log, self._people, self._level, self._zones
         )
-        for problem in self.store.bind(plugins.kinds):
-            self.report(problem)
+        self.store.bind(plugins.kinds)
         self.schedule.use(plugins.periodic_tasks)
 
     def serve(self, people: People, zones: Zones, is_new_timer: Callable[[SetTimer], bool]) -> None:
@@ -304,6 +303,8 @@ class Dispatcher:
         policy, method, me, caller = invocation.policy, invocation.method, invocation.me, invocation.caller
         if me is not None:
             invocation.partition = me >> 48
+        if (snapshots := self.store.snapshots) is not None and snapshots.is_converting:
+            snapshots.open(invocation.partition)  # now, because the time limit must not interrupt it
         if (invocation.arguments is not None or me in self.store.lent) and (
             refusal := self._admit(invocation)
         ):

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from connserver.world.speed import CLASS_SPEED
 from partition.callbacks.plugin_table import PluginTable
-from partition.objects.store import Store
+from partition.objects.conversion import TransientValues
 
 
-def kept_speeds(store: Store, plugins: PluginTable) -> dict[str, float]:
+def kept_speeds(sampled: Iterable[tuple[int, TransientValues]], plugins: PluginTable) -> dict[str, float]:
     """Return the declared speed of each kind with entities of which it is unknown whether they set theirs."""
-    if not plugins.entities:
-        return {}
-    kinds = {each.kind for _, each in store.all_transients() if each.values.get(CLASS_SPEED) is None}
+    kinds = {each.kind for _, each in sampled if each.values.get(CLASS_SPEED) is None}
     speeds = {
         kind.name: kind.fields["speed"].default for kind in kinds if kind and kind.cls in plugins.entities
     }

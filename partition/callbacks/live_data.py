@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 
 import msgpack
@@ -28,26 +28,19 @@ class LiveSample(Struct, frozen=True):
     values: bytes
 
 
-def live_samples(store: Store, max_objects: int | None, max_bytes: int) -> list[LiveSample]:
-    """Sample the objects whose transient fields differ from their defaults.
-
-    The limits apply to each kind. If `max_objects` is None, all such objects are returned.
-    """
+def live_samples(
+    store: Store, sampled: Iterable[tuple[int, TransientValues]], max_bytes: float
+) -> list[LiveSample]:
+    """Pack the result of `Store.sample_transients`, up to about `max_bytes` for each kind."""
     samples = []
-    counts: Counter[str] = Counter()
     sizes: Counter[str] = Counter()
-    for oid, transients in store.all_transients():
+    for oid, transients in sampled:
         image, kind = store.image(oid), transients.kind
-        if image is None or kind is None or store.is_damaged(oid):
-            continue
-        if max_objects is not None and (counts[kind.name] >= max_objects or sizes[kind.name] >= max_bytes):
-            continue
-        if all(value == kind.fields[name].default for name, value in transients.values.items()):
+        if image is None or kind is None or store.is_damaged(oid) or sizes[kind.name] >= max_bytes:
             continue
         with suppress(PluginLoadError):  # the running version cannot read it either
             sample = LiveSample(image_in_schema(kind, image), kind.schema, _pack(transients.values))
             samples.append(sample)
-            counts[kind.name] += 1
             sizes[kind.name] += len(sample.values) + len(image.data or b"")
     return samples
 

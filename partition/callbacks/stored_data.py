@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from math import inf
 
 from msgspec import Struct
 
@@ -86,7 +87,7 @@ def stored_data(
         if kind.plugin
     ]
     fixed = remember_options(remembered, plugins)
-    live = live_samples(store, most, max_bytes)
+    transients = list(store.sample_transients(most))
     return StoredData(
         images,
         store.counts(),
@@ -94,8 +95,8 @@ def stored_data(
         fixed,
         now,
         key_scopes_in_use(store, plugins),
-        live,
-        kept_speeds(store, plugins),
+        live_samples(store, transients, inf if most is None else max_bytes),
+        kept_speeds(transients, plugins),
     )
 
 

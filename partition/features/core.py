@@ -19,6 +19,7 @@ from partition.kernel.executor import Executor
 from partition.kernel.outbox import Outbox
 from partition.kernel.outcomes import Outcomes
 from partition.kernel.rounds import Rounds
+from partition.kernel.scans import Scans
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.timer_runs import TimerRuns
 from partition.kernel.timers import Timers
@@ -54,8 +55,9 @@ class Core:
             turn.causes = dispatcher.causes = Causes(store, history, lambda: turn.now)
         objects = self.objects = SystemObjects(store, turn, host.on_progress)
 
+        self.scans = Scans(store, turn)
         self.sessions = SessionRegistry(objects, resume_window_s, session_max_age_s)
-        self.rooms = RoomRegistry(objects)
+        self.rooms = RoomRegistry(objects, self.scans)
         self.rounds = Rounds(objects, self.first_partition)
 
         self.outbox = Outbox(objects, self.first_partition, host.unserved_s)
@@ -64,7 +66,7 @@ class Core:
         executor = self.executor = Executor(dispatcher, objects, self.router)
         self.loans = executor.loans
         self.timers = Timers(objects, executor.retries, dispatcher.store.due_times)
-        self.transients = Transients(objects, dispatcher, executor.loans)
+        self.transients = Transients(objects, dispatcher, executor.loans, self.scans)
         self.outcomes = Outcomes(executor, self.reply_sender, self.transients, self.timers, turn)
         self.calls = Calls(objects, self.router, self.outcomes, lambda oid: locator_id(oid) in store)
         self.timer_runs = TimerRuns(self.timers, self.outcomes, self.router, turn)

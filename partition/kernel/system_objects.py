@@ -176,6 +176,14 @@ class SystemObjects:
                 records = ((oid, self.get(oid, record)) for oid in oids)
                 yield from ((oid, decoded) for oid, decoded in records if decoded is not None)
 
+    def count(self, record: type[R]) -> int:
+        """The number of objects of a record type, including damaged ones."""
+        return self._store.count(record.KIND)
+
+    def partitions(self, record: type[R]) -> list[int]:
+        """The partitions that have objects of a record type, in order."""
+        return self._store.partitions(record.KIND)
+
     def in_partition(self, record: type[R], partition: int) -> list[tuple[int, R]]:
         """Like `all`, for one partition."""
         records = ((oid, self.get(oid, record)) for oid in self._store.ids_in(record.KIND, partition))

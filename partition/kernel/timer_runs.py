@@ -43,6 +43,8 @@ class TimerRuns:
         self._running: Timer | None = None
         self._router = router
         self._turn = turn
+        self.before_timer: Callable[[int], None] | None = None
+        """Is given the object of each due timer, and may postpone that timer."""
         outcomes.handle(SetTimer, self._set)
 
     def _set(self, effect: SetTimer, caller: Caller, request: PendingRequest | None) -> None:
@@ -59,7 +61,10 @@ class TimerRuns:
         if self.timers.next_due > self._turn.now:
             return
         for timer in self.timers.due(self._turn.now):
-            self.fire(timer, guard)
+            if self.before_timer is not None:
+                self.before_timer(timer.target)
+            if self.before_timer is None or self.timers.is_current(timer):
+                self.fire(timer, guard)
             self._router.deliver_local()  # while the crash guard still has its key
             self._turn.end_if_large()
             if not has_time_left():

@@ -6,16 +6,19 @@ partition, or by `DelayedWrites` within half a second.
 Invariant: all unsaved objects of a partition are saved together, between two handlers and in one log entry. A
 handler uses only one partition, so after a crash each partition is in a state that existed between two
 transactions. The only exception is an object that exceeds a size limit, which is reported as an incident.
+
+After a failover or a reload, a partition is *opened* before its first use, or else by a scan. That converts
+the snapshots which another version of a plugin has left there.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable
 from itertools import groupby
 from typing import Any, ClassVar, Final
 
-from msgspec import Raw
+from msgspec import DecodeError
+from msgspec.msgpack import Decoder
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
@@ -26,12 +29,12 @@ from connserver.protocol.records import pack_into
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.kernel.loans import Loans
+from partition.kernel.scans import Scan, Scans
 from partition.kernel.system_objects import StoredRecord, SystemObjects
-from partition.kernel.transient_pages import PagedSnapshot, PartKey, StoredPart, join_parts
+from partition.kernel.transient_pages import PagedSnapshot, StoredPart, join_parts
 from partition.kernel.turn import IMAGE_BYTES
 from partition.objects.conversion import TransientValues
-from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
-from partition.objects.store import describe_reset
+from partition.objects.kinds import TRANSIENT, TRANSIENT_PART, Kinds
 
 MAX_UNPAGED_BYTES: Final = 4_096
 """A larger snapshot is split into parts. It becomes one object again at half of this size."""
@@ -47,14 +50,12 @@ class StoredSnapshot(StoredRecord, gc=False):
     schema: int = 0
 
 
-class _PackedSnapshot(StoredRecord, gc=False):
-    """A `StoredSnapshot` whose fields are not decoded."""
+_decode_snapshot = Decoder(StoredSnapshot).decode
 
-    KIND: ClassVar[str] = TRANSIENT
 
-    of: int
-    fields: Raw
-    schema: int = 0
+def _layout(kinds: Kinds) -> object:
+    """Return what decides whether a snapshot needs a conversion."""
+    return kinds.user, {name: (kind.schema, kind.transients) for name, kind in kinds.by_name.items()}
 
 
 class Transients:
@@ -63,7 +64,8 @@ class Transients:
     `unsaved`: the objects that have unsaved changes, by partition.
     """
 
-    def __init__(self, objects: SystemObjects, dispatcher: Dispatcher, loans: Loans) -> None:
+    def __init__(self, objects: SystemObjects, dispatcher: Dispatcher, loans: Loans, scans: Scans) -> None:
+        self._scans = scans
         self._objects = objects
         self._dispatcher = dispatcher
         self._store = dispatcher.store
@@ -72,70 +74,166 @@ class Transients:
         self._unpaged: dict[int, int] = {}
         """Object id → id of its snapshot, if that is one object."""
         self._paged: dict[int, PagedSnapshot] = {}
-        self._too_large: set[int] = set()
+        self.too_large: set[int] = set()
         """Objects that have no snapshot because of a size limit, and have been reported."""
+        self._indexed: set[int] | None = set()
+        """The partitions whose snapshots are in `_unpaged` and `_paged`; None means all."""
+        self.is_converting = False
+        self._opened_for: dict[int, Kinds] = {}
+        """The kinds for which each partition was opened since the last scan ended."""
+        self._scanned_for = Kinds()
+        """The kinds for which all other partitions were opened."""
+        self._reported: set[tuple[str, str]] = set()
+        """The (kind, field) that these plugins have reset; the field is "" for a failed migration."""
 
     def load(self) -> None:
-        """Load the snapshots; an object gets its transient fields when it is next read."""
-        records = {}
-        for snapshot, record in self._objects.scan(_PackedSnapshot):
-            self._unpaged[record.of] = snapshot
-            records[record.of] = record
+        """Let objects get their transient fields from the snapshots when they are next read."""
         # A worker that was primary before still has its unsaved values, which must not mix with saved ones.
-        self._store.reset_transients(records)
-        parts: defaultdict[int, dict[PartKey, Any]] = defaultdict(dict)
-        schemas: dict[int, int] = {}
-        for part, stored in self._objects.all(StoredPart):
-            oid, key = stored.of, (stored.field, stored.page)
-            paged = self._paged.get(oid) or self._start_paging(oid)
-            paged.ids[key] = part
-            paged.size += self._store.size_of(part)
-            parts[oid][key] = stored.value
-            schemas[oid] = stored.schema
-        for oid, values in parts.items():
-            self._store.restore_later(oid, TransientValues(join_parts(values), schemas[oid]))
+        self._store.reset_transients(self)
+        self.is_converting = True
         self.convert()
+
+    def _index(self, partition: int) -> None:
+        if self._indexed is not None and partition not in self._indexed:
+            self._read(partition)
+
+    def _read(self, partition: int) -> list[StoredSnapshot]:
+        """Index a partition's snapshots, and return them. Those in parts lack the values of their fields."""
+        stored = self._store.snapshots_in(partition)
+        try:
+            unpaged = dict(zip(stored, map(_decode_snapshot, stored.values()), strict=True))
+        except (DecodeError, UnicodeDecodeError, RecursionError):
+            unpaged = dict(self._objects.in_partition(StoredSnapshot, partition))
+        parts = self._objects.in_partition(StoredPart, partition)
+        if self._indexed is not None and partition not in self._indexed:
+            self._indexed.add(partition)
+            self._unpaged |= {snapshot.of: oid for oid, snapshot in unpaged.items()}
+            for oid, part in parts:
+                paged = self._paged.get(part.of) or self._start_paging(part.of)
+                paged.ids[part.field, part.page] = oid
+                paged.size += self._store.size_of(oid)
+        outlines = (StoredSnapshot(part.of, {part.field: None}, part.schema) for _, part in parts)
+        return [*unpaged.values(), *outlines]
+
+    def values_of(self, oid: int) -> TransientValues | None:
+        """Return the saved fields of an object, or None if it has none or they are damaged."""
+        self._index(oid >> 48)
+        if oid in self._paged:
+            records = (self._objects.get(part, StoredPart) for part in self._paged[oid].ids.values())
+            if parts := list(filter(None, records)):
+                values = join_parts({(part.field, part.page): part.value for part in parts})
+                return TransientValues(values, parts[-1].schema)
+        elif oid in self._unpaged and (stored := self._objects.get(self._unpaged[oid], StoredSnapshot)):
+            return TransientValues(stored.fields, stored.schema)
+        return None
+
+    # --- other versions of plugins ---
 
     def convert(self) -> None:
         """Migrate the values that another version of a plugin has left, and move them to their new fields.
 
-        Snapshots record their schema, so after a crash the next primary converts those that were not saved.
+        Only objects in use are converted at once. Snapshots record their schema, so after a crash the next
+        primary converts those that were not saved.
         """
-        turn = self._objects.turn
-        problems: dict[tuple[str, str], str] = {}
+        self._reported.clear()
+        kinds = self._dispatcher.plugins.kinds
+        self.is_converting |= _layout(kinds) != _layout(self._scanned_for)
         for partition, oids in groupby(self._store.outdated_transients(), partition_of):
-            turn.end_if_large()
-            writes = turn.writes
-            for oid in oids:
-                self._objects.on_progress()
-                problems.update(self._convert_object(oid))
-            if turn.writes == writes:
-                continue  # only snapshots are affected, and `DelayedWrites` spreads them over log entries
+            self._objects.turn.end_if_large()
+            self._convert_together(partition, oids)
+        if not self.is_converting:
+            self._scanned_for = kinds
+            return
+        for body in list(self._loans.locks):  # a write-back needs to know what was converted during its loan
+            self._objects.turn.end_if_large()
+            self.open(partition_of(body))
+        self._scans.start("snapshots", self._open_all())
+
+    def _open_all(self) -> Scan:
+        for kind in (TRANSIENT, TRANSIENT_PART):
+            for partition in self._store.partitions(kind):
+                self.open(partition)
+                yield len(self._store.ids_in(kind, partition))
+        self._indexed, self._opened_for, self._scanned_for = None, {}, self._dispatcher.plugins.kinds
+        self.is_converting = False
+
+    def open(self, partition: int) -> None:
+        """Convert a partition's snapshots for the current plugins, unless that has been done."""
+        store, kinds = self._store, self._dispatcher.plugins.kinds
+        former = self._opened_for.get(partition, self._scanned_for)
+        if former is kinds:
+            return
+        self._opened_for[partition] = kinds
+        outdated, current_shapes = [], set()
+        for snapshot in self._read(partition):
+            oid, image = snapshot.of, store.image(snapshot.of)
+            if image is None or (shape := (image.kind, snapshot.schema, *snapshot.fields)) in current_shapes:
+                continue
+            kind, writer = kinds.of_image(image), former.of_image(image)
+            if kind is None or store.supersedes_snapshot(oid) or (values := self.values_of(oid)) is None:
+                continue
+            if writer is not None and values.schema in (0, writer.schema):
+                values = TransientValues(values.values, writer.schema, writer)
+            if values.need_conversion(kind):
+                store.restore_later(oid, values)
+                outdated.append(oid)
+            else:
+                current_shapes.add(shape)
+        if outdated:
+            self._convert_together(partition, sorted(outdated))
+
+    def _convert_together(self, partition: int, oids: Iterable[int]) -> None:
+        turn, store = self._objects.turn, self._store
+        # The handler that opens the partition may already have consumed a timer, which is its own change.
+        writes, of_handler = turn.writes, dict(store.previous_images or {})
+        if store.previous_images:
+            store.previous_images.clear()
+        for oid in oids:
+            self._objects.on_progress()
+            self._convert_object(oid)
+        if turn.writes != writes:  # otherwise `DelayedWrites` spreads the snapshots over log entries
             # A value that has moved between an image and a snapshot must not be lost between two log entries.
             self.save(partition, retry=True)
-            if self._store.previous_images and self._dispatcher.causes is not None:
+            if store.previous_images and self._dispatcher.causes is not None:
                 # Otherwise the history would attribute the new images to the next player who calls a method.
                 self._dispatcher.causes.add(SYSTEM_CALLER, "plugin reload")
-        for problem in problems.values():
-            self._dispatcher.report(problem)
+        if store.previous_images is not None:
+            store.previous_images.update(of_handler)
 
-    def _convert_object(self, oid: int) -> dict[tuple[str, str], str]:
-        """Convert one object. Return a message for each (kind, field) that is reset or fails to migrate."""
+    def _convert_object(self, oid: int) -> None:
         store = self._store
         conversion, image = store.take_converted(oid), store.image(oid)
         if conversion is None or image is None:
-            return {}
+            return
         if conversion.image is not None and not self._loans.defer_conversion(oid, conversion):
             self._objects.place(conversion.image)
-        store.restore_transients(oid, conversion.values)
+        store.load_with(oid, conversion.values)
         if store.transients_of(oid) is None:
             self.forget(oid)
         else:
             store.transients_changed(oid, {})
-        problems = {(image.kind, ""): conversion.failure} if conversion.failure else {}
-        for name, reason in conversion.misfits.items():
-            problems[image.kind, name] = describe_reset(image.kind, name, reason)
-        return problems
+        if conversion.failure:
+            self._report_once(image.kind, "", conversion.failure)
+        store.reset_fields |= {(image.kind, name): reason for name, reason in conversion.misfits.items()}
+        self.report_resets()
+
+    def report_resets(self) -> None:
+        """Report the fields that have lost their values as their objects were loaded."""
+        resets, self._store.reset_fields = self._store.reset_fields, {}
+        for (kind, name), reason in resets.items():
+            self._report_once(
+                kind,
+                name,
+                f"{kind}: the field {name!r} was reset to its default, because its values no longer match "
+                f"its type: {reason}",
+            )
+
+    def _report_once(self, kind: str, field: str, problem: str) -> None:
+        if (kind, field) not in self._reported:
+            self._reported.add((kind, field))
+            self._dispatcher.report(problem)
+
+    # --- saving ---
 
     def adopt(self, oid: int, values: TransientValues) -> None:
         """Store the transient fields of an entity that has arrived, even if no attached plugin can read
@@ -143,17 +241,20 @@ class Transients:
         """
         snapshot = self._unpaged[oid] = self._objects.allocate(partition_of(oid))
         self._objects.put(snapshot, StoredSnapshot(oid, dict(values.values), values.schema))
-        self._store.restore_later(oid, values)
         image = self._store.image(oid)
         kind = self._dispatcher.plugins.kinds.of_image(image) if image is not None else None
-        if kind is not None and values.schema <= kind.schema and values.need_conversion(kind):
-            for problem in self._convert_object(oid).values():
-                self._dispatcher.report(problem)
-            self.save(partition_of(oid))
+        if kind is None or values.need_conversion(kind):
+            self._store.restore_later(oid, values)
+            if kind is not None and values.schema <= kind.schema:
+                self._convert_object(oid)
+                self.save(partition_of(oid))
+        else:
+            self._store.unload(oid)
 
     def forget(self, oid: int) -> None:
         """Delete the snapshot of a deleted object: a later object with the same name must not get it."""
-        self._too_large.discard(oid)
+        self._index(oid >> 48)
+        self.too_large.discard(oid)
         self._delete_unpaged(oid)
         self._delete_parts(oid)
 
@@ -165,7 +266,9 @@ class Transients:
         oids = self.unsaved.pop(partition, None)
         if oids is None:
             return 0
-        if self._too_large and not retry and (postponed := oids & self._too_large):
+        if self.is_converting:
+            self._index(partition)
+        if self.too_large and not retry and (postponed := oids & self.too_large):
             self.unsaved[partition] = postponed
             oids -= postponed
         pending = self._save_paged(oids) if self._paged else oids
@@ -182,7 +285,7 @@ class Transients:
                 continue
             self._save_parts(oid, paged, *state)
             # Only half the limit, so that a snapshot near it does not change its form at every save.
-            if paged.size >= MAX_UNPAGED_BYTES // 2 or oid in self._too_large:
+            if paged.size >= MAX_UNPAGED_BYTES // 2 or oid in self.too_large:
                 saved.add(oid)
             else:
                 self._delete_parts(oid)
@@ -202,7 +305,7 @@ class Transients:
         for oid, values, schema in store.values_to_save(oids):
             snapshot = ids.get(oid)
             if snapshot is None and store.has_default_transients(oid):
-                self._too_large.discard(oid)
+                self.too_large.discard(oid)
                 continue
             pack_into(StoredSnapshot(oid, values, schema), buffer)
             data = bytes(buffer)
@@ -211,7 +314,7 @@ class Transients:
                 continue
             if snapshot is None:
                 snapshot = ids[oid] = self._objects.allocate(partition)
-                self._too_large.discard(oid)
+                self.too_large.discard(oid)
             elif data == stored.get(snapshot):
                 continue
             images[snapshot] = Image(snapshot, TRANSIENT, 1, data)
@@ -268,17 +371,17 @@ class Transients:
         elif self._objects.turn.size + written > SNAPSHOT_ENTRY_BYTES:
             problem = f"do not fit the {SNAPSHOT_ENTRY_BYTES} bytes that a partition can save at once"
         else:
-            self._too_large.discard(oid)
+            self.too_large.discard(oid)
             return True
         image = self._store.image(oid)
-        if oid not in self._too_large and image is not None:
+        if oid not in self.too_large and image is not None:
             self._dispatcher.report(
                 f"{image.kind} {format_oid(oid)}: its transient and fast fields {problem}, so a failover "
                 "would reset them to their defaults: remove entries that are not needed, or spread them over "
                 "several rooms or partitions"
             )
         self.forget(oid)
-        self._too_large.add(oid)
+        self.too_large.add(oid)
         return False
 
     def _delete_unpaged(self, oid: int) -> None:

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any
 
 import msgpack
-from msgspec import DecodeError, Raw, Struct, defstruct, field
-from msgspec.msgpack import Decoder
+from msgspec import Struct, field
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
@@ -23,8 +22,6 @@ from partition.objects.migration_fields import MigrationFields
 from partition.objects.stored_form import DamagedObject, read_fields
 
 _pack = reusable_packer()
-_decode_values = Decoder(dict[str, Any]).decode
-_INVALID = (DecodeError, UnicodeDecodeError, RecursionError)
 
 
 class TransientValues(Struct, frozen=True):
@@ -46,39 +43,18 @@ class TransientValues(Struct, frozen=True):
             or (self.kind is not None and not set(self.kind.stored).isdisjoint(kind.transients))
         )
 
+    def are_defaults(self, kind: Kind) -> bool:
+        """Whether an object of this kind would be the same without these values."""
+        return not self.need_conversion(kind) and all(
+            value == kind.fields[name].default for name, value in self.values.items()
+        )
 
-class PackedValues(Protocol):
-    """`TransientValues` whose map of fields has not been decoded."""
-
-    @property
-    def fields(self) -> Raw: ...
-
-    @property
-    def schema(self) -> int: ...
-
-
-def unpacked(values: TransientValues | PackedValues) -> TransientValues:
-    """Decode values if they are packed. Damaged ones count as absent."""
-    if isinstance(values, TransientValues):
-        return values
-    try:
-        return TransientValues(_decode_values(values.fields), values.schema)
-    except _INVALID:
-        return TransientValues({})
-
-
-def are_current(kind: Kind, snapshots: list[PackedValues]) -> bool:
-    """Whether `need_conversion` is certainly false for all these values. Only their names are decoded."""
-    if not {snapshot.schema for snapshot in snapshots} <= {0, kind.schema}:
-        return False
-    names = defstruct("Names", [(name, Raw, None) for name in kind.transients], forbid_unknown_fields=True)
-    check = Decoder(names).decode
-    try:
-        for snapshot in snapshots:
-            check(snapshot.fields)
-    except _INVALID:
-        return False
-    return True
+    def as_read_by(self, kind: Kind | None) -> TransientValues:
+        """Return the values that this version of the kind would load, unless they are in another schema."""
+        if kind is None or self.schema not in (0, kind.schema):
+            return self
+        values = {name: self.values[name] for name in kind.transients if name in self.values}
+        return TransientValues(values, kind.schema, kind)
 
 
 class Conversion(Struct):

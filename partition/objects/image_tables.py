@@ -130,7 +130,7 @@ class ImageTables:
             former = rows.get(oid)
             if former is None:
                 if self._excess_bytes > EXCESS_BYTES:
-                    self._pack_excess()
+                    self.pack_excess()
                 target = None
                 for table in self._used.get(oid >> 48) or self._use(oid >> 48):
                     if oid in table.rows:
@@ -240,7 +240,10 @@ class ImageTables:
         self._allowance = int(min(ALLOWANCE_BYTES, memory / UNPACKED_FACTOR))
         self._may_grow = memory > 0
 
-    def _pack_excess(self) -> None:
+    def pack_excess(self) -> None:
+        """Pack some of what was unpacked beyond the allowance. Must not be called during a callback."""
+        if self._excess_bytes <= EXCESS_BYTES:
+            return
         # Two at a time catch up with a burst of reads, without delaying one write for all of them.
         for _ in range(min(2, len(self._excess) - 1)):
             partition, size = self._excess.popleft()
@@ -376,19 +379,6 @@ class ImageTables:
         """Like `images`, but return only the ids and the data."""
         oids, rows = tee(self._rows_of([kind]))
         return chain.from_iterable(oids), chain.from_iterable(map(dict.values, rows))
-
-    def by_kind(self, oids: Iterable[int]) -> dict[str, list[int]]:
-        """Group ids by the kinds of their objects, omitting those that do not exist."""
-        groups: dict[str, list[int]] = {}
-        rows: Rows = {}
-        group: list[int] = []
-        for oid in oids:
-            if oid not in rows:
-                if (table := self._table_of(oid)) is None:
-                    continue
-                rows, group = table.rows, groups.setdefault(table.kind, [])
-            group.append(oid)
-        return groups
 
     def table(self, kind: str, schema: int, partition: int) -> Mapping[int, bytes]:
         """Return the data of a table's objects by id, which is valid until the next change."""

@@ -125,7 +125,7 @@ class Kind(Struct, eq=False):
     fixed: Mapping[str, Any] = msgspec.field(default_factory=dict)
     """Options on which the stored objects depend; see `Plugin.kind`."""
     is_tracked: bool = False
-    """Whether its objects stay live, and their changes are reported in `Store.changed_entities`."""
+    """Whether the changes of its objects are reported in `Store.changed_entities`."""
     visible: frozenset[str] = frozenset()
     """The fields whose changes are reported in `Store.changed_visible`."""
     public: tuple[str, ...] = ()

@@ -1,7 +1,8 @@
 """All objects of one partition group in memory: their images, and the live objects that callbacks use.
 
 An *image* is the packed, stored form of an object. A *live object* is an instance of the plugin's class,
-which is loaded from the image on demand, and dropped when it is idle.
+which is loaded from the image on demand, and dropped when it is idle. Its transient fields come from a
+*snapshot*; see `partition.kernel.transients`.
 
 Invariants:
 
@@ -14,11 +15,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
 from operator import attrgetter
-from typing import Any
+from typing import Any, Protocol
 from weakref import proxy
 
 import msgpack
@@ -30,14 +31,7 @@ from connserver.limits import ID_RANGE
 from connserver.protocol.ids import FIRST_NAMED_LOCAL, LOCALS, local_of, object_id, partition_of
 from connserver.protocol.objects import Object, copied
 from partition.objects.columns import Rows
-from partition.objects.conversion import (
-    Conversion,
-    PackedValues,
-    TransientValues,
-    are_current,
-    convert,
-    unpacked,
-)
+from partition.objects.conversion import Conversion, TransientValues, convert
 from partition.objects.due_times import DueTimes
 from partition.objects.image_tables import ImageSnapshot, ImageTables
 from partition.objects.indexes import KindIndex
@@ -59,6 +53,9 @@ LOAD_BATCH_BYTES = 1 << 20
 IDLE_OBJECT_BYTES = 64 << 10
 """A larger object stays live when it is idle, because players would notice the time that loading it takes."""
 
+SAMPLED_LIVE_OBJECTS = 4_096
+"""How many of the most recent live objects are considered for a sample."""
+
 FIRST_LOCAL = 1 << 20
 """The first local id that is allocated. Lower ones are reserved for system objects with fixed ids."""
 
@@ -68,6 +65,21 @@ class IdRange(Struct):
 
     next: int
     end: int
+
+
+class Snapshots(Protocol):
+    """The saved transient fields of a primary's objects."""
+
+    too_large: set[int]
+    """The objects whose transient fields cannot be saved."""
+    is_converting: bool
+    """Whether any partition still needs `open`."""
+
+    def open(self, partition: int) -> None:
+        """Convert a partition's snapshots for the bound kinds. Must not be called during a callback."""
+
+    def values_of(self, oid: int) -> TransientValues | None:
+        """Return the saved fields of an object, if it has any."""
 
 
 class Store:
@@ -86,10 +98,14 @@ class Store:
         """The indexes of the bound kinds, and those that are being built for the next ones."""
         self._bound_indexes: dict[type[Object], KindIndex] = {}
         self._kinds = Kinds()
-        self._unread_transients: dict[int, TransientValues | PackedValues] = {}
-        """Transient fields from snapshots or from former plugins, for objects that were not read since.
-        Those that are still packed need no conversion.
-        """
+        self.snapshots: Snapshots | None = None
+        """None on a backup."""
+        self._unread_transients: dict[int, TransientValues] = {}
+        """Transient fields that take precedence over the snapshots of objects that are not live."""
+        self.reset_fields: dict[tuple[str, str], str] = {}
+        """(kind, field) → why its transient values did not fit. The reader removes them."""
+        self._retired: list[dict[int, Object]] = []
+        """Former live objects, which `drop_idle` frees gradually."""
         self.unsaved_transients: defaultdict[int, set[int]] = defaultdict(set)
         """Objects whose transient fields may have changed since their snapshot, by partition."""
         self.unsaved_entries: dict[int, Entries] = {}
@@ -168,6 +184,10 @@ class Store:
     def allow_growth(self, memory: float) -> None:
         """See `ImageTables.allow_growth`."""
         self._images.allow_growth(memory)
+
+    def pack_excess(self) -> None:
+        """See `ImageTables.pack_excess`. A pass that only reads calls this, or it would unpack everything."""
+        self._images.pack_excess()
 
     def pack_idle(self, count: int) -> bool:
         """Pack about `count` objects of idle partitions, and return whether more remain."""
@@ -354,67 +374,89 @@ class Store:
 
     # --- live objects ---
 
-    def bind(self, kinds: Kinds) -> list[str]:
+    def bind(self, kinds: Kinds) -> None:
         """Switch to these kinds. Objects are reloaded from their images, and keep their transient fields.
 
-        Returns a message for each transient field that had to be reset. Indexes that still fit are kept.
-        Values that need a conversion are left for `outdated_transients` and `take_converted`.
+        Indexes that still fit are kept. Values that need a conversion are left for `outdated_transients` and
+        `take_converted`.
         """
         if kinds is self._kinds:
-            return []
+            return
+        self._retire_saved_entities()
         carried_over = dict(self._transients_to_keep(kinds))
         # Players wait for this, so objects that have no transient values to check or save are loaded later.
         with_values = [
             oid
             for oid in sorted(carried_over.keys() & self._live.keys())
-            if not (self._has_transients(self._live[oid]) and self._can_drop(oid))
+            if not (self._has_transients(self._live[oid]) and self._is_plain(oid))
         ]
         self._kinds = kinds
         self._suspect_images = dict.fromkeys(self._suspect_images)
         self._live.clear()
         self.drop_unused_indexes()
-        self._unread_transients = dict(carried_over)
-        reset: dict[tuple[str, str], str] = {}
+        self._unread_transients = carried_over
         for oid in with_values:
             kind = kinds.of_image(self._images[oid])
             if kind is not None and not carried_over[oid].need_conversion(kind):
-                del self._unread_transients[oid]
-                for name, reason in self.restore_transients(oid, carried_over[oid].values).items():
-                    reset[kind.name, name] = reason
-        return [describe_reset(kind, name, reason) for (kind, name), reason in reset.items()]
+                self.load_with(oid, carried_over[oid].values)
+
+    def _retire_saved_entities(self) -> None:
+        """Drop the entities that their snapshots can restore. Most were loaded only for a zone's timer."""
+        if self.snapshots is not None and (tracked := self._kinds.tracked):
+            former = self._live
+            kept = [oid for oid, live in former.items() if type(live) not in tracked]
+            kept += chain(self.unsaved_entries, self.snapshots.too_large, *self.unsaved_transients.values())
+            self._live = {oid: former.pop(oid) for oid in kept if oid in former}
+            self._retired.append(former)
 
     def _transients_to_keep(self, kinds: Kinds) -> Iterator[tuple[int, TransientValues]]:
-        yield from self.all_transients()
+        for oid, unread in self._unread_transients.items():
+            yield oid, unread.as_read_by(self._kinds.of_image(self._images[oid]))
         for oid, live in self._live.items():
-            former = self._kinds.by_class.get(type(live))
-            if former is not None and not former.transients:
-                kind = kinds.by_name.get(former.name)
-                if kind is not None and kind.transients:  # stored fields may have become transient
-                    yield oid, TransientValues({}, former.schema, former)
+            if (former := self._kinds.by_class.get(type(live))) is None:
+                continue
+            kind = kinds.by_name.get(former.name)
+            if former.transients or (kind is not None and kind.transients):  # a stored field may have moved
+                values = _transient_values(live, former)
+                if kind is None or not (values.are_defaults(kind) and self._is_plain(oid)):
+                    yield oid, values
 
-    def all_transients(self) -> Iterator[tuple[int, TransientValues]]:
-        """Yield the transient fields of live objects, without copying, and then of objects not yet read."""
-        for oid, live in self._live.items():
-            kind = self._kinds.by_class.get(type(live))
-            if kind is not None and kind.transients:
-                values = {name: live.__dict__[name] for name in kind.transients}
-                yield oid, TransientValues(values, kind.schema, kind)
-        for oid, waiting in self._unread_transients.items():
-            kind, unread = self._kinds.of_image(self._images[oid]), unpacked(waiting)
-            if kind is None or unread.schema not in (0, kind.schema):
-                yield oid, unread
-            else:
-                values = {name: unread.values[name] for name in kind.transients if name in unread.values}
-                yield oid, TransientValues(values, kind.schema, kind)
+    def sample_transients(self, limit: int | None) -> Iterator[tuple[int, TransientValues]]:
+        """Yield the transient fields of up to `limit` objects of each kind, or of all if it is None.
+
+        Objects in use come first, and those with only defaults are left out. The values are not copied.
+        """
+        recent = defaultdict(list)
+        in_use = chain(chain.from_iterable(self.unsaved_transients.values()), reversed(self._live))
+        for oid in islice(in_use, SAMPLED_LIVE_OBJECTS):
+            recent[type(self._live.get(oid))].append(oid)
+        for kind in self._kinds.by_class.values():
+            if kind.transients:
+                images = chain.from_iterable(map(self._images.images, _stored_as(kind, self._kinds)))
+                oids = dict.fromkeys([*recent[kind.cls], *(image.oid for image in islice(images, limit))])
+                yield from islice(self._changed_transients(kind, oids), limit)
+
+    def _changed_transients(self, kind: Kind, oids: Iterable[int]) -> Iterator[tuple[int, TransientValues]]:
+        for oid in oids:
+            live = self._live.get(oid)
+            values = self._saved_values(oid) if live is None else _transient_values(live, kind)
+            if values is not None and not (values := values.as_read_by(kind)).are_defaults(kind):
+                yield oid, values
+
+    def _saved_values(self, oid: int) -> TransientValues | None:
+        unread = self._unread_transients.get(oid)
+        return self.snapshots.values_of(oid) if unread is None and self.snapshots is not None else unread
+
+    def supersedes_snapshot(self, oid: int) -> bool:
+        """Whether an object's transient fields are in memory, where they may be newer than its snapshot."""
+        return oid in self._live or oid in self._unread_transients
 
     def outdated_transients(self) -> list[int]:
         """The objects whose transient fields wait for `take_converted`, in order."""
         return sorted(
             oid
             for oid, unread in self._unread_transients.items()
-            if type(unread) is TransientValues
-            and (kind := self._kinds.of_image(self._images[oid])) is not None
-            and unread.need_conversion(kind)
+            if (kind := self._kinds.of_image(self._images[oid])) is not None and unread.need_conversion(kind)
         )
 
     def take_converted(self, oid: int) -> Conversion | None:
@@ -423,7 +465,7 @@ class Store:
         kind = self._kinds.of_image(image)
         assert kind is not None
         try:
-            conversion = convert(kind, image, unpacked(self._unread_transients[oid]))
+            conversion = convert(kind, image, self._unread_transients[oid])
         except (PluginLoadError, DamagedObject):
             return None  # the next callback that gets the object fails with the reason
         del self._unread_transients[oid]
@@ -441,6 +483,13 @@ class Store:
 
     def drop_idle(self, count: int) -> bool:
         """Drop up to `count` idle live objects, and return whether more remain. Not during a callback."""
+        if self._retired:
+            retired = self._retired[-1]
+            for _ in range(min(count, len(retired))):
+                retired.popitem()
+            if not retired:
+                self._retired.pop()
+            return True
         if not self._idle:
             return False
         for _ in range(min(count, len(self._idle))):
@@ -457,17 +506,28 @@ class Store:
 
     def drop_live(self) -> None:
         """Drop all live objects that can be loaded again. Must not be called during a callback."""
+        self._retired.clear()
         for oid in list(filter(self._can_drop, self._live)):
             del self._live[oid]
 
     def _can_drop(self, oid: int) -> bool:
-        """Whether a live object has nothing but its image, and the group does not refer to the instance."""
+        """Whether a live object can be loaded again as it is."""
+        if self.snapshots is None or oid in self.lent:  # a write-back reports changes of the live object
+            return self._is_plain(oid)
+        return not (self._is_unsaved(oid) or oid in self.snapshots.too_large)
+
+    def _is_unsaved(self, oid: int) -> bool:
+        return oid in self.unsaved_transients.get(oid >> 48, ()) or oid in self.unsaved_entries
+
+    def _is_plain(self, oid: int) -> bool:
+        """Whether a live object has no transient values to save or publish."""
         live = self._live[oid]
         kind = self._kinds.by_class.get(type(live))
         if kind is None or not kind.transients:
             return True
-        is_unsaved = oid in self.unsaved_transients.get(oid >> 48, ()) or oid in self.unsaved_entries
-        return not (is_unsaved or kind.fast or kind.is_tracked) and self.has_default_transients(oid)
+        return not (self._is_unsaved(oid) or kind.fast or kind.is_tracked) and self.has_default_transients(
+            oid
+        )
 
     def _has_transients(self, live: Object) -> bool:
         kind = self._kinds.by_class.get(type(live))
@@ -517,23 +577,21 @@ class Store:
         """The schema of a live object, which may be newer than that of its image."""
         return self._kinds.by_class[type(live)].schema
 
-    def reset_transients(self, snapshots: Mapping[int, PackedValues]) -> None:
-        """Reset all transient fields to these snapshots, or else to their defaults. Not during a callback.
-
-        Players wait for this, so a snapshot is decoded only when its object is read or must be converted.
-        """
+    def reset_transients(self, snapshots: Snapshots | None) -> None:
+        """Reset all transient fields to these snapshots, or else to their defaults. Not during a callback."""
         classes = {cls for cls, kind in self._kinds.by_class.items() if kind.transients}
-        for oid in [oid for oid, live in self._live.items() if type(live) in classes or oid in snapshots]:
-            del self._live[oid]
+        if classes and (former := self._live):
+            self._live = {oid: live for oid, live in former.items() if type(live) not in classes}
+            self._retired.append(former)
         self._unread_transients.clear()
         self.unsaved_transients.clear()
         self.unsaved_entries.clear()
-        for oids in self._images.by_kind(snapshots).values():
-            kind, packed = self._kinds.of_image(self._images[oids[0]]), [snapshots[oid] for oid in oids]
-            can_wait = kind is None or are_current(kind, packed)
-            self._unread_transients.update(
-                zip(oids, packed if can_wait else map(unpacked, packed), strict=True)
-            )
+        self.snapshots = snapshots
+
+    def unload(self, oid: int) -> None:
+        """Let an object get its transient fields from its snapshot. Must not be called during a callback."""
+        self._live.pop(oid, None)
+        self._unread_transients.pop(oid, None)
 
     def restore_later(self, oid: int, transients: TransientValues) -> None:
         """Set an object's transient fields when it is next read. Must not be called during a callback."""
@@ -541,17 +599,22 @@ class Store:
             self._live.pop(oid, None)
             self._unread_transients[oid] = transients
 
-    def restore_transients(self, oid: int, values: Mapping[str, Any]) -> dict[str, str]:
-        """Set an object's transient fields. Returns those that no longer fit its kind, with the reason."""
+    def restore_transients(self, oid: int, values: Mapping[str, Any]) -> None:
+        """Set some of an object's transient fields. Those that do not fit are added to `reset_fields`."""
         try:
             live = self.live(oid)
         except Exception:  # a migration may raise anything; the next callback that gets the object fails
-            return {}
-        kind = self._kinds.by_class.get(type(live)) if live is not None else None
-        return {} if live is None or kind is None else self._restore(live, kind, values)
+            return
+        if live is not None and (kind := self._kinds.by_class.get(type(live))) is not None:
+            self._restore(live, kind, values)
 
-    def _restore(self, live: Object, kind: Kind, values: Mapping[str, Any]) -> dict[str, str]:
-        misfits: dict[str, str] = {}
+    def load_with(self, oid: int, values: Mapping[str, Any]) -> None:
+        """Load an object with these transient fields in place of its snapshot, if it can be read."""
+        image = self._images[oid]
+        with suppress(Exception):  # a migration may raise anything
+            self._load(image, self._kinds.of_image(image) or _unknown_kind(image), values)
+
+    def _restore(self, live: Object, kind: Kind, values: Mapping[str, Any]) -> None:
         attributes, checks = live.__dict__, kind.scalar_checks
         for name in kind.transients:
             if name in values:
@@ -566,12 +629,11 @@ class Store:
                     if not discarded_keys:
                         continue
                 except MISFIT_ERRORS as error:
-                    misfits[name] = str(error)
+                    self.reset_fields[kind.name, name] = str(error)
                 # Otherwise the snapshot would bring the lost values back after a rollback and a crash.
                 self.transients_changed(live._oid, {name: None})
         if kind.after_restore is not None:
             kind.after_restore(live)
-        return misfits
 
     def live(self, oid: int) -> Object | None:
         """The live object, read from its image if needed; PluginLoadError if it cannot be read.
@@ -583,18 +645,25 @@ class Store:
             if self._idle:
                 self._idle.discard(oid)
             return live
+        if self.snapshots is not None and self.snapshots.is_converting:
+            self.snapshots.open(oid >> 48)
+            if oid in self._live:
+                return self._live[oid]
         image = self._images.get(oid)
         if image is None or image.kind.startswith(SYSTEM):
             return None
         kind = self._kinds.of_image(image) or _unknown_kind(image)
+        saved = self._saved_values(oid) if kind.transients else None
+        return self._load(image, kind, None if saved is None else saved.values)
+
+    def _load(self, image: Image, kind: Kind, transients: Mapping[str, Any] | None) -> Object:
         live = kind.load(image)
-        has_values = oid in self._unread_transients and kind.plugin
-        if has_values:
-            self._restore(live, kind, unpacked(self._unread_transients[oid]).values)
+        if transients is not None:
+            self._restore(live, kind, transients)
         # Only now, because a callback's time limit may interrupt the loading.
-        self._live[oid] = live
-        if has_values:
-            del self._unread_transients[oid]
+        self._live[image.oid] = live
+        if kind.plugin:
+            self._unread_transients.pop(image.oid, None)
         return live
 
     def is_live(self, oid: int, instance: Object) -> bool:
@@ -619,6 +688,10 @@ class Store:
     def partitions(self, kind: str) -> list[int]:
         """The partitions that have objects of a kind, in order."""
         return self._images.partitions([kind])
+
+    def count(self, kind: str) -> int:
+        """The number of objects that are stored as this kind."""
+        return sum(self._images.counts(kind).values())
 
     def schemas(self) -> dict[str, set[int]]:
         """The schemas in which objects of each plugin kind are stored."""
@@ -764,12 +837,8 @@ class Store:
         )
 
 
-def describe_reset(kind: str, field: str, reason: str) -> str:
-    """The incident message for a transient field that has lost its values."""
-    return (
-        f"{kind}: the field {field!r} was reset to its default, because its values no longer match its type: "
-        f"{reason}"
-    )
+def _transient_values(live: Object, kind: Kind) -> TransientValues:
+    return TransientValues({name: live.__dict__[name] for name in kind.transients}, kind.schema, kind)
 
 
 def _are_small_and_whole(images: list[Image]) -> bool:

@@ -662,6 +662,7 @@ class Cluster:
             self._replace(number, images)
             for oid, values in checkpoint.transients[number]:
                 self.groups[number].store.restore_transients(oid, deepcopy(values))
+                self.groups[number].store.transients_changed(oid, dict.fromkeys(values))
         self.clients = {}
         for client, state in checkpoint.clients:
             client._restore(state)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import cache
+from itertools import chain
 from math import inf
 from typing import Any, ClassVar, cast
 
@@ -20,12 +21,11 @@ from partition.objects.stored_form import DamagedObject
 
 
 class _Timer(StoredRecord):
-    """The fields of a stored timer that matter here."""
+    """The field of a stored timer that matters here."""
 
     KIND: ClassVar[str] = TIMER
 
     target: int
-    due: float
 
 
 class Deadlines:
@@ -50,12 +50,13 @@ class Deadlines:
         self.kinds = {kind.name: kind for kind in kinds if kind.deadlines or _downtime_field(kind)}
         return True
 
-    def rooms(self) -> list[int]:
-        """Return all rooms that pause."""
-        return [oid for name in self.kinds for oid in self._store.scan(name)[0]]
+    def partitions(self) -> list[int]:
+        """Return the partitions with rooms that pause, once for each kind that they have."""
+        return list(chain.from_iterable(map(self._store.partitions, self.kinds)))
 
     def rooms_in(self, partition: int) -> list[int]:
-        """Return those of one partition."""
+        """Return the rooms of one partition that pause."""
+        self._store.pack_excess()
         return [oid for name in self.kinds for oid in self._store.ids_in(name, partition)]
 
     def changed_by(self, images: Iterable[Image]) -> Iterator[int]:
@@ -81,19 +82,6 @@ class Deadlines:
         if record is not None and _pending_times(kind, record, now):
             return True
         return any(timer.due > now for timer in self._timers.of_objects({oid}))
-
-    def pending(self, since: float) -> dict[int, float]:
-        """Return the rooms that an outage from `since` affects, each with its first deadline or timer."""
-        first: dict[int, float] = {}
-        for kind in self.kinds.values():
-            for oid, record in self._objects.scan(_record_type(kind.name, kind.deadlines)):
-                if times := _pending_times(kind, record, since):
-                    first[oid] = min(times)
-        rooms = set(self.rooms())
-        for _, timer in self._objects.scan(_Timer):
-            if timer.target in rooms and timer.due < first.get(timer.target, inf):
-                first[timer.target] = timer.due
-        return first
 
     def extend(self, oid: int, since: float, seconds: float) -> None:
         """Add `seconds` to those of a room's deadlines and timers that had not passed at `since`."""

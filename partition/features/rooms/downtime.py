@@ -63,7 +63,9 @@ class Downtime:
         self._outages = Outages(core, self._deadlines)
         self._stored: StoredTime | None = None
         self._candidates: dict[int, None] = {}
-        """The objects of all rooms that have a deadline or timer ahead, and of others not yet checked."""
+        """The objects of the rooms that have a deadline or timer ahead, and of others not yet checked."""
+        self._unchecked: list[int] = []
+        """The partitions whose rooms have yet to become candidates."""
         self._checked_at = 0.0
         self._gateways: set[int] = set()
         """The gateways that are connected to this worker."""
@@ -81,7 +83,9 @@ class Downtime:
 
     def _follow_plugins(self) -> None:
         if self._deadlines.refresh():
-            self._candidates = dict.fromkeys(self._deadlines.rooms())
+            self._unchecked = self._deadlines.partitions()
+            if not self._unchecked:
+                self._candidates.clear()
 
     def _occupied(self) -> Iterator[Room]:
         """The rooms that have deadlines and members."""
@@ -102,7 +106,7 @@ class Downtime:
             else:
                 self._candidates.pop(oid, None)
         outages = self._outages.unfinished
-        if self._candidates or outages or self._has_connections():
+        if self._candidates or self._unchecked or outages or self._has_connections():
             has_level = outages or self._dispatcher.level >= FeatureLevel.RETRIES
             stored = StoredTime(self._turn.now, outages if has_level else None)
             if stored != self._stored:
@@ -115,7 +119,7 @@ class Downtime:
     def _next_checkpoint(self) -> float:
         self._follow_plugins()
         if self._stored is None:
-            return 0.0 if self._candidates else inf
+            return 0.0 if self._candidates or self._unchecked else inf
         if self._has_connections():
             return self._stored.at + CHECKPOINT_INTERVAL_S
         return self._checked_at + IDLE_CHECKPOINT_INTERVAL_S
@@ -143,12 +147,15 @@ class Downtime:
 
     def _check_candidates(self, has_time_left: Callable[[], bool]) -> None:
         """Discard candidates until one has a deadline ahead, and then record the time."""
-        while self._candidates:
+        while self._candidates or self._unchecked:
+            if not self._candidates:
+                self._candidates = dict.fromkeys(self._deadlines.rooms_in(self._unchecked.pop()))
+                continue
             oid, _ = self._candidates.popitem()
             if self._deadlines.is_pending(oid, self._turn.now):
                 self._candidates[oid] = None
                 break
-            if self._candidates and not has_time_left():
+            if (self._candidates or self._unchecked) and not has_time_left():
                 return
         self._checked_at = self._turn.now
         self.record_time()

@@ -97,25 +97,30 @@ class Members:
         outcomes.handle(RoomStart, self._start)
         outcomes.handle(RoomJoin, self._move)
         outcomes.deleted.connect(self._object_deleted)
+        rooms.woken.connect(self._resume)
 
     def load(self) -> None:
         """Resume the work that a failover interrupted, or that was waiting for a plugin."""
         self._starting.clear()
-        now = self._turn.now  # if the clock was set back, no wait lasts longer than one that begins now
         for room in self._rooms.all():
-            if room.has_overdue_work:
-                self.overdue.watch(room)
-            if room.left:
-                self._left[room.name] = None
-            if room.closing:
-                self._closing[room.name] = None
-            elif room.kind and not room.started:
-                if (kind := self.seats.kind_of(room)) is not None and kind is not PLAIN:
-                    room.start_at = min(room.start_at, now + (kind.declared.wait_s or 0.0))
+            self._resume(room)
+
+    def _resume(self, room: Room) -> None:
+        now = self._turn.now  # if the clock was set back, no wait lasts longer than one that begins now
+        if room.has_overdue_work:
+            self.overdue.watch(room)
+        if room.left:
+            self._left[room.name] = None
+        if room.closing:
+            self._closing[room.name] = None
+        elif room.kind and not room.started:
+            if (kind := self.seats.kind_of(room)) is not None and kind is not PLAIN:
+                room.start_at = min(room.start_at, now + (kind.declared.wait_s or 0.0))
+            if room.viewers or room.start_at > now:
                 heappush(self._starting, (room.start_at, room.name))
-            room.expected = [(user, min(until, now + SEAT_RESERVATION_S)) for user, until in room.expected]
-            for _, until in room.expected:
-                heappush(self._starting, (until, room.name))
+        room.expected = [(user, min(until, now + SEAT_RESERVATION_S)) for user, until in room.expected]
+        for _, until in room.expected:
+            heappush(self._starting, (until, room.name))
 
     def is_plain(self, name: str, room: Room | None) -> bool:
         """Whether this is, or would be, a plain room."""
@@ -437,6 +442,7 @@ class Members:
 
     def delete_unused(self, guard: CrashGuard) -> bool:
         """Delete rooms that have had no members for long enough; False if some are left for the next tick."""
+        self._rooms.set_aside_dormant()
         max_size = self._turn.size + CLEANUP_BYTES_PER_TICK
         for name, kept_s in self._idle_timeouts():
             while room := self._rooms.unused(name, kept_s):

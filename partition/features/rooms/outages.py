@@ -2,7 +2,7 @@
 
 An outage stays stored until all rooms have it, and each room stores the last one that it has. A room
 therefore gets each outage once, through further crashes and splits. That happens in a time slice, but at the
-latest before one of its deadlines or timers is due, or a join, call or other operation reaches its partition.
+latest before a timer, join, call or other operation reaches its partition.
 """
 
 from __future__ import annotations
@@ -19,10 +19,8 @@ from partition.messages.receivers import receiver_of
 Outage: TypeAlias = tuple[float, float]
 """Its start and its end."""
 
-IMMEDIATE_ROOMS: Final = 200
-"""Up to this many empty rooms are extended at once."""
-LOOKAHEAD_S: Final = 1.0
-"""Longer than the time between two ticks, so that no request sees a deadline pass too early."""
+IMMEDIATE_PARTITIONS: Final = 200
+"""The empty rooms of up to this many partitions are extended at once."""
 
 
 class Outages:
@@ -32,11 +30,12 @@ class Outages:
         self._objects = core.objects
         self._rooms = core.rooms
         self._router = core.router
+        self._timer_runs = core.timer_runs
         self._turn = core.turn
         self._deadlines = deadlines
         self.unfinished: tuple[Outage, ...] = ()
-        self._queue: list[tuple[float, int]] = []
-        """The first deadline and the object of each room to extend, with the most urgent last."""
+        self._partitions: list[int] = []
+        """The partitions whose empty rooms have yet to be extended."""
 
     def begin(self, outages: Iterable[Outage]) -> None:
         """Add outages, and extend the rooms that cannot wait."""
@@ -45,22 +44,23 @@ class Outages:
             return
         self._rooms.outage = self.unfinished[-1]
         self._router.observe(self._before_operation)
-        rooms = set(self._deadlines.rooms())
-        immediate = rooms.intersection(room.object for room in self._rooms.with_objects())
-        if immediate != rooms:
-            pending = self._deadlines.pending(min(since for since, _ in self.unfinished))
-            self._queue = sorted(zip(pending.values(), pending, strict=True), reverse=True)
-        for oid in sorted(immediate):
+        self._timer_runs.before_timer = self._before_use
+        self._partitions = self._deadlines.partitions()
+        for oid in sorted(room.object for room in self._rooms.all() if room.kind in self._deadlines.kinds):
             self._step(oid)
-        self.run(lambda: len(self._queue) <= IMMEDIATE_ROOMS)
+        self.run(lambda: len(self._partitions) <= IMMEDIATE_PARTITIONS)
 
     def run(self, has_time_left: Callable[[], bool]) -> None:
-        """Extend the urgent rooms, and others until the time slice ends."""
-        while self._queue and (self._queue[-1][0] <= self._turn.now + LOOKAHEAD_S or has_time_left()):
-            self._step(self._queue.pop()[1])
-        if not self._queue:
+        """Extend rooms until the time slice ends."""
+        since = min(since for since, _ in self.unfinished)
+        while self._partitions and has_time_left():
+            for oid in self._deadlines.rooms_in(self._partitions.pop()):
+                if self._deadlines.is_pending(oid, since):
+                    self._step(oid)
+        if not self._partitions:
             self.unfinished, self._rooms.outage = (), None
             self._router.observe(None)
+            self._timer_runs.before_timer = None
 
     def _step(self, oid: int) -> None:
         self._catch_up(oid)
@@ -69,8 +69,11 @@ class Outages:
 
     def _before_operation(self, operation: Operation) -> None:
         if (receiver := receiver_of(operation)) is not None:
-            for oid in self._deadlines.rooms_in(partition_of(receiver)):
-                self._catch_up(oid)
+            self._before_use(receiver)
+
+    def _before_use(self, target: int) -> None:
+        for oid in self._deadlines.rooms_in(partition_of(target)):
+            self._catch_up(oid)
 
     def _catch_up(self, oid: int) -> None:
         room, outages = self._rooms.of_object(oid), self.unfinished

@@ -6,15 +6,16 @@ receives them in that order.
 A room, its viewers and its recent events are system objects. Volatile values are not, so a failover loses
 them. Changed views are stored later, by `write_views`.
 
-A game may keep an empty room for each of its players. A new primary therefore leaves *dormant* rooms (see
-`StoredRoom.is_dormant`) as records until they are asked for.
+A game may keep an empty room for each of its players. Such *dormant* rooms (see `is_dormant`) are set aside
+until they are asked for. A new primary reads only the rooms with viewers at once, and the others
+on demand or in a scan.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from heapq import heappop, heappush
 from math import inf
-from operator import itemgetter
 
 from msgspec.structs import replace
 
@@ -28,16 +29,21 @@ from partition.features.rooms.stored_form import (
     COMMON_FIELDS,
     StoredRoom,
     StoredViewer,
+    is_dormant,
     stored_room,
     stored_viewer,
 )
 from partition.features.sync.grid import View
 from partition.features.sync.volatile_values import VolatileValues
 from partition.kernel.event_log import EventLog
+from partition.kernel.scans import Scans
+from partition.kernel.signals import Signal
 from partition.kernel.system_objects import SystemObjects
 from partition.objects.erased_user import ErasedUser
 
 HISTORY = "cs.room.event"
+LONG_AGO = 1.0
+"""When a room whose members are damaged counts as having become empty."""
 ERASED_PAGE = 1_024
 """The number of events that an erasure scans at once: a few milliseconds of work."""
 
@@ -45,11 +51,20 @@ ERASED_PAGE = 1_024
 class RoomRegistry:
     """All rooms of a group. A returned `Room` stays valid until the room is deleted."""
 
-    def __init__(self, objects: SystemObjects) -> None:
+    def __init__(self, objects: SystemObjects, scans: Scans) -> None:
+        self.woken = Signal[[Room]]()
+        """A room has been read from its record, or is no longer set aside."""
         self._objects = objects
+        self._scans = scans
         self._rooms: dict[str, Room] = {}
-        self._dormant: dict[str, tuple[int, StoredRoom]] = {}
-        """The ids and records of the dormant rooms that nothing has asked for since `load`."""
+        self._dormant: dict[str, Room | int] = {}
+        """The rooms that are set aside; only the id of one that nothing has asked for since `load`."""
+        self._may_sleep: set[str] = set()
+        """The empty rooms that have been used since `set_aside_dormant`."""
+        self._unread: set[int] = set()
+        """The partitions whose rooms are not known yet."""
+        self._stored_empty: defaultdict[str, list[tuple[float, str]]] = defaultdict(list)
+        """Like `_empty`, as heaps, for the rooms that were empty when read. Entries can be outdated."""
         self._empty: defaultdict[str, dict[str, float]] = defaultdict(dict)
         """Kind → its empty rooms and when they became empty, oldest first. Plain rooms have the empty
         kind.
@@ -68,10 +83,12 @@ class RoomRegistry:
         """The latest outage while some rooms still lack it. New rooms must not get it."""
 
     def __len__(self) -> int:
-        return len(self._rooms) + len(self._dormant)
+        return self._objects.count(StoredRoom)
 
     def names(self) -> list[str]:
         """The names of the rooms."""
+        for partition in sorted(self._unread):
+            self._read_partition(partition)
         return sorted({*self._rooms, *self._dormant})
 
     def describe(self, name: str) -> RoomRow:
@@ -88,44 +105,75 @@ class RoomRegistry:
         )
 
     def load(self) -> None:
-        """Load rooms and viewers from the group's objects."""
+        """Load the viewers and their rooms from the group's objects."""
         by_oid: dict[int, Room] = {}
-        empty: list[tuple[float, str, str]] = []
-        for oid, record in sorted(self._objects.scan(StoredRoom), key=itemgetter(0)):
-            if record.kind:
-                self._by_object[record.object] = record.name
-            if record.is_dormant:
-                self._dormant[record.name] = oid, record
-                empty.append((record.empty_since, record.kind, record.name))
-            else:
-                by_oid[oid] = self._restore(oid, record)
         for oid, stored in self._objects.all(StoredViewer):
             if stored.room not in by_oid:
-                continue  # the room is damaged, and starts over
+                record = self._objects.get(stored.room, StoredRoom)
+                if record is None or is_dormant(record):
+                    continue  # the room is damaged, and starts over
+                by_oid[stored.room] = self._rooms[record.name] = self._restore(stored.room, record)
             viewer, room = stored.viewer(oid), by_oid[stored.room]
             room.add(viewer)
             if room.kind:
+                self._by_object[room.object] = room.name
                 self._occupied[room.kind].add(room.object)
-        for room in self._rooms.values():
-            if not room.viewers and not room.empty_since:
-                room.empty_since = 1.0  # its members are damaged
-        empty += [(room.empty_since, room.kind, room.name) for room in self.all() if room.empty_since]
-        for since, kind, name in sorted(empty, key=itemgetter(0)):
-            self._empty[kind][name] = since
+        partitions = self._objects.partitions(StoredRoom)
+        self._unread = set(partitions)
+        self._scans.start("rooms", map(self._read_partition, partitions))
+
+    def _read_partition(self, partition: int) -> int:
+        """Add the unknown rooms of a partition, and return how many it has.
+
+        A callback's time limit may interrupt this at any point, and the next call then completes it.
+        """
+        records = self._objects.in_partition(StoredRoom, partition) if partition in self._unread else ()
+        for oid, record in records:
+            if record.name in self._rooms or isinstance(self._dormant.get(record.name), Room):
+                continue
+            if record.kind:
+                self._by_object[record.object] = record.name
+            heappush(self._stored_empty[record.kind], (record.empty_since or LONG_AGO, record.name))
+            self._dormant[record.name] = oid
+            if not is_dormant(record):
+                self._wake(record.name)
+        self._unread.discard(partition)
+        return len(records)
 
     def _restore(self, oid: int, record: StoredRoom) -> Room:
         fields = {name: getattr(record, name) for name in COMMON_FIELDS}
-        room = Room(oid, history=self._history(oid, record.block, is_new=False), loaded=True, **fields)
-        self._rooms[room.name] = room
-        self._dormant.pop(room.name, None)
+        return Room(oid, history=self._history(oid, record.block, is_new=False), loaded=True, **fields)
+
+    def _wake(self, name: str) -> Room:
+        room = self._dormant[name]
+        if isinstance(room, int):
+            record = self._objects.get(room, StoredRoom)
+            assert record is not None
+            room = self._restore(room, record)
+            room.empty_since = room.empty_since or LONG_AGO
+        self.woken.emit(room)
+        self._may_sleep.add(name)
+        self._rooms[name] = room
+        del self._dormant[name]
         return room
+
+    def set_aside_dormant(self) -> None:
+        """Take the rooms that have become dormant out of `all` and `with_objects`."""
+        while self._may_sleep:
+            room = self._rooms.get(self._may_sleep.pop())
+            if room is not None and is_dormant(room) and not room.inputs:
+                room.fast = room.updates = None  # they refer to classes that a reload may replace
+                self._dormant[room.name] = self._rooms.pop(room.name)
 
     # --- lookup ---
 
     def get(self, name: str) -> Room | None:
         """The room with this name."""
         room = self._rooms.get(name)
-        return self._restore(*self._dormant[name]) if room is None and name in self._dormant else room
+        if room is None and self._unread:
+            self._read_partition(partition_of(named_id("room", name)))
+            room = self._rooms.get(name)
+        return self._wake(name) if room is None and name in self._dormant else room
 
     def all(self) -> list[Room]:
         """All rooms except dormant ones, in any order."""
@@ -134,6 +182,8 @@ class RoomRegistry:
     def of_object(self, oid: int) -> Room | None:
         """The room whose object has this id."""
         name = self._by_object.get(oid)
+        if name is None and self._unread and self._read_partition(partition_of(oid)):
+            name = self._by_object.get(oid)
         return None if name is None else self._rooms.get(name) or self.get(name)
 
     def occupied(self, kind: str) -> set[int]:
@@ -162,10 +212,20 @@ class RoomRegistry:
         return self._longest_empty(kind)[1]
 
     def _longest_empty(self, kind: str) -> tuple[str, float]:
+        stored = self._stored_empty[kind]
+        while stored and not self._is_still_empty(*stored[0]):
+            heappop(stored)
+        first_since, first = stored[0] if stored else (inf, "")
         for name, since in self._empty[kind].items():
             if name not in self._rooms or not self._rooms[name].transactions:
-                return name, since
-        return "", inf
+                return (name, since) if since < first_since else (first, first_since)
+        return first, first_since
+
+    def _is_still_empty(self, since: float, name: str) -> bool:
+        room = self._rooms.get(name) or self._dormant.get(name)
+        if isinstance(room, Room):
+            return room.empty_since == since and not room.transactions
+        return room is not None
 
     @property
     def has_changed_views(self) -> bool:
@@ -191,6 +251,7 @@ class RoomRegistry:
         self._objects.put(room.oid, stored_room(room))
         if room.empty_since and not room.transactions:
             self._empty[room.kind].setdefault(room.name, room.empty_since)
+            self._may_sleep.add(room.name)
 
     def await_transactions(self, room: Room) -> None:
         """Store a room that ends with its transactions, and keep it out of the search for idle rooms."""
@@ -219,7 +280,7 @@ class RoomRegistry:
         self.changed_values.pop(room.name, None)
         self.moved_views.pop(room.name, None)
         del self._rooms[room.name]
-        self._dormant.pop(room.name, None)  # a callback's time limit may have interrupted `_restore`
+        self._dormant.pop(room.name, None)  # a callback's time limit may have interrupted `_wake`
         room.history.delete()
         self._objects.delete(room.oid, StoredRoom.KIND)
 
@@ -328,14 +389,12 @@ class RoomRegistry:
         """Assert that each room is consistent, and that the indexes agree with the rooms."""
         for room in self._rooms.values():
             room.check_invariants()
-        empty = {(room.kind, name) for name, room in self._rooms.items() if not room.viewers}
-        empty |= {(record.kind, name) for name, (_, record) in self._dormant.items()}
-        waiting = {(room.kind, name) for name, room in self._rooms.items() if room.transactions}
-        assert (
-            empty - waiting
-            <= {(kind, name) for kind, rooms in self._empty.items() for name in rooms}
-            <= empty
-        )
+        empty = {name for name, room in self._rooms.items() if not room.viewers} | self._dormant.keys()
+        waiting = {name for name, room in self._rooms.items() if room.transactions}
+        listed = {name for rooms in self._empty.values() for name in rooms}
+        for stored in self._stored_empty.values():
+            listed.update(name for since, name in stored if self._is_still_empty(since, name))
+        assert empty - waiting <= listed <= empty
         occupied = {(room.kind, room.object) for room in self._rooms.values() if room.kind and room.viewers}
         assert {(kind, oid) for kind, objects in self._occupied.items() for oid in objects} == occupied
         for (_, session), room in self._changed_views.items():

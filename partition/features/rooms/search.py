@@ -47,6 +47,8 @@ class RoomSearch:
         self._dispatcher = dispatcher
         self._router = router
         self._searches: dict[int, _Search] = {}
+        self._unread: set[int] = set()
+        """The partitions whose openings are read when one of their searches is first used."""
         self._legacy: dict[int, str] = {}
         """Searches that an earlier release stored as one object. Each is converted when it first changes."""
         router.handle(Find, self._on_find)
@@ -55,8 +57,7 @@ class RoomSearch:
     def load(self) -> None:
         """Load the searches from the group's objects."""
         self._searches.clear()
-        for oid, opening in self._objects.all(StoredOpening):
-            self._list(oid, opening)
+        self._unread = set(self._objects.partitions(StoredOpening))
         for search, legacy in self._objects.all(LegacySearch):
             self._legacy[search] = legacy.kind
             for room, (free, sent) in legacy.rooms.items():
@@ -113,6 +114,10 @@ class RoomSearch:
 
     def _modify(self, search: int) -> _Search:
         """Return a search for modification, converting it from the legacy format if necessary."""
+        if (partition := partition_of(search)) in self._unread:
+            self._unread.remove(partition)
+            for oid, opening in self._objects.in_partition(StoredOpening, partition):
+                self._list(oid, opening)
         state = self._searches.setdefault(search, _Search())
         if self._legacy.pop(search, ""):
             self._objects.delete(search, LegacySearch.KIND)
@@ -144,7 +149,7 @@ class RoomSearch:
             for room, (oid, opening) in search.openings.items():
                 assert not oid or stored.pop((number, room)) == opening
                 assert (room in search.free) == (opening.free > opening.sent)
-        assert not stored
+        assert self._unread.issuperset(partition_of(search) for search, _ in stored)
 
 
 def search_id(kind: str, values: list[object]) -> ObjectId:

@@ -34,11 +34,10 @@ class StoredRoom(StoredRecord):
     has_overdue_work: bool = False
     outage: tuple[float, float] | None = None
 
-    @property
-    def is_dormant(self) -> bool:
-        """Whether the room is empty, and nothing but its expiry happens in it unless it is addressed."""
-        has_work = self.left or self.closing or self.expected or (self.kind and not self.started)
-        return bool(self.empty_since) and not (has_work or self.transactions)
+
+def is_dormant(room: Room | StoredRoom) -> bool:
+    """Whether a room is empty, and nothing but its expiry happens in it unless it is addressed."""
+    return bool(room.empty_since) and not (room.left or room.closing or room.expected or room.transactions)
 
 
 COMMON_FIELDS = tuple(name for name in StoredRoom.__struct_fields__ if name != "block")

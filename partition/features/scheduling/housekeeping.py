@@ -86,6 +86,7 @@ class DelayedWrites:
             if turn.now < self._due - (SHARE_ENTRY_S if turn.has_changes else SHARE_TICK_S):
                 return
             self._started_at, self._has_views_left = turn.now, True
+            self._transients.report_resets()
             self._partitions.extend(self._transients.unsaved)
         if self._has_views_left:
             self._has_views_left = not self._rooms.write_views(self._sessions.write_views(OBJECTS_PER_TICK))

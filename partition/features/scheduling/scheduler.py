@@ -62,11 +62,12 @@ class Scheduler:
                 sync.publishing,
                 sessions.token_roles,
                 waiting_logins,
+                core.scans,
                 expiry,
                 http_answers,
                 self.delayed_writes,
             ],
-            slow=(rooms.downtime, waiting_logins, expiry, http_answers, worlds.zones.states),
+            slow=(rooms.downtime, waiting_logins, expiry, http_answers, worlds.zones.states, core.scans),
         )
         self._may_be_slow = self.periodic_tasks, inputs.deferred, worlds.ticks
         self._saturation = Saturation(core.dispatcher)

@@ -191,7 +191,10 @@ class Erasures:
             return
         self._problems.pop(result.record, None)
         if result.following is not None:
-            self._router.send(result.following, EraseEvents(result.record, record.name, result.following))
+            # Later, so that requests run between the pages of a group's events.
+            self._router.send_after_commit(
+                result.following, EraseEvents(result.record, record.name, result.following)
+            )
             return
         handlers = [method.name for method in self._outcomes.plugins.deletions]
         self._store(result.record, replace(record, phase="objects", handlers=handlers))

@@ -14,6 +14,7 @@ Invariant: a spawn point has at most one entity, because a vacancy ends in the e
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from functools import partial
 from heapq import heappop, heappush
@@ -40,6 +41,7 @@ from partition.features.worlds.terrain.terrain import Terrain
 from partition.features.worlds.zone import COLUMN, Zone
 from partition.features.worlds.zones import ZoneRegistry
 from partition.kernel.postponed import PROBE_S
+from partition.kernel.scans import Scan
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.operations import CallObject
 from partition.messages.pending_requests import PendingRequest
@@ -164,13 +166,26 @@ class Spawner:
         self._turn = core.turn
         core.outcomes.handle(ClearInstance, self._request_clearing)
         core.router.handle(ClearZone, lambda clear: self._clear(clear.zone))
-        self.instances: dict[str, float] = {}
-        """When each instance that can expire last had a player. A failover starts the wait again."""
+        self._scans = core.scans
+        self.instances: dict[float, OrderedDict[str, float]] = {}
+        """By how long they are kept: when each instance that can expire last had a player, oldest first.
+
+        A failover or a reload starts the wait again.
+        """
 
     def load(self) -> None:
-        """Find the instances."""
-        names = (stored.zone for _, stored in self._objects.all(StoredInstance))
-        self.instances = {name: self._turn.world_time for name in names if self._kept_s(name) < inf}
+        """Start to find the instances that can expire."""
+        self.instances = {}
+        self._scans.start("instances", self._find_instances())
+
+    def _find_instances(self) -> Scan:
+        worlds = self._dispatcher.plugins.worlds.values()
+        if all(kept_s == inf for world in worlds for kept_s in world.declared.instance_kept_s.values()):
+            return
+        for partition in self._objects.partitions(StoredInstance):
+            for _, stored in self._objects.in_partition(StoredInstance, partition):
+                self._restart_wait(stored.zone)
+            yield 1
 
     # --- spawn points ---
 
@@ -296,8 +311,18 @@ class Spawner:
         if is_instance(name):
             if _instance_id(name) not in self._store:
                 self._objects.put(_instance_id(name), StoredInstance(name, self._turn.world_time))
-            if self._kept_s(name) < inf:
-                self.instances[name] = self._turn.world_time
+            self._restart_wait(name)
+
+    def note_players(self, name: str) -> None:
+        """Record that a zone has players now."""
+        if any(name in instances for instances in self.instances.values()):
+            self._restart_wait(name)
+
+    def _restart_wait(self, name: str) -> None:
+        if (kept_s := self._kept_s(name)) < inf:
+            instances = self.instances.setdefault(kept_s, OrderedDict())
+            instances[name] = self._turn.world_time
+            instances.move_to_end(name)
 
     def created_at(self, name: str) -> float:
         """Return when an instance was created or last cleared, or 0 for another zone."""
@@ -316,13 +341,13 @@ class Spawner:
     def expire_instance(self) -> bool:
         """Delete one instance that has had no player for long enough. Returns whether there was one."""
         now = self._turn.world_time
-        for name, occupied_at in self.instances.items():
-            zone = self._zones.loaded.get(name)
-            if zone is not None and zone.players:
-                self.instances[name] = now
-            elif now - occupied_at >= self._kept_s(name):
-                self._clear(name)
-                return True
+        for kept_s, instances in self.instances.items():
+            for name, occupied_at in instances.items():
+                if now - occupied_at < kept_s:
+                    break
+                if (zone := self._zones.loaded.get(name)) is None or not zone.players:
+                    self._clear(name)
+                    return True
         return False
 
     def _request_clearing(
@@ -333,7 +358,10 @@ class Spawner:
     def _clear(self, name: str) -> None:
         """Delete an instance's entities, except avatars, and forget its vacancies."""
         zone = self._zones.get(name) if _instance_id(name) in self._store else None
-        self.instances.pop(name, None)
+        for kept_s, instances in list(self.instances.items()):
+            instances.pop(name, None)
+            if not instances:
+                del self.instances[kept_s]
         if zone is None:
             return
         self._objects.delete(

@@ -25,6 +25,7 @@ from partition.features.worlds.population import Spawner
 from partition.features.worlds.ticks import WorldTicks
 from partition.features.worlds.time_floor import TimeFloor
 from partition.features.worlds.zones import ZoneRegistry
+from partition.kernel.scans import Scan
 
 
 class WorldServices:
@@ -32,6 +33,7 @@ class WorldServices:
 
     def __init__(self, core: Core, runs: InputRuns, replies: InputReplies, limits: Limits) -> None:
         self._dispatcher = core.dispatcher
+        self._scans = core.scans
         zones = self.zones = ZoneRegistry(core)
         self._spawner = Spawner(core, zones)
         controllers = Controllers(core)
@@ -63,6 +65,7 @@ class WorldServices:
         self.inputs.clear()
         self.zones.states.load()
         self._spawner.load()
+        self.zones.terrains.blockers.load()
         for name in self.zones.with_arrivals.load():
             self.zones.get(name)
         self.players.load()
@@ -79,18 +82,22 @@ class WorldServices:
                 self.players.remove_outdated(name)
             maps = former.worlds[name].declared.maps.keys() if name in former.worlds else ()
             for map_name in sorted(set(maps) - world.declared.maps.keys()):
-                if count := self._count_on_map(world, map_name):
-                    self._dispatcher.report(
-                        f"world {name} no longer has the map {map_name!r}, on which this group stores "
-                        f"{counted(count, 'object')}; they stay stored, and return if the map does"
-                    )
+                self._scans.start(f"map {name}:{map_name}", self._report_removed_map(world, map_name))
 
-    def _count_on_map(self, world: WorldKind, map_name: str) -> int:
+    def _report_removed_map(self, world: WorldKind, map_name: str) -> Scan:
         """Count by the zone's name in the packed images, which is much faster than reading them."""
         zones = re.compile(re.escape(f"{world.name}:{map_name}".encode()) + b"[:/]")
-        kinds = [kind.kind.name for kind in world.kinds if not kind.is_avatar]
-        images = (image for kind in kinds for image in self._dispatcher.store.images(kind))
-        return sum(1 for image in images if zones.search(image.data or b""))
+        store, count = self._dispatcher.store, 0
+        for kind in [kind.kind.name for kind in world.kinds if not kind.is_avatar]:
+            for partition in store.partitions(kind):
+                images = list(filter(None, map(store.image, store.ids_in(kind, partition))))
+                count += sum(1 for image in images if zones.search(image.data or b""))
+                yield len(images)
+        if count:
+            self._dispatcher.report(
+                f"world {world.name} no longer has the map {map_name!r}, on which this group stores "
+                f"{counted(count, 'object')}; they stay stored, and return if the map does"
+            )
 
     def gateway_connected(self, gateway: int) -> None:
         """Send full snapshots to a gateway's players, because its former stream may have lost some."""

@@ -330,6 +330,8 @@ class WorldTicks:
             zone.load, zone.busy_s = zone.busy_s / SWEEP_INTERVAL_S, 0.0
             if zone.players:
                 self._handlers.park_lingering(zone)
+                if zone.players:
+                    self._spawner.note_players(zone.name)
             elif now >= zone.awake_until and not zone.flights:
                 self._zones.awake.pop(zone.name, None)
                 self._ghosts.stop(zone)

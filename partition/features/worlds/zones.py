@@ -29,6 +29,7 @@ from partition.features.worlds.states import WorldStates
 from partition.features.worlds.terrain.obstacles import Obstacles
 from partition.features.worlds.terrain.terrains import Terrains
 from partition.features.worlds.zone import ROUNDING_TILES, Zone
+from partition.kernel.scans import Scan
 from partition.kernel.signals import Signal
 from partition.objects.stored_form import DamagedObject
 
@@ -57,14 +58,24 @@ class ZoneRegistry:
         self._router = core.router
         self._turn = core.turn
         self._entity_kinds: set[str] = set()
+        self._scans = core.scans
+        self._discarded: list[object] = []
+        """The zones and terrains of former plugins. Even freeing thousands at once would be noticed."""
 
     def clear(self) -> None:
         """Forget all zones, because their entries belong to other plugins."""
+        self._discarded += [*self.loaded.values(), *self.terrains.loaded.values()]
         self.loaded.clear()
         self.awake.clear()
         self.terrains.clear()
         self.obstacles.clear()
         self._entity_kinds = {kind.kind.name for kind in self._dispatcher.plugins.entities.values()}
+        self._scans.start("discarded zones", self._free_discarded())
+
+    def _free_discarded(self) -> Scan:
+        while self._discarded:
+            self._discarded.pop()
+            yield 1
 
     def get(self, name: str) -> Zone | None:
         """Return a zone of this group, loading it if needed. None if no attached world has such a zone."""

@@ -8,11 +8,13 @@ zones, and so does a reload, which may have changed what blocks.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from msgspec.structs import asdict, replace
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
+from connserver.protocol.ids import object_id
 from connserver.protocol.model import pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
@@ -24,11 +26,15 @@ from partition.callbacks.effects import SYSTEM_CALLER, Outcome
 from partition.callbacks.world_table import WorldKind
 from partition.features.core import Core
 from partition.features.worlds.terrain.terrain import locate
+from partition.kernel.scans import Scan
 from partition.kernel.system_objects import StoredRecord
 from partition.messages.world_operations import SetBlockers
 
 if TYPE_CHECKING:
     from partition.features.worlds.terrain.terrains import Terrains
+
+STALE_BLOCKERS_LOCAL: Final = 0xD_0001
+"""Local ID of the `StaleBlockers`, in the group's first partition."""
 
 
 def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
@@ -48,6 +54,14 @@ class _Listing(StoredRecord):
     blockers: bytes = b""
 
 
+class StaleBlockers(StoredRecord):
+    """The worlds whose chunks may still list entities that a reload has made passable."""
+
+    KIND: ClassVar[str] = "cs.chunk.stale"
+
+    worlds: list[str]
+
+
 class BlockerReports:
     """Both sides of the messages: that of the entities, and that of the chunks."""
 
@@ -61,6 +75,8 @@ class BlockerReports:
         self._objects = core.objects
         self._outcomes = core.outcomes
         self._router = core.router
+        self._scans = core.scans
+        self._stale_id = object_id(core.first_partition, STALE_BLOCKERS_LOCAL)
         core.router.handle(SetBlockers, self._store_blockers)
 
     def clear(self) -> None:
@@ -92,19 +108,44 @@ class BlockerReports:
 
     def drop_unreported(self, former: WorldKind) -> None:
         """Unlist the entities whose removal is no longer reported after a reload, by their kind or map."""
-        world = self._dispatcher.plugins.worlds.get(former.name)
-        kinds, maps = (set(world.blocking_flags), set(world.declared.maps)) if world else (set(), set())
+        kinds, maps = self._reported_in(former.name)
         if kinds.issuperset(former.blocking_flags) and maps.issuperset(former.declared.maps):
             return
-        for image in self._store.images(chunk_kind(former.name)):
-            if chunk := self._objects.get(image.oid, _Listing, image.kind):
+        if self._dispatcher.level < FeatureLevel.RETRIES:  # the previous release cannot continue a scan
+            for partition in self._store.partitions(chunk_kind(former.name)):
+                self._drop_in(former.name, partition)
+        elif self._store.count(chunk_kind(former.name)):
+            stale = self._objects.get(self._stale_id, StaleBlockers) or StaleBlockers([])
+            self._objects.put(self._stale_id, StaleBlockers(sorted({*stale.worlds, former.name})))
+            self.load()
+
+    def load(self) -> None:
+        """Continue `drop_unreported`, if it is unfinished."""
+        if stale := self._objects.get(self._stale_id, StaleBlockers):
+            self._scans.start("blockers", self._drop_stale(stale))
+
+    def _drop_stale(self, stale: StaleBlockers) -> Scan:
+        for world in stale.worlds:
+            for partition in self._store.partitions(chunk_kind(world)):
+                yield self._drop_in(world, partition)
+        self._objects.delete(self._stale_id, StaleBlockers.KIND)
+
+    def _reported_in(self, name: str) -> tuple[set[str], set[str]]:
+        """Return the blocking kinds and the maps of a world."""
+        world = self._dispatcher.plugins.worlds.get(name)
+        return (set(world.blocking_flags), set(world.declared.maps)) if world else (set(), set())
+
+    def _drop_in(self, world: str, partition: int) -> int:
+        """Clean up the chunks of one partition, and return their number."""
+        (kinds, maps), oids = self._reported_in(world), self._store.ids_in(chunk_kind(world), partition)
+        for oid in oids:
+            if chunk := self._objects.get(oid, _Listing, chunk_kind(world)):
                 kept = kinds if split_place(chunk.place)[0] in maps else ()
-                dropped = [
-                    oid for oid, (kind, _) in read_blockers(chunk.blockers).items() if kind not in kept
-                ]
-                name = ChunkName(former.name, chunk.place, chunk.x, chunk.y)
-                self._queue(image.oid, name, dict.fromkeys(dropped))
+                listed = read_blockers(chunk.blockers)
+                dropped = [entity for entity, (kind, _) in listed.items() if kind not in kept]
+                self._queue(oid, ChunkName(world, chunk.place, chunk.x, chunk.y), dict.fromkeys(dropped))
         self.send()
+        return len(oids)
 
     def _queue(self, chunk: int, name: ChunkName, blockers: dict[int, Blocker | None]) -> None:
         if blockers:

@@ -155,7 +155,7 @@ def test_a_migration_converts_fast_fields_once(when: str, count: int) -> None:
         world.restart(1)
     else:
         for group in world._cluster.groups if when == "unread" else ():
-            for oid, transients in list(group.store.all_transients()):
+            for oid, transients in list(group.store.sample_transients(None)):
                 group.store.restore_later(oid, TransientValues(transients.values, transients.schema))
         world.use([plugin])
     assert state(world)["pucks"] == pucks(count, spin=1)

@@ -11,7 +11,6 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.records import replace
 from partition.kernel import transient_pages, transients
 from partition.kernel.turn import Turn
-from partition.objects import conversion
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
 from partition.testing import TestWorld
 
@@ -235,18 +234,6 @@ def test_a_worker_that_becomes_primary_again_forgets_what_it_had_not_saved(world
     ann.call("boat.move", x=3)
     cluster.groups[0] = cluster._start(0, cluster.groups[0].store)
     assert world.fields(ann)["x"] == 0
-
-
-def test_a_new_primary_decodes_only_the_snapshots_of_objects_that_it_reads(
-    world: TestWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    ann = world.login("ann")
-    ann.call("boat.launch", count=20)
-    ann.call("boat.drift", x=5)
-    world.advance(0.5)
-    decoded, decode = [], conversion._decode_values
-    monkeypatch.setattr(conversion, "_decode_values", lambda data: decoded.append(data) or decode(data))
-    assert after_restart(world, ann)["x"] == 5 and len(decoded) == 1
 
 
 @pytest.mark.parametrize(

@@ -107,6 +107,7 @@ def test_each_room_gets_each_outage_once_through_restarts_and_splits() -> None:
     with pytest.MonkeyPatch.context() as patch:
         without_time_slices(patch)
         world.restart(100)
+        world._cluster.tick()
         assert remaining(world) == [50, 50, *[4900] * 6], "only the first cannot wait"
         visit(world, 2, 7000)
         visit(world, 8, 8000)
