@@ -28,7 +28,7 @@ from partition.testing.invariants import TrackingStore
 
 FEW, MANY = 4, 24
 KEPT_S = 1_000
-UNCOUNTED = ("image_tables.py", "indexes.py", "due_times.py", "timers.py")
+UNCOUNTED = ("columns.py", "image_tables.py", "indexes.py", "due_times.py", "timers.py")
 """They list the tables of a kind, of which there are at most as many as partitions."""
 
 
