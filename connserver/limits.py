@@ -341,6 +341,14 @@ JOB_INTERRUPTIONS = 5
 """Consecutive attempts of a durable job that may be lost with their workers before it is parked."""
 JOB_HUNG_THREADS = 64
 """Threads of one durable function that may outlast their timeout; further attempts fail at once."""
+JOB_PROCESSES = 2
+"""Jobs with `process=True` and no `queue` that a worker runs at once. Durable ones are counted separately."""
+JOB_PROCESS_START_S = 60
+"""How long a job's process may take to start and import its plugin, at its low CPU priority."""
+JOB_PROCESS_IDLE_S = 60
+"""How long a job's process waits for another job before it exits."""
+JOB_PROCESS_MEMORY_BYTES = 2 << 30
+"""Memory limit of a job's process if `worker_memory_mb` sets none."""
 CLIENT_MESSAGE_BYTES = 16 << 20
 """Largest message that our clients accept: far more than any reply."""
 CLIENT_IN_FLIGHT = client_constants.CALLS_IN_FLIGHT

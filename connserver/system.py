@@ -14,6 +14,7 @@ import fcntl
 import os
 import resource
 import select
+import signal
 import socket
 import sys
 import time
@@ -50,6 +51,7 @@ _MFD_CLOEXEC_AND_ALLOW_SEALING: Final = 0x1 | 0x2
 _F_ADD_SEALS: Final = 1033
 _ALL_SEALS: Final = 0xF
 _PROCESS_NAME_BYTES: Final = 15
+_LOW_PRIORITY_NICE: Final = 10
 
 
 @cache
@@ -256,6 +258,30 @@ def prctl(option: int, argument: int | bytes) -> None:
     """Call prctl(2); does nothing on systems without it."""
     if LINUX:
         _libc().prctl(option, argument, 0, 0, 0)
+
+
+def die_with_parent() -> None:
+    """On Linux, have the kernel kill this process when the thread that has started it ends."""
+    prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+def kill_process_group(leader: int) -> None:
+    """Kill a child that was started in a new session, and the programs that it has started."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS refuses if all are zombies
+        os.killpg(leader, signal.SIGKILL)
+
+
+def lower_priority() -> None:
+    """Let other processes have the CPU first. Call it before starting threads."""
+    with contextlib.suppress(OSError):
+        nice = os.nice(_LOW_PRIORITY_NICE)
+        if LINUX and os.getsid(0) == os.getpid():
+            # With autogroups, the CPU is divided between sessions, which have nice values of their own.
+            for _ in range(10):
+                with contextlib.suppress(BlockingIOError):  # the kernel allows one change every 0.1 s
+                    Path("/proc/self/autogroup").write_text(str(nice))
+                    return
+                time.sleep(0.1)
 
 
 def switch_account(uid: int, gid: int, groups: list[int]) -> None:

@@ -24,6 +24,7 @@ from connserver.cluster.activity_page import ActivityWriter
 from connserver.cluster.messages import Role
 from connserver.config import ClusterConfig
 from connserver.errors import ClientError
+from connserver.limits import JOB_PROCESS_MEMORY_BYTES
 from connserver.plugin import Result
 from connserver.plugin.providers import ProviderSettings, use_provider_settings
 from connserver.plugin.secret_cipher import decrypt, key_file
@@ -39,6 +40,8 @@ from partition.callbacks.deadline import Deadline
 from partition.callbacks.dispatch import Dispatcher, Observer
 from partition.callbacks.effects import Background, Caller
 from partition.callbacks.incident_file import IncidentFile
+from partition.callbacks.job_processes.messages import Settings
+from partition.callbacks.job_processes.pool import ProcessPool
 from partition.callbacks.plugin_table import Method
 from partition.features.faults.quarantine import Quarantine
 from partition.features.host import Host
@@ -104,7 +107,7 @@ class ActivePrimary(Struct, frozen=True):
     def use(self, new: LoadedPlugins) -> None:
         """Use these plugins from the next call on; PluginLoadError if they cannot read a stored object."""
         self.primary.group.use(new.table)
-        self.background.functions = new.table.backgrounds
+        self.background.use(new.table.backgrounds)
         self.deadline.limit_s = new.time_limits.shortest
         _watch_routes(self.primary.group, self.delivery)
 
@@ -146,6 +149,7 @@ def promote(
         on_result,
         services.incidents.report_exception,
         quarantine,
+        _process_pool(services),
     )
     delivery = _delivery(services, lambda: primary)
     purger = _purger(services, lambda: primary, lambda: intake)
@@ -173,7 +177,7 @@ def promote(
         from partition.debugging.pauses import PausableDeadline
 
         deadline = PausableDeadline(group, services.clock)
-        background.attempts.has_timeouts = False
+        background.attempts.has_timeouts = background.processes.has_timeouts = False
     intake: Intake = Intake(group, services.note, quarantine, deadline, services.clock)
     primary: Primary = Primary(
         services.loop,
@@ -204,6 +208,19 @@ def promote(
     return ActivePrimary(
         role.grant, role.gossip, primary, background, delivery, snapshots, deadline, quarantine, purger
     )
+
+
+def _process_pool(services: WorkerServices) -> ProcessPool:
+    config = services.config
+    settings = Settings(
+        node=services.node,
+        worker=f"w-{services.node}-{services.group}",
+        log_format=config.log.format,
+        log_level=config.log.level,
+        is_dev=config.local.open_login,
+        memory_bytes=services.memory.limit if services.memory else JOB_PROCESS_MEMORY_BYTES,
+    )
+    return ProcessPool(services.loop, settings, services.incidents.report)
 
 
 def _purger(

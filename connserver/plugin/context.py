@@ -333,7 +333,7 @@ class Context(ABC):
 
     @abstractmethod
     def background(self, function: Callback, /, *, then: Callback | None = None, **arguments: Any) -> Reply:
-        """Run a `@plugin.background` function in another thread, where it is allowed to block.
+        """Run a `@plugin.background` function in another thread or process, where it may block.
 
         `then` is an internal method that runs on `me` when the function finishes. It receives the `Result` as
         `result`, plus any of the `arguments` that it declares as parameters. If the worker crashes, the work

@@ -128,7 +128,7 @@ class JobPolicy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackgroundDeclaration:
-    """A function that runs in another thread and can block: `@plugin.background`."""
+    """A function that runs in another thread or process and can block: `@plugin.background`."""
 
     name: str
     function: Callable[..., Any]
@@ -136,6 +136,7 @@ class BackgroundDeclaration:
     queue: str = ""
     threads: int = 1
     durable: JobPolicy | None = None
+    process_timeout_s: float = 0.0
 
 
 def checked_callback(function: F, name: str) -> F:

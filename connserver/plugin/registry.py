@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Literal, TypeVar, get_args, overload
 
-from connserver.limits import BACKGROUND_QUEUE_JOBS, BACKGROUND_THREADS
+from connserver.limits import BACKGROUND_QUEUE_JOBS, BACKGROUND_THREADS, JOB_PROCESSES
 from connserver.plugin.declarations import (
     BackgroundDeclaration,
     GuardDeclaration,
@@ -84,6 +84,7 @@ class Plugin:
         self.http_routes: list[HttpDeclaration] = []
         self.providers: list[Provider] = []
         self.new_features: list[str] = []  # what its parts do that the previous release cannot
+        self.folder = ""  # set by the loader
         self.source = caller()
         if not _is_plugin_name(name) or name in RESERVED_PREFIXES:
             self.source.refuse(
@@ -639,6 +640,7 @@ class Plugin:
         *,
         queue: str = "",
         threads: int = 1,
+        process: bool = False,
         durable: bool = False,
         timeout_s: float = 30.0,
         retries: int = 0,
@@ -651,6 +653,7 @@ class Plugin:
         *,
         queue: str = "",
         threads: int = 1,
+        process: bool = False,
         durable: bool = False,
         timeout_s: float = 30.0,
         retries: int = 0,
@@ -665,9 +668,13 @@ class Plugin:
         waiting jobs; beyond that, the busiest caller's newest job fails with `overloaded`. Functions with the
         same `queue` and `threads` share a queue.
 
+        With `process=True`, the function runs in a [child process](jobs.md#processes), so that CPU-heavy work
+        does not slow the game down. The process is killed after `timeout_s`. Such functions share a queue
+        with two processes, unless they name a `queue`, whose `threads` is then its number of processes.
+
         With `durable=True`, each job is stored and runs at least once; see [Background jobs](../jobs.md). The
         function has four threads of its own unless it names a `queue`, and any number of jobs can wait. A
-        parameter `job_id` receives the same string in every attempt. These options need `durable`:
+        parameter `job_id` receives the same string in every attempt. Durable jobs have these options:
 
         * `timeout_s`: an attempt that takes longer fails with `timeout`.
         * `retries`: how often a failed attempt is repeated. `Refused` is final unless it has
@@ -677,12 +684,17 @@ class Plugin:
         """
         policy = JobPolicy(timeout_s=timeout_s, retries=retries, backoff_s=backoff_s, park=park)
         policy.check()
-        if not durable and policy != JobPolicy():
-            caller().refuse("background: `timeout_s`, `retries`, `backoff_s` and `park` need durable=True")
+        if not durable and policy != (JobPolicy(timeout_s=timeout_s) if process else JobPolicy()):
+            caller().refuse(
+                "background: `retries`, `backoff_s` and `park` need durable=True, and `timeout_s` needs "
+                "durable=True or process=True"
+            )
         if not 1 <= threads <= BACKGROUND_QUEUE_JOBS or (threads > 1 and not queue):
             caller().refuse(
                 f"background: `threads` must be from 1 to {BACKGROUND_QUEUE_JOBS} and needs a `queue`"
             )
+        if process and not queue:
+            queue, threads = "cs.processes", JOB_PROCESSES
 
         def declare(function: F) -> F:
             if inspect.iscoroutinefunction(function):
@@ -699,6 +711,7 @@ class Plugin:
                     queue=queue,
                     threads=BACKGROUND_THREADS if durable and not queue else threads,
                     durable=policy if durable else None,
+                    process_timeout_s=timeout_s if process else 0.0,
                 )
             )
             return function

@@ -86,6 +86,16 @@ def assemble(
 # --- callbacks ---
 
 
+def background_function(declared: BackgroundDeclaration, plugin: Plugin) -> BackgroundFunction:
+    """Build the table's entry for a `@plugin.background` function."""
+    code = (declared.name, plugin.name, plugin.version, declared.function)
+    placement = (declared.queue, declared.threads, declared.process_timeout_s, plugin.folder)
+    if declared.durable is None:
+        return BackgroundFunction(*code, *placement)
+    signature = read_job_signature(declared.function, declared.name, declared.source)
+    return DurableFunction(*code, *placement, policy=declared.durable, signature=signature)
+
+
 class _Callbacks:
     """Adds the callbacks of one plugin to the table."""
 
@@ -133,14 +143,7 @@ class _Callbacks:
         name, plugin = declared.name, self._plugin
         if name in self._table.backgrounds:
             declared.source.refuse(f"{name}: two background functions have this name")
-        common = (name, plugin.name, plugin.version, declared.function, declared.queue, declared.threads)
-        if declared.durable is None:
-            self._table.backgrounds[name] = BackgroundFunction(*common)
-        else:
-            signature = read_job_signature(declared.function, name, declared.source)
-            self._table.backgrounds[name] = DurableFunction(
-                *common, policy=declared.durable, signature=signature
-            )
+        self._table.backgrounds[name] = background_function(declared, plugin)
 
     def _add_method(self, declared: MethodDeclaration) -> None:
         refuse_taken(declared.name, declared.source, self._table)

@@ -1,4 +1,4 @@
-"""Runs the background functions of plugins (`ctx.background`) in threads.
+"""Runs the background functions of plugins (`ctx.background`) in threads or processes.
 
 They may block, for example on a disk or another server, while the group's single thread continues. The result
 comes back as an internal call. Each queue is bounded; further jobs fail with `overloaded`. The default queue
@@ -21,7 +21,8 @@ from connserver.protocol.model import Value
 from partition.callbacks.effects import Background, Caller
 from partition.callbacks.fair_queue import FairQueue
 from partition.callbacks.hang_guard import HangGuard, JobNote
-from partition.callbacks.job_attempts import JobAttempts
+from partition.callbacks.job_attempts import JobAttempts, describe_failure, without_message
+from partition.callbacks.job_processes.pool import ProcessPool
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction
 
@@ -39,7 +40,7 @@ class _Job(NamedTuple):
 
 
 class _Pool:
-    """A queue and the threads that serve it."""
+    """A queue and the threads that serve it. A job in a process takes the place of a thread."""
 
     def __init__(self, threads: int, capacity: int) -> None:
         self.executor = ThreadPoolExecutor(threads, "background")
@@ -48,7 +49,7 @@ class _Pool:
 
 
 class BackgroundWork:
-    """Runs `Background` effects in threads and passes each result to `on_result`, in the event loop."""
+    """Runs `Background` effects and passes each result to `on_result`, in the event loop."""
 
     def __init__(
         self,
@@ -57,9 +58,9 @@ class BackgroundWork:
         on_result: OnResult,
         on_incident: Callable[[str, BaseException], str],
         hang_guard: HangGuard,
+        processes: ProcessPool,
     ) -> None:
-        self.functions = functions
-        """The attached plugins' functions, by full name; replaced when plugins are changed."""
+        self.processes = processes
         self._hang_guard = hang_guard
         self.attempts = JobAttempts(loop, on_incident)
         self._loop = loop
@@ -67,6 +68,12 @@ class BackgroundWork:
         self._on_incident = on_incident
         self._pools: dict[tuple[str, int], _Pool] = {}
         self._is_stopped = False
+        self.use(functions)
+
+    def use(self, functions: Mapping[str, BackgroundFunction]) -> None:
+        """Adopt the attached plugins' functions, by full name."""
+        self.functions = functions
+        self.processes.use(functions.values())
 
     def start(self, work: Background, caller: Caller) -> None:
         """Run the function as soon as a thread is free."""
@@ -83,7 +90,11 @@ class BackgroundWork:
             self._loop.call_soon(self._on_result, work, caller, None, quarantined)
             return
         if isinstance(function, DurableFunction):
-            self.attempts.start(function, work.arguments, note, partial(self._on_result, work, caller))
+            on_result = partial(self._on_result, work, caller)
+            if function.process_timeout_s:
+                self.processes.start(function, work, on_result)
+            else:
+                self.attempts.start(function, work.arguments, note, on_result)
             return
         if work.is_login and not function.queue:
             # Anyone can send logins, so they need a short, fair queue that no other work depends on.
@@ -98,9 +109,10 @@ class BackgroundWork:
         self._start_next(pool)
 
     def stop(self) -> None:
-        """Cancel the jobs that have not started."""
+        """Cancel the jobs that have not started, and kill the processes."""
         self._is_stopped = True
         self.attempts.stop()
+        self.processes.stop()
         for pool in self._pools.values():
             pool.executor.shutdown(wait=False, cancel_futures=True)
 
@@ -116,7 +128,16 @@ class BackgroundWork:
     def _start_next(self, pool: _Pool) -> None:
         if pool.idle_threads and pool.waiting and not self._is_stopped:
             pool.idle_threads -= 1
-            pool.executor.submit(self._run, pool, pool.waiting.pop())
+            job = pool.waiting.pop()
+            if job.function.process_timeout_s:
+                self.processes.start(self._reloaded(job.function), job.work, partial(self._finish, pool, job))
+            else:
+                pool.executor.submit(self._run, pool, job)
+
+    def _reloaded(self, function: BackgroundFunction) -> BackgroundFunction:
+        """Prefer the current version for a job that has waited, because reloads delete earlier folders."""
+        current = self.functions.get(function.name, function)
+        return current if current.process_timeout_s and not isinstance(current, DurableFunction) else function
 
     def _run(self, pool: _Pool, job: _Job) -> None:
         with job.note(), log_as(job.function.plugin, job.function.version):
@@ -129,17 +150,11 @@ class BackgroundWork:
         except ClientError as refusal:
             return None, refusal
         except BaseException as failure:  # including SystemExit, which would end the thread without a result
-            what = f"{function.name} of plugin {function.plugin} {function.version} failed in the background"
-            incident = self._on_incident(what, _without_message(failure) if work.is_login else failure)
-            return None, ClientError("plugin_error", f"{function.name} failed", incident=incident)
+            error, what = describe_failure(function, is_timeout=False)
+            error.incident = self._on_incident(what, without_message(failure) if work.is_login else failure)
+            return None, error
 
     def _finish(self, pool: _Pool, job: _Job, value: Value, error: ClientError | None) -> None:
         pool.idle_threads += 1
         self._start_next(pool)
         self._on_result(job.work, job.caller, value, error)
-
-
-def _without_message(failure: BaseException) -> Exception:
-    """HTTP libraries quote the URL in their exceptions, and that of a login often contains its token."""
-    text = f"{type(failure).__name__}, whose message is omitted because it may contain credentials"
-    return Exception(text).with_traceback(failure.__traceback__)

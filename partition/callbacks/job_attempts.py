@@ -25,7 +25,7 @@ from connserver.plugin.values import outgoing
 from connserver.protocol.model import Message, Value, is_text
 from partition.callbacks.hang_guard import JobNote
 from partition.callbacks.log_attribution import log_as
-from partition.callbacks.plugin_table import DurableFunction
+from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction
 
 if TYPE_CHECKING:
     import asyncio
@@ -35,22 +35,24 @@ OnIncident = Callable[[str, BaseException], str]
 
 
 def run_attempt(
-    function: DurableFunction, arguments: Message, on_incident: OnIncident
+    function: BackgroundFunction, arguments: Message, on_incident: OnIncident
 ) -> tuple[Value, ClientError | None]:
-    """Call a durable function in this thread, and return its value or its error."""
+    """Call a function in this thread, and return its value or its error in a form that can be packed."""
     try:
         try:
+            if not isinstance(function, DurableFunction):
+                return outgoing(function.function(**arguments)), None
             positional, keywords = function.signature.bind_internal(arguments, None)
             return outgoing(function.function(*positional, **keywords)), None
         except ClientError as error:
-            return None, _storable(error)
+            return None, _storable(error, is_durable=isinstance(function, DurableFunction))
     except BaseException as failure:  # including SystemExit, which would end the thread without a result
         return None, _report(function, failure, on_incident)
 
 
-def _storable(error: ClientError) -> ClientError:
+def _storable(error: ClientError, *, is_durable: bool) -> ClientError:
     """Copy an error, whose fields may come from another server. ValueError if it cannot be stored."""
-    if error.error in NOT_NOW or error.error == "unavailable":
+    if is_durable and (error.error in NOT_NOW or error.error == "unavailable"):
         # Clients repeat a request after these errors, but the handler that started the job has committed.
         error = Refused(error.error, error.reason, retry_after_ms=error.retry_after_ms or 0)
     wait_ms = error.retry_after_ms
@@ -66,16 +68,24 @@ def _printable(value: object) -> str:
     return str(outgoing("".join(char if is_text(char) else "\ufffd" for char in str(value))))
 
 
-def _report(function: DurableFunction, failure: BaseException, on_incident: OnIncident) -> ClientError:
-    error, verb = (
-        ("timeout", "timed out") if isinstance(failure, TimeoutError) else ("plugin_error", "failed")
-    )
+def describe_failure(function: BackgroundFunction, *, is_timeout: bool) -> tuple[ClientError, str]:
+    """Return the error of a failed job, and the first line of its incident."""
+    error, verb = ("timeout", "timed out") if is_timeout else ("plugin_error", "failed")
+    what = f"{function.name} of plugin {function.plugin} {function.version} {verb} in the background"
+    return ClientError(error, f"{function.name} {verb}"), what
+
+
+def _report(function: BackgroundFunction, failure: BaseException, on_incident: OnIncident) -> ClientError:
+    error, what = describe_failure(function, is_timeout=isinstance(failure, TimeoutError))
     with log_as(function.plugin, function.version):
-        incident = on_incident(
-            f"{function.name} of plugin {function.plugin} {function.version} {verb} in the background",
-            failure,
-        )
-    return ClientError(error, f"{function.name} {verb}", incident=incident)
+        error.incident = on_incident(what, failure)
+    return error
+
+
+def without_message(failure: BaseException) -> Exception:
+    """HTTP libraries quote the URL in their exceptions, and that of a login often contains its token."""
+    text = f"{type(failure).__name__}, whose message is omitted because it may contain credentials"
+    return Exception(text).with_traceback(failure.__traceback__)
 
 
 class JobAttempts:

@@ -74,7 +74,9 @@ def _load(manifest: Manifest) -> Plugin:
 
 def import_plugin(manifest: Manifest) -> Plugin:
     """Import a Python plugin and return its `Plugin` object; PluginLoadError if that fails."""
-    return _plugin_of(import_module(manifest), manifest)
+    plugin = _plugin_of(import_module(manifest), manifest)
+    plugin.folder = str(manifest.folder)
+    return plugin
 
 
 def import_module(manifest: Manifest) -> ModuleType:

@@ -225,7 +225,10 @@ class HttpRoute(Struct, frozen=True, kw_only=True, eq=False):
 
 
 class BackgroundFunction(Struct, frozen=True):
-    """A `@plugin.background` function and its plugin."""
+    """A `@plugin.background` function and its plugin.
+
+    If it has a `process_timeout_s`, it runs in a process that imports the plugin from `folder`.
+    """
 
     name: str
     plugin: str
@@ -233,6 +236,8 @@ class BackgroundFunction(Struct, frozen=True):
     function: Callable[..., Any]
     queue: str = ""
     threads: int = 1
+    process_timeout_s: float = 0.0
+    folder: str = ""
 
 
 class DurableFunction(BackgroundFunction, frozen=True, kw_only=True):

@@ -461,7 +461,11 @@ class Cluster:
         error: ClientError | None = None
         try:
             with self.environment.active():
-                value = self.plugins.backgrounds[work.function].function(**work.arguments)
+                function = self.plugins.backgrounds[work.function]
+                if function.process_timeout_s:
+                    value, error = run_attempt(function, work.arguments, self._report_job)
+                else:
+                    value = function.function(**work.arguments)
         except ClientError as refusal:
             error = refusal
         except Exception as failure:

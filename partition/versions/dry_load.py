@@ -26,6 +26,7 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from connserver import system
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S
@@ -53,7 +54,7 @@ class DryRunResult(Struct, frozen=True):
 
     `invisible` lists the stored fields that they do not declare, and `resets` the fields that would lose
     their values. `kept_s` says how long they keep the empty rooms of each kind. `new_features` says, by
-    plugin, what it does that the previous release cannot.
+    plugin, what it does that earlier releases cannot, and `levels` which feature level that needs.
     """
 
     invisible: tuple[InvisibleField, ...]
@@ -61,6 +62,7 @@ class DryRunResult(Struct, frozen=True):
     resets: tuple[ResetField, ...]
     warnings: tuple[str, ...] = ()
     new_features: dict[str, str] = {}
+    levels: dict[str, int] = {}
 
 
 class MemoryBudget(Struct, frozen=True):
@@ -129,6 +131,7 @@ def dry_load(
         tuple(ResetField(**row) for row in result.get("resets", [])),
         tuple(with_source_paths(text, copies) for text in result.get("warnings", [])),
         result.get("new_features", {}),
+        result.get("levels", {}),
     )
 
 
@@ -204,8 +207,14 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
     for world in table.worlds.values():
         if world.new_features:
             new_features[world.avatar.kind.plugin] = f"world {world.name} uses {world.new_features[0]}"
+    levels = dict.fromkeys(new_features, FeatureLevel.CLUSTER_TIME)
+    for function in table.backgrounds.values():
+        if function.process_timeout_s:
+            new_features[function.plugin] = f"{function.name} runs in a process"
+            levels[function.plugin] = FeatureLevel.RETRIES
     return {
         "error": "",
+        "levels": levels,
         "new_features": new_features,
         "invisible": [field.row() for field in invisible],
         "kept_s": kept_s,

@@ -30,7 +30,7 @@ from connserver.cluster.admin_api.plugins import (
     PluginRow,
     ResetFieldRow,
 )
-from connserver.cluster.feature_levels import KNOWN, FeatureLevel
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
@@ -352,7 +352,7 @@ class VersionManager:
         dry_run = dry_load(
             copies, stored, needs_login=self._loader.needs_login, running=running, budget=budget
         )
-        if plan.name in dry_run.new_features and level() < FeatureLevel.CLUSTER_TIME:
+        if plan.name in dry_run.levels and level() < dry_run.levels[plan.name]:
             raise PluginLoadError(
                 f"{dry_run.new_features[plan.name]}, which the previous release cannot do; "
                 "run `cs-cluster upgrade --finish` first"

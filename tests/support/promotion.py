@@ -51,6 +51,7 @@ class Promoted:
         config = SimpleNamespace(
             groups=even_groups(1),
             auth=AuthConfig(),
+            log=SimpleNamespace(format="logfmt", level="info"),
             limits=Limits(),
             gateway=SimpleNamespace(keepalive_ms=30_000),
             rooms=SimpleNamespace(idle_s=600, open=True),

@@ -254,3 +254,13 @@ def test_borrowing_handlers_need_a_finished_upgrade_but_helpers_do_not(tmp_path:
         assert "hockey.lift borrows" in error and "upgrade --finish" in error
     primary.group.set_level(FeatureLevel.CLUSTER_TIME)
     assert primary.reload(code).error == ""
+
+
+@pytest.mark.slow
+def test_jobs_in_processes_need_a_finished_upgrade(tmp_path: Path) -> None:
+    primary = Primary(tmp_path)
+    code = f"{FIRST_VERSION}    @plugin.background(process=True)\n    def think(): ...\n"
+    primary.group.set_level(FeatureLevel.CLUSTER_TIME)
+    assert "hockey.think runs in a process" in primary.reload(code).error
+    primary.group.set_level(FeatureLevel.RETRIES)
+    assert primary.reload(code).error == ""

@@ -6,6 +6,7 @@ import asyncio
 import sys
 import threading
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -38,6 +39,7 @@ def outcome(function: Any) -> tuple[Any, ClientError | None, list[tuple[str, dic
             lambda work, caller, value, error: done.set_result((value, error)),
             incident,
             HangGuard(),
+            Mock(),
         )
         background.start(Background(oid=1, function="game.fetch", arguments={"n": 2}, then=""), SYSTEM_CALLER)
         try:
@@ -94,6 +96,7 @@ def test_a_flooded_queue_delays_neither_other_work_nor_other_users() -> None:
             ),
             lambda what, failure: "n1-1",
             HangGuard(),
+            Mock(),
         )
 
         def start(function: str, user: int, label: str) -> None:
