@@ -288,7 +288,7 @@ class Group:
         self.run_inputs()  # their arguments were bound to the old code
         self.dispatcher.use(plugins)
         self.transients.convert()
-        self.jobs.load()
+        self.jobs.plugins_changed(former)
         self.sync.followed_fields.load()
         self.send_interval_s = 1 / plugins.max_send_hz
         self.inputs.refresh()

@@ -23,6 +23,9 @@ def primary_samples(group: int, active: ActivePrimary, archiver: Archiver) -> li
         ("connserver_stalled_loans", label, sum(map(loans.is_stalled, loans.locks))),
         ("connserver_loan_waiters", label, sum(lock.waiters for lock in loans.locks.values())),
         ("connserver_postponed_transactions", label, sum(1 for _ in executed.executor.postponed.delays())),
+        ("connserver_waiting_jobs", label, executed.jobs.waiting),
+        ("connserver_job_delay_seconds", label, executed.jobs.delay_s),
+        ("connserver_timer_delay_seconds", label, executed.timer_runs.delay_s),
         ("connserver_uncommitted_bytes", label, queue.bytes),
         ("connserver_unarchived_entries", label, max(0, queue.commit - archiver.archived_op)),
         *(

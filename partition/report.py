@@ -6,9 +6,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from connserver.cluster.admin_api.players import ERASURE_PHASES, Erasure
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import OperationRecord, WorkerReport
 from connserver.protocol.ids import format_oid
 from partition.features.transactions.waits import describe_waits
+from partition.group import Group
 from partition.objects.groups import reserved_groups
 from partition.objects.memory import MemoryLimit
 from partition.promotion import ActivePrimary
@@ -17,6 +19,8 @@ from partition.worker_state import WorkerState
 MAX_DAMAGED_OBJECTS = 16
 """Each damaged object in the report becomes an alert."""
 MAX_PROBLEM_CHARS = 400
+JOBS_LATE_S = 60
+TIMERS_LATE_S = 10
 
 
 def report(
@@ -61,6 +65,7 @@ def report(
         failing=[{**row} for row in failing],
         damaged=[{"oid": format_oid(image.oid), "kind": image.kind} for image in damaged],
         waits=describe_waits(primary.group) if primary else [],
+        backlogs=backlogs(primary.group) if primary else [],
         full_mb=full_mb,
         slow=[{**row} for row in slow],
         filling_mb=limit_mb if memory and memory.is_near and not full_mb else 0,
@@ -70,6 +75,14 @@ def report(
         if primary
         else [],
     )
+
+
+def backlogs(group: Group) -> list[str]:
+    """Name the kinds of work that are late enough for an alert."""
+    if group.dispatcher.level < FeatureLevel.RETRIES:
+        return []
+    is_late = {"jobs": group.jobs.delay_s > JOBS_LATE_S, "timers": group.timer_runs.delay_s > TIMERS_LATE_S}
+    return [kind for kind in is_late if is_late[kind]]
 
 
 def erasure_steps(group: int, erasures: Sequence[Erasure]) -> list[OperationRecord]:

@@ -1,18 +1,32 @@
-"""Operations on parked work: timers, calls, hooks, `then` handlers and jobs that have failed."""
+"""Operations on parked work (failed timers, calls, hooks, `then` handlers and jobs), and on waiting jobs."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
+from typing import Final
 
 from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, Name, Progress, operation
+from connserver.admin.operations import Effect, Limit, Name, Progress, Text, operation
+from connserver.admin.paging import read_page
 from connserver.admin.roles import OPERATOR, VIEWER
+from connserver.admin.users import login_name_of
 from connserver.cluster.admin_api.base import AdminRecord
-from connserver.cluster.admin_api.objects import AbandonJob, ListParkedCalls, ParkedCall, RetryCall
-from connserver.errors import ClusterError, NotFound
+from connserver.cluster.admin_api.objects import (
+    AbandonJob,
+    CancelJobs,
+    JobRow,
+    ListJobs,
+    ListParkedCalls,
+    ParkedCall,
+    RetryCall,
+)
+from connserver.errors import ClusterError, NotFound, Unsupported
 from connserver.protocol.ids import format_oid, parse_oid
+
+CANCEL_BATCH_JOBS: Final = 200
 
 
 class GroupCall(ParkedCall, kw_only=True):
@@ -45,6 +59,20 @@ class AbandonedJob(AdminRecord):
     """Parked work that was given up."""
 
     call: str
+
+
+class WaitingJobs(AdminRecord):
+    """A page of the jobs that are waiting or running."""
+
+    jobs: list[JobRow]
+    next: str
+
+
+class AbandonedJobs(AdminRecord):
+    """How many jobs were cancelled, and how many had already started."""
+
+    abandoned: int
+    skipped: int
 
 
 @operation("call.list", VIEWER, Effect.READS)
@@ -93,7 +121,54 @@ def retry_all_calls(admin: Admin, *, progress: Progress) -> RetriedCalls:
 
 @operation("call.abandon", OPERATOR, Effect.DISRUPTS)
 def abandon_job(admin: Admin, call: Name) -> AbandonedJob:
-    """Give up parked work. Whatever awaits it receives its last error."""
+    """Give up parked work or a waiting job. Whatever awaits it receives an error."""
     number = parse_oid(call)
-    admin.call(AbandonJob(group=admin.groups.of(number), oid=format_oid(number)))
-    return AbandonedJob(format_oid(number))
+    oid, group = format_oid(number), admin.groups.of(number)
+    with suppress(Unsupported):  # the upgrade is unfinished
+        if admin.call(CancelJobs(group=group, oids=[oid])).cancelled:
+            return AbandonedJob(oid)
+    try:
+        admin.call(AbandonJob(group=group, oid=oid))
+    except NotFound as error:
+        raise NotFound(f"{error}. A job cannot be abandoned while it is running") from None
+    return AbandonedJob(oid)
+
+
+@operation("call.list_waiting", VIEWER, Effect.READS)
+def list_waiting_jobs(admin: Admin, after: Text = "", limit: Limit = 100) -> WaitingJobs:
+    """Return a page of the durable jobs that are waiting or running."""
+    page = read_page(
+        admin, lambda group, cursor, count: ListJobs(group=group, after=cursor, limit=count), after, limit
+    )
+    return WaitingJobs([row for _, row in page.rows], page.next)
+
+
+def iterate_jobs(admin: Admin, job: str = "", user: str = "") -> Iterator[JobRow]:
+    """Yield the jobs that are waiting or running, optionally those of one function or user."""
+    name = user and login_name_of(admin, user)
+    for group in admin.groups:
+        yield from admin.rows(ListJobs(group=group, job=job, user=name))
+
+
+@operation("call.abandon_waiting", OPERATOR, Effect.DISRUPTS)
+def abandon_waiting_jobs(
+    admin: Admin, job: Text = "", user: Text = "", *, progress: Progress
+) -> AbandonedJobs:
+    """Cancel the waiting jobs of a function, of a user, or of both."""
+    if not job and not user:
+        raise ClusterError("name a function or a user whose jobs to abandon")
+    # List them first. Otherwise a `then` that starts its job again would keep this going forever.
+    groups = admin.groups
+    by_group: dict[int, list[str]] = {}
+    for row in iterate_jobs(admin, job, user):
+        by_group.setdefault(groups.of(parse_oid(row.call)), []).append(row.call)
+    total, abandoned = sum(map(len, by_group.values())), 0
+    for group, oids in by_group.items():
+        position = 0
+        while batch := oids[position : position + CANCEL_BATCH_JOBS]:
+            counts = admin.call(CancelJobs(group=group, oids=batch))
+            position += counts.examined
+            abandoned += counts.cancelled
+            progress.show(f"abandoned {abandoned} of {total}")
+    progress.say(f"jobs abandoned: {abandoned}; already started: {total - abandoned}")
+    return AbandonedJobs(abandoned, total - abandoned)

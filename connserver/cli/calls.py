@@ -1,12 +1,23 @@
-"""`cs-cluster call …`: lists and retries parked calls and failed jobs."""
+"""`cs-cluster call …`: lists, retries and abandons parked calls and jobs."""
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
+from contextlib import suppress
 from typing import Final
 
 import click
 
-from connserver.admin.calls import GroupCall, abandon_job, list_parked_calls, retry_all_calls, retry_call
+from connserver.admin.calls import (
+    GroupCall,
+    WaitingJobs,
+    abandon_job,
+    abandon_waiting_jobs,
+    iterate_jobs,
+    list_parked_calls,
+    retry_all_calls,
+    retry_call,
+)
 from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.output import (
@@ -19,6 +30,8 @@ from connserver.cli.output import (
     record_table,
 )
 from connserver.cli.screen import as_typed
+from connserver.cluster.admin_api.objects import JobRow
+from connserver.errors import Unsupported
 from connserver.protocol.ids import parse_oid
 
 COLUMNS: Final[list[Column[GroupCall]]] = [
@@ -36,11 +49,22 @@ JOB_COLUMNS: Final[list[Column[GroupCall]]] = [
     ("user", lambda call: call.user),
     ("incident or reason", lambda call: call.incident or call.reason),
 ]
+WAITING_COLUMNS: Final[list[Column[JobRow]]] = [
+    ("call", lambda row: row.call),
+    ("job", lambda row: row.job),
+    ("job id", lambda row: row.job_id),
+    ("user", lambda row: row.user),
+    ("state", lambda row: row.state),
+]
+SHOWN_JOBS: Final = 20
+
+job_option = click.option("--job", default="", metavar="NAME", help="The waiting jobs of this function.")
+user_option = click.option("--user", default="", metavar="NAME", help="The waiting jobs of this user.")
 
 
 @click.group("call")
 def call_command() -> None:
-    """List and retry parked calls and failed jobs.
+    """List, retry and abandon parked calls and jobs.
 
     A timer, call, hook, `then` handler or durable job is parked when it has failed and nothing receives
     the error. Except for jobs, parked work runs again when you deploy new code.
@@ -53,17 +77,27 @@ def call_command() -> None:
 
 
 @call_command.command("list")
+@click.option("--waiting", is_flag=True, help="List the jobs that are waiting or running instead.")
+@job_option
+@user_option
 @json_option
 @click.pass_context
-def list_calls_command(context: click.Context, as_json: bool) -> None:
+def list_calls_command(context: click.Context, waiting: bool, job: str, user: str, as_json: bool) -> None:
     """List parked calls and jobs, and their incidents.
 
     \b
-    Example:
+    Examples:
       cs-cluster call list
+      cs-cluster call list --waiting
     """
+    has_waiting = False
     with admin(context) as cluster:
+        if waiting or job or user:
+            _print_waiting(list(iterate_jobs(cluster, job, user)), as_json)
+            return
         parked = list_parked_calls(cluster)
+        with suppress(Unsupported):  # the upgrade is unfinished
+            has_waiting = not as_json and any(row.state != "running" for row in iterate_jobs(cluster))
     if as_json:
         print_json(parked)
         return
@@ -78,6 +112,24 @@ def list_calls_command(context: click.Context, as_json: bool) -> None:
             + (", and so does a reload" if calls else "")
         )
         echo(as_typed(hint))
+    if has_waiting:
+        echo(as_typed("jobs are waiting; `cs-cluster call list --waiting` shows them"))
+
+
+def _print_waiting(jobs: list[JobRow], as_json: bool) -> None:
+    if as_json:
+        print_json(WaitingJobs(jobs, next=""))
+        return
+    console().print(record_table(WAITING_COLUMNS, jobs[:SHOWN_JOBS]))
+    if len(jobs) > SHOWN_JOBS:
+        echo(f"and {len(jobs) - SHOWN_JOBS} more, which --json prints")
+    users = defaultdict[str, Counter[str]](Counter)
+    for row in jobs:
+        users[row.job][row.user] += 1
+    for function, counts in sorted(users.items()):
+        if counts.total() > 1:
+            ((user, most),) = counts.most_common(1)
+            echo(f"{function}: {counts.total()} jobs; {user or 'the server'} has the most, {most}")
 
 
 def _check_id(call: str) -> None:
@@ -128,20 +180,30 @@ def _retry_all(context: click.Context, as_json: bool) -> None:
 
 
 @call_command.command("abandon")
-@click.argument("call")
+@click.argument("call", required=False)
+@job_option
+@user_option
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 @click.pass_context
-def abandon_command(context: click.Context, call: str, yes: bool, as_json: bool) -> None:
-    """Give up parked work.
+def abandon_command(
+    context: click.Context, call: str | None, job: str, user: str, yes: bool, as_json: bool
+) -> None:
+    """Give up parked work, or cancel waiting jobs.
 
     It is deleted, and whatever awaits it, such as the `then` handler of a job, receives its last error.
-    A repeating timer continues with its next run.
+    For a waiting job, that error has the code `cancelled`. A repeating timer continues with its next run.
 
     \b
-    Example:
+    Examples:
       cs-cluster call abandon 00fe800000000001
+      cs-cluster call abandon --job temple.consult --user ann
     """
+    if bool(job or user) == (call is not None):
+        raise click.UsageError("give either CALL, or --job or --user")
+    if call is None:
+        _abandon_waiting(context, job, user, yes, as_json)
+        return
     _check_id(call)
     with admin(context) as cluster:
         confirm(f"Abandon {call}? It will not run. A repeating timer skips only this run.", yes=yes)
@@ -150,3 +212,13 @@ def abandon_command(context: click.Context, call: str, yes: bool, as_json: bool)
         print_json(abandoned)
     else:
         echo(f"{abandoned.call}: abandoned")
+
+
+def _abandon_waiting(context: click.Context, job: str, user: str, yes: bool, as_json: bool) -> None:
+    which = (f" of {job}" if job else "") + (f" for {user}" if user else "")
+    with admin(context) as cluster:
+        confirm(f"Abandon all waiting jobs{which}? They will not run.", yes=yes)
+        with TerminalProgress(quiet=as_json) as progress:
+            counts = abandon_waiting_jobs(cluster, job, user, progress=progress)
+    if as_json:
+        print_json(counts)

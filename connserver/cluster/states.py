@@ -40,6 +40,7 @@ GroupStateName: TypeAlias = Extensible[Literal["ready", "starting", "unavailable
 WorkerStateName: TypeAlias = Extensible[Literal["serving", "ready", "loading", "gone"]]
 WorkerRoleName: TypeAlias = Extensible[Literal["primary", "draining", "backup"]]
 RestartPhaseName: TypeAlias = Extensible[Literal["", "asks", "turn", "returns", "upgrade", "failed"]]
+JobStateName: TypeAlias = Extensible[Literal["queued", "retrying", "running"]]
 UndoStateName: TypeAlias = Extensible[Literal["running", "done", "refused"]]
 ErasurePhaseName: TypeAlias = Extensible[Literal["rooms", "objects", "history"]]
 StorageStateName: TypeAlias = Extensible[Literal["unknown", "ok", "lagging", "down"]]
@@ -93,6 +94,8 @@ WarningAlertName = Literal[
     "transactions-stalled",
     "transactions-postponed",
     "ticks-late",
+    "jobs-late",
+    "timers-late",
     "plugin-failing",
     "plugin-quarantined",
     "storage-lagging",

@@ -72,6 +72,13 @@ METRICS: Final[dict[str, Metric]] = {
     "connserver_postponed_transactions": Metric(
         "gauge", "Transactions that wait for a reload or a failover.", ("group",)
     ),
+    "connserver_waiting_jobs": Metric("gauge", "Durable jobs that are queued or await a retry.", ("group",)),
+    "connserver_job_delay_seconds": Metric(
+        "gauge", "How long the oldest queued durable job has waited.", ("group",)
+    ),
+    "connserver_timer_delay_seconds": Metric(
+        "gauge", "How long the next timer to run has been due.", ("group",)
+    ),
     "connserver_dropped_inputs_total": Metric(
         "counter", "Inputs dropped because the ticks of their room were late.", ("group",)
     ),

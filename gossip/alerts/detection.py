@@ -261,6 +261,22 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
         )
         yield Alert("timers-overdue", f"group:{row.group}", text)
     yield from _transactions(row)
+    yield from _backlogs(row)
+
+
+def _backlogs(row: WorkerRecord) -> Iterable[Alert]:
+    if "jobs" in row.backlogs:
+        text = (
+            f"Group {row.group} has a backlog of jobs; see `cs-cluster call list --waiting`. Give their "
+            "queue more `threads`, or cancel them with `cs-cluster call abandon --job NAME`."
+        )
+        yield Alert("jobs-late", f"group:{row.group}", text)
+    if "timers" in row.backlogs:
+        text = (
+            f"Timers fire late in group {row.group} because too many are due. If that lasts, set fewer "
+            f"timers, or split the group with `cs-cluster group split {row.group}`."
+        )
+        yield Alert("timers-late", f"group:{row.group}", text)
 
 
 def _transactions(row: WorkerRecord) -> Iterable[Alert]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
@@ -14,15 +14,16 @@ class FairQueue(Generic[T]):
     def __init__(self, capacity: int) -> None:
         self._capacity = capacity
         self._length = 0
-        self._addresses: dict[str, dict[int, deque[T]]] = {}
-        """Both dicts are in the order of service and have no empty values."""
+        self._addresses: OrderedDict[str, OrderedDict[int, deque[T]]] = OrderedDict()
+        """Both dicts are in the order of service and have no empty values. A plain dict would need linear
+        time to find its first key after many removals."""
 
     def __len__(self) -> int:
         return self._length
 
     def push(self, address: str, user: int, item: T) -> T | None:
         """Add an item. If the queue is full, drop and return the busiest caller's newest item."""
-        self._addresses.setdefault(address, {}).setdefault(user, deque()).append(item)
+        self._addresses.setdefault(address, OrderedDict()).setdefault(user, deque()).append(item)
         if self._length < self._capacity:
             self._length += 1
             return None
@@ -41,10 +42,8 @@ class FairQueue(Generic[T]):
 
     def pop(self) -> T:
         """Remove and return the next item. The queue must not be empty."""
-        address = next(iter(self._addresses))
-        users = self._addresses.pop(address)
-        user = next(iter(users))
-        items = users.pop(user)
+        address, users = self._addresses.popitem(last=False)
+        user, items = users.popitem(last=False)
         item = items.popleft()
         if items:
             users[user] = items

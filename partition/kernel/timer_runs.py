@@ -55,6 +55,11 @@ class TimerRuns:
         """When the first timer may be due; infinity if there is none."""
         return self.timers.next_due
 
+    @property
+    def delay_s(self) -> float:
+        """How long the next timer to run has been due."""
+        return max(0.0, self._turn.now - self.timers.next_due)
+
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Run the due timers, until the time slice ends."""
         self.timers.drop_idle()

@@ -37,7 +37,7 @@ from partition.objects.kinds import Kind
 from partition.objects.masking import Masking
 from partition.objects.text_search import TextSearch
 from partition.objects.transaction import ObjectLent
-from partition.serving import secret_requests, world_requests
+from partition.serving import job_requests, secret_requests, world_requests
 from partition.serving.primary import Primary
 from partition.serving.waiting_commands import StartsTransaction
 
@@ -390,6 +390,8 @@ GROUP_HANDLERS: Final = Handlers[[Group, float]](
     objects.ListParkedCalls.handled_by(_list_parked_calls),
     objects.RetryCall.handled_by(_retry_call),
     objects.AbandonJob.handled_by(_abandon_job),
+    objects.ListJobs.handled_by(job_requests.list_jobs),
+    objects.CancelJobs.handled_by(job_requests.cancel_jobs),
     objects.BeginUndo.handled_by(_begin_undo),
     objects.ListUndos.handled_by(_list_undos),
     players.ListUsers.handled_by(_list_users),

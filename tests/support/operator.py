@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.errors import ClientError, ClusterError, NotFound
+from connserver.errors import ClientError, ClusterError, NotFound, Unsupported
 from connserver.protocol.ids import Groups
 from partition.serving.operator_requests import operate
 from partition.testing import TestWorld
@@ -31,6 +31,8 @@ class WorldAdmin(FakeAdmin):
             group = self._cluster.group_of(arguments["oid"])
         try:
             result = operate(self._cluster.groups[group], command, arguments, self._cluster.now)
+        except Unsupported:
+            raise
         except (ClientError, ValueError) as error:
             is_missing = isinstance(error, ClientError) and error.error == "not_found"
             raise (NotFound if is_missing else ClusterError)(str(error)) from None

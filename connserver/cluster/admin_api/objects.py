@@ -26,8 +26,8 @@ from connserver.cluster.admin_api.base import (
     UserName,
     to_document,
 )
-from connserver.cluster.states import UndoStateName
-from connserver.limits import KEY_CHARS, NAME_CHARS
+from connserver.cluster.states import JobStateName, UndoStateName
+from connserver.limits import ADMIN_ROWS, KEY_CHARS, NAME_CHARS
 from connserver.protocol.records import fallback
 
 MethodName: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARS)]
@@ -256,6 +256,48 @@ class AbandonJob(Request[Empty]):
     command = Command("worker.abandon", RunsOn.PRIMARY, mutates=True)
     group: int
     oid: Oid
+
+
+class JobRow(AdminRecord):
+    """A durable job that is not parked. `job` is its function."""
+
+    call: str
+    job: str
+    job_id: str
+    user: str
+    state: JobStateName
+
+
+class JobPage(Page[JobRow]):
+    """Jobs in the order of their ids. Even an empty page can have a `next`."""
+
+    rows: list[JobRow] = field(name="jobs")
+
+
+class ListJobs(Request[JobPage]):
+    """List a group's jobs, optionally those of one function or user."""
+
+    command = Command("worker.jobs", RunsOn.PRIMARY, mutates=False)
+    group: int
+    job: ShortText = ""
+    user: UserName = ""
+    after: OidCursor = ""
+    limit: PageSize = ADMIN_ROWS
+
+
+class JobsCancelled(AdminRecord):
+    """The worker had time for the first `examined` jobs, of which `cancelled` were waiting."""
+
+    examined: int
+    cancelled: int
+
+
+class CancelJobs(Request[JobsCancelled]):
+    """Delete those of these jobs that are waiting, and pass an error to whatever awaits them."""
+
+    command = Command("worker.cancel_jobs", RunsOn.PRIMARY, mutates=True)
+    group: int
+    oids: Annotated[list[Oid], Meta(max_length=ADMIN_ROWS)]
 
 
 # --- undo ---

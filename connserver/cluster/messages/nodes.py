@@ -156,6 +156,7 @@ class WorkerRecord(Row):
     * `reserved`: in group 0, the first partition of each group after the latest split that was started.
     * `operations`: the long operations that it performs as the primary.
     * `waits`: its oldest stalled transactions.
+    * `backlogs`: "jobs" and "timers", if they run late because too many are waiting.
     """
 
     group: Number
@@ -180,6 +181,7 @@ class WorkerRecord(Row):
     reserved: Rows[Number] = field(default_factory=list)
     operations: Rows[OperationRecord] = field(default_factory=list)
     waits: Rows[WaitRecord] = field(default_factory=list)
+    backlogs: Rows[Text] = field(default_factory=list)
 
 
 class AlertRecord(Row):

@@ -101,6 +101,7 @@ class WorkerReport(Row, tag=32):
     operations: Rows[OperationRecord] = fallback([])
     clock: ClockReading | None = None
     waits: Rows[WaitRecord] = field(default_factory=list)
+    backlogs: Rows[str] = field(default_factory=list)
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

@@ -1,10 +1,11 @@
-/* The failures page: the plugin incidents of all machines with their tracebacks, and parked calls. */
+/* The failures page: the plugin incidents of all machines with their tracebacks, parked calls and waiting jobs. */
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
 import { may } from "./api.js";
 import { live } from "./cells.js";
 import { Subscribe, html, Message } from "./html.js";
+import { Listing } from "./listing.js";
 import { ActionButton } from "./question.js";
 import { Table } from "./table.js";
 import { listed, formatTime } from "./words.js";
@@ -49,6 +50,27 @@ const Parked = ({ calls, refresh }) => calls.length > 0 && html`
     <${Table} caption="Parked calls" head=${["handler or job", "user", "error", ""]} rows=${calls.map((parked) => parkedRow(parked, refresh))} />
   </section>`;
 
+const CANCELLED = "The game receives the error code “cancelled”. Running jobs are not affected.";
+
+const waitingRow = ({ call, job, job_id, user, state }, refresh) => {
+  const one = { title: "Abandon this job?", text: CANCELLED, button: "Abandon" };
+  const all = {
+    title: `Abandon all waiting jobs of ${job}?`, text: CANCELLED, button: "Abandon all",
+    fields: [{ name: "user", title: "User", value: user, hint: "Leave this empty for the jobs of all users." }],
+  };
+  return {
+    key: call,
+    cells: [
+      html`${job}<br /><code>${job_id}</code>`, user || "server", state,
+      state !== "running" && html`
+        <${ActionButton} operation="call.abandon" with=${{ call }} label=${`Abandon ${job} for ${user || "server"}`} ask=${one}
+          done=${() => "The job was abandoned."} then=${refresh}>Abandon…<//>${" "}
+        <${ActionButton} operation="call.abandon_waiting" with=${{ job }} label=${`Abandon all jobs of ${job}`} ask=${all}
+          done=${() => ["The jobs are being abandoned.", ["View progress", to(["changes"])]]}>Abandon all…<//>`,
+    ],
+  };
+};
+
 const rowOf = ({ incident, time, process, what, exception }) => ({
   key: incident,
   cells: [
@@ -72,6 +94,12 @@ export const Failures = () => html`
         ? html`<${Table} caption="Incidents, newest first" head=${["error", "time", "process"]} rows=${incidents.map(rowOf)} />`
         : html`<p class="empty">No incidents.</p>`}`}<//>
   </section>
+  ${may("call.list_waiting") && html`
+    <section aria-labelledby="waiting">
+      <h2 id="waiting">Waiting jobs</h2>
+      <${Listing} operation="call.list_waiting" part="jobs" what="job" head=${["job", "user", "state", ""]} row=${waitingRow}
+        empty="No jobs are waiting." />
+    </section>`}
   ${may("logs") && html`<p><a href="#/logs">View logs</a></p>`}`;
 
 const Release = ({ incident }) => {

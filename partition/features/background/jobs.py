@@ -13,25 +13,25 @@ from __future__ import annotations
 
 import heapq
 import sys
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable
 from functools import partial
 from math import inf
 from typing import ClassVar, Final
 
-from connserver.cluster.admin_api.objects import ParkedCall
+from connserver.cluster.admin_api.objects import JobRow, ParkedCall
 from connserver.errors import ClientError, Refused
 from connserver.limits import JOB_BACKOFF_S, JOB_INTERRUPTIONS
 from connserver.plugin.results import Result
 from connserver.protocol.ids import format_oid
-from connserver.protocol.records import replace
+from connserver.protocol.records import Record, replace
 from connserver.telemetry.lines import scrub
 from connserver.util.backoff import Backoff
 from partition.callbacks.arguments import JOB_ID
 from partition.callbacks.effects import Background, Caller, StartJob
 from partition.callbacks.fair_queue import FairQueue
 from partition.callbacks.http_results import is_body
-from partition.callbacks.plugin_table import DurableFunction
+from partition.callbacks.plugin_table import DurableFunction, PluginTable
 from partition.features.core import Core
 from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.system_objects import Fields, StoredRecord
@@ -87,6 +87,25 @@ class Job(JobState, kw_only=True):
     failures: int = 0
 
 
+class _JobId(Record):
+    job_id: str
+
+
+class _ListedJob(JobState, kw_only=True):
+    """A job without the game's arguments, which can be large and are hidden from operators."""
+
+    arguments: _JobId
+
+
+def _queue_of(function: DurableFunction) -> QueueKey:
+    return function.queue or function.name, function.threads
+
+
+def _queues(plugins: PluginTable) -> dict[str, QueueKey]:
+    functions = plugins.backgrounds.values()
+    return {each.name: _queue_of(each) for each in functions if isinstance(each, DurableFunction)}
+
+
 class Jobs:
     """Stores, schedules and retries a group's jobs. `submit` runs an attempt, which ends in `finish`."""
 
@@ -98,13 +117,19 @@ class Jobs:
         self._delayed: list[tuple[float, int]] = []
         """A heap of (world time, ID). World time does not follow corrections of the clock."""
         self._ready: dict[QueueKey, FairQueue[int]] = {}
+        self._queued_at = OrderedDict[int, float]()
+        """The world time at which each job joined `_ready`, which also has the IDs of cancelled jobs."""
+        self._retrying: set[int] = set()
+        """The jobs in `_delayed` that have not been cancelled."""
         self._running: dict[int, QueueKey] = {}
         self._busy_threads: Counter[QueueKey] = Counter()
         core.outcomes.handle(StartJob, self._add)
 
     def load(self) -> None:
-        """Schedule the stored jobs that are not running. Called again when the plugins have changed."""
+        """Schedule the stored jobs that are not running."""
         self._delayed, self._ready = [], {}
+        self._queued_at.clear()
+        self._retrying.clear()
         for oid, job in sorted(self._objects.scan(JobState)):
             self._retries.forget(oid)
             if oid in self._running:
@@ -114,6 +139,17 @@ class Jobs:
                 self._schedule(oid, replace(job, due=inf, delay_s=self._backoff(1.0, job.starts)))
             else:
                 self._schedule(oid, job)
+        self._start_ready()
+
+    def plugins_changed(self, former: PluginTable) -> None:
+        """Follow a reload. Unless it has changed the queues, the waiting jobs need not be read."""
+        if _queues(former) != _queues(self._core.dispatcher.plugins):
+            self.load()
+            return
+        for entry in self._retries.of_target(0):
+            if isinstance(entry.work, _ParkedJob) and entry.failure.error.error == "bad_argument":
+                self._retries.forget(entry.work.key)
+                self._schedule(entry.work.key, self.read(entry.work.key))
         self._start_ready()
 
     def _add(self, effect: StartJob, caller: Caller, request: PendingRequest | None) -> None:
@@ -150,9 +186,11 @@ class Jobs:
             self._list_as_parked(oid, job, Refusal("unknown_method", reason))
         elif (wait_s := min(job.due - self._core.turn.now, job.delay_s)) > 0:
             heapq.heappush(self._delayed, (self._core.turn.world_time + wait_s, oid))
+            self._retrying.add(oid)
         else:
-            key = SUSPECTS if job.starts > 2 else (function.queue or function.name, function.threads)
+            key = SUSPECTS if job.starts > 2 else _queue_of(function)
             self._ready.setdefault(key, FairQueue(sys.maxsize)).push("", job.caller.user, oid)
+            self._queued_at[oid] = self._core.turn.world_time
 
     def next_due(self) -> float:
         """When `run` is needed."""
@@ -164,6 +202,7 @@ class Jobs:
         """Queue the jobs whose delay has passed."""
         while self._delayed and self._delayed[0][0] <= self._core.turn.world_time and has_time_left():
             _, oid = heapq.heappop(self._delayed)
+            self._retrying.discard(oid)
             if (job := self._objects.get(oid, JobState)) is not None:
                 self._schedule(oid, replace(job, due=0.0))
         self._start_ready()
@@ -180,6 +219,7 @@ class Jobs:
                 self._start(queue.pop(), key)
 
     def _start(self, oid: int, key: QueueKey) -> None:
+        self._queued_at.pop(oid, None)
         job = self._objects.get(oid, Job)
         if job is None:  # cancelled while it waited
             return
@@ -237,6 +277,8 @@ class Jobs:
 
     def _complete(self, oid: int, job: Job, result: Result) -> None:
         self._retries.forget(oid)
+        self._queued_at.pop(oid, None)
+        self._retrying.discard(oid)
         self._objects.delete(oid, Job.KIND)
         if not job.continuation:
             return
@@ -265,6 +307,40 @@ class Jobs:
                 self._complete(oid, job, result)
 
     # --- for operators ---
+
+    @property
+    def waiting(self) -> int:
+        """How many jobs are queued or await a retry."""
+        return len(self._queued_at) + len(self._retrying)
+
+    @property
+    def delay_s(self) -> float:
+        """How long the oldest queued job has waited on this primary."""
+        now = self._core.turn.world_time
+        return now - next(iter(self._queued_at.values()), now)
+
+    def _is_waiting(self, oid: int) -> bool:
+        return oid in self._queued_at or oid in self._retrying
+
+    def describe(self, oid: int) -> JobRow | None:
+        """Return the row of a job that is waiting or running."""
+        job = self._objects.get(oid, _ListedJob)
+        if job is None or not (self._is_waiting(oid) or oid in self._running):
+            return None
+        return JobRow(
+            call=format_oid(oid),
+            job=job.function,
+            job_id=job.arguments.job_id,
+            user=job.caller.name,
+            state="running" if oid in self._running else "retrying" if oid in self._retrying else "queued",
+        )
+
+    def cancel(self, oid: int) -> bool:
+        """Fail a job if it is waiting. A running one could still have its effect after the game's refund."""
+        if not self._is_waiting(oid) or (job := self._objects.get(oid, Job)) is None:
+            return False
+        self._complete(oid, job, Result.of(None, Refused("cancelled", "an operator has cancelled the job")))
+        return True
 
     def _list_as_parked(self, oid: int, job: JobState, error: Refusal) -> None:
         # It has no target or user, because it outlives its object, and `erase` decides whose it is.

@@ -279,6 +279,10 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
             (f"{6:016x}", "", "", "", "", "the mailbox is full", "world.mail", "order-17"),
         )
     },
+    "call.list_waiting": lambda _: {
+        "jobs": rows("call job job_id user state", (f"{8:016x}", "world.think", "move-3", "ben", "queued")),
+        "next": "",
+    },
     "operator.history": lambda _: {
         "operations": rows(
             "time operator role operation arguments error",
@@ -299,6 +303,7 @@ ANSWERS: dict[str, Callable[[Json], Json]] = {
     "undo.run": lambda _: {"undo": change(9)["action"]},
     "plugin.release": lambda _: {"released": rows("method plugin version", ("match.take", "gems", "1.1"))},
     "call.abandon": lambda given: {"call": given["call"]},
+    "call.abandon_waiting": lambda _: {"job": 4},
     "call.retry": lambda _: {"done": True},
     "failover": lambda given: rows_of_one("group from to took_ms", given["group"], "n1", given["to"], 31),
     "balance": lambda _: {"job": 1},

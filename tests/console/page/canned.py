@@ -20,7 +20,7 @@ PASS = "anna's"
 HARMFUL = (
     *("session.kick", "object.put", "object.delete", "object.call", "room.close", "undo.run", "failover"),
     *("plugin.reload", "plugin.rollback", "plugin.detach", "plugin.attach", "drill", "user.mute", "user.ban"),
-    "call.abandon",
+    *("call.abandon", "call.abandon_waiting"),
 )
 HARMLESS = (
     *("user.role", "user.unmute", "user.unban", "user.dismiss", "plugin.release", "call.retry", "balance"),

@@ -178,6 +178,13 @@ ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]]
         "was abandoned",
     ),
     (
+        "failures",
+        ["Abandon all jobs of world.think", "Abandon all"],
+        "call.abandon_waiting",
+        {"job": "world.think", "user": "ben"},
+        "being abandoned",
+    ),
+    (
         "changes",
         ["Back up…", ("File", "/tmp/w"), "Start backup"],
         "backup",

@@ -169,6 +169,7 @@ def test_a_process_starts_on_demand_survives_errors_and_exits_when_idle(worker: 
 
 
 @either_kind
+@pytest.mark.slow
 def test_a_timeout_kills_the_process_and_its_programs(worker: Worker) -> None:
     worker.start("pid")
     worker.loop.run(1)  # the import does not count
@@ -183,6 +184,7 @@ def test_a_timeout_kills_the_process_and_its_programs(worker: Worker) -> None:
     assert worker.ask("next") == "next"
 
 
+@pytest.mark.slow
 def test_a_crash_fails_only_the_job_that_was_running(worker: Worker) -> None:
     psutil.Process(pid := worker.ask("pid")).kill()
     assert_exits(pid)
@@ -191,6 +193,7 @@ def test_a_crash_fails_only_the_job_that_was_running(worker: Worker) -> None:
 
 
 @pytest.mark.skipif(not system.LINUX, reason="only Linux limits memory")
+@pytest.mark.slow
 def test_a_process_that_runs_out_of_memory_is_not_reused(worker: Worker) -> None:
     assert worker.ask("hog") == "plugin_error" and "MemoryError" in worker.incident
     worker.await_event(Exited)
@@ -220,6 +223,7 @@ def test_secrets_are_current_and_redacted_from_prints(
 
 
 @either_kind
+@pytest.mark.slow
 def test_users_take_turns_and_waiting_jobs_follow_a_reload(worker: Worker) -> None:
     for _ in range(JOB_PROCESSES - 1):
         worker.start("wait")
@@ -240,6 +244,7 @@ def test_users_take_turns_and_waiting_jobs_follow_a_reload(worker: Worker) -> No
 
 
 @pytest.mark.skipif(not system.LINUX, reason="elsewhere, a process needs the GIL to exit")
+@pytest.mark.slow
 def test_a_busy_process_dies_with_its_worker(tmp_path: Path) -> None:
     program = (
         "import pathlib, runpy, sys\n"
