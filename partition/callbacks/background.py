@@ -21,7 +21,7 @@ from connserver.protocol.model import Value
 from partition.callbacks.effects import Background, Caller
 from partition.callbacks.fair_queue import FairQueue
 from partition.callbacks.hang_guard import HangGuard, JobNote
-from partition.callbacks.job_attempts import JobAttempts, describe_failure, without_message
+from partition.callbacks.job_attempts import JobAttempts, report_failure, without_message
 from partition.callbacks.job_processes.pool import ProcessPool
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction
@@ -150,9 +150,8 @@ class BackgroundWork:
         except ClientError as refusal:
             return None, refusal
         except BaseException as failure:  # including SystemExit, which would end the thread without a result
-            error, what = describe_failure(function, is_timeout=False)
-            error.incident = self._on_incident(what, without_message(failure) if work.is_login else failure)
-            return None, error
+            shown = without_message(failure) if work.is_login else failure
+            return None, report_failure(function, lambda what: self._on_incident(what, shown))
 
     def _finish(self, pool: _Pool, job: _Job, value: Value, error: ClientError | None) -> None:
         pool.idle_threads += 1

@@ -68,18 +68,19 @@ def _printable(value: object) -> str:
     return str(outgoing("".join(char if is_text(char) else "\ufffd" for char in str(value))))
 
 
-def describe_failure(function: BackgroundFunction, *, is_timeout: bool) -> tuple[ClientError, str]:
-    """Return the error of a failed job, and the first line of its incident."""
+def report_failure(
+    function: BackgroundFunction, report: Callable[[str], str], *, is_timeout: bool = False
+) -> ClientError:
+    """Return the error of a failed job. `report` gets its incident's first line, and returns the number."""
     error, verb = ("timeout", "timed out") if is_timeout else ("plugin_error", "failed")
     what = f"{function.name} of plugin {function.plugin} {function.version} {verb} in the background"
-    return ClientError(error, f"{function.name} {verb}"), what
+    with log_as(function.plugin, function.version):
+        return ClientError(error, f"{function.name} {verb}", incident=report(what))
 
 
 def _report(function: BackgroundFunction, failure: BaseException, on_incident: OnIncident) -> ClientError:
-    error, what = describe_failure(function, is_timeout=isinstance(failure, TimeoutError))
-    with log_as(function.plugin, function.version):
-        error.incident = on_incident(what, failure)
-    return error
+    is_timeout = isinstance(failure, TimeoutError)
+    return report_failure(function, lambda what: on_incident(what, failure), is_timeout=is_timeout)
 
 
 def without_message(failure: BaseException) -> Exception:

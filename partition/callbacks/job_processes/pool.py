@@ -19,7 +19,7 @@ from connserver.limits import JOB_PROCESS_IDLE_S, JOB_PROCESS_START_S
 from connserver.plugin.results import Result
 from connserver.protocol.model import Value
 from partition.callbacks.effects import Background
-from partition.callbacks.job_attempts import describe_failure
+from partition.callbacks.job_attempts import report_failure
 from partition.callbacks.job_processes.child import Child, Event, Exited
 from partition.callbacks.job_processes.messages import Finished, NearTimeout, Run, Settings, Started
 from partition.callbacks.log_attribution import log_as
@@ -105,8 +105,7 @@ class ProcessPool:
                     self._set_timer(child, JOB_PROCESS_IDLE_S)
                 else:
                     self._kill(child)
-                result = Result.from_message(event.result)
-                self._deliver(job, result.value, result.failure(), event.incident)
+                self._deliver(job, event)
             case Exited() if job.reuses_process and not job.has_started:  # it had died while it was idle
                 self._kill(child)
                 self.start(job.function, job.work, job.on_result)
@@ -133,11 +132,13 @@ class ProcessPool:
 
     def _fail(self, child: Child, job: _Job, details: str, *, is_timeout: bool) -> None:
         self._kill(child)
-        error, what = describe_failure(job.function, is_timeout=is_timeout)
-        self._deliver(job, None, error, f"{what}\n{details}")
+        error = report_failure(
+            job.function, lambda what: self._report(f"{what}\n{details}"), is_timeout=is_timeout
+        )
+        job.on_result(None, error)
 
-    def _deliver(self, job: _Job, value: Value, error: ClientError | None, incident: str) -> None:
-        if error is not None and incident:
-            with log_as(job.function.plugin, job.function.version):
-                error.incident = self._report(incident)
-        job.on_result(value, error)
+    def _deliver(self, job: _Job, finished: Finished) -> None:
+        with log_as(job.function.plugin, job.function.version):
+            incident = self._report(finished.incident) if finished.incident else None
+        result = Result.from_message({**finished.result, "incident": incident})
+        job.on_result(result.value, result.failure())

@@ -46,7 +46,7 @@ class Backlog:
 
     def cli(self, *words: str) -> Any:
         with patch("connserver.cli.calls.admin", return_value=nullcontext(self.admin)):
-            return CliRunner().invoke(call_command, words)
+            return CliRunner().invoke(call_command, words, obj={})
 
 
 @pytest.fixture
