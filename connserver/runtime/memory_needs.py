@@ -13,8 +13,10 @@ from connserver.config.checks import MIN_WORKER_MB
 
 OBJECT_BYTES: Final = 200
 """The memory of a stored object in a worker, in addition to its packed size."""
-PACKABLE_OBJECT_BYTES: Final = 36
-"""Replaces OBJECT_BYTES for an object in a packed table, with its share of the table's overhead."""
+PACKABLE_OBJECT_BYTES: Final = 20
+"""Replaces OBJECT_BYTES for an object in a packed table."""
+PARTITION_BYTES: Final = 800
+"""The overhead of a partition's packed tables."""
 MIN_OBJECT_BYTES: Final = 10
 EMPTY_WORKER_BYTES: Final = 100 << 20
 """What a worker without objects counts against `worker_memory_mb`."""
@@ -35,18 +37,20 @@ OUT_OF_MEMORY: Final = "out_of_memory"
 class GroupSize(Struct, frozen=True):
     """The number of a group's stored objects, and their total packed size.
 
-    About `packable` of them are in tables that a worker packs while they are idle.
+    About `packable` of them are in tables that a worker packs while they are idle. They occupy about
+    `partitions` partitions.
     """
 
     objects: int
     packed_bytes: int
     packable: int = 0
+    partitions: int = 0
 
     @property
     def memory(self) -> int:
         """The estimated memory of the objects in a worker."""
         overhead = (self.objects - self.packable) * OBJECT_BYTES + self.packable * PACKABLE_OBJECT_BYTES
-        return overhead + self.packed_bytes
+        return overhead + self.partitions * PARTITION_BYTES + self.packed_bytes
 
     @property
     def least_memory(self) -> int:

@@ -42,7 +42,7 @@ SELECT DISTINCT ON (oid) oid, octet_length(data) AS size FROM newer WHERE oid BE
 ORDER BY oid, round DESC
 """
 SUM_SIZES: Final = """
-SELECT sum(objects), sum(bytes), sum(small) FILTER (WHERE objects <= %(crowded)s) FROM (
+SELECT sum(objects), sum(bytes), sum(small) FILTER (WHERE objects <= %(crowded)s), count(*) FROM (
     SELECT count(size) AS objects, sum(size) AS bytes, count(*) FILTER (WHERE size <= %(small)s) AS small
     FROM ({sizes}) AS sizes GROUP BY oid >> 48
 ) AS partitions
@@ -83,15 +83,17 @@ def group_sizes(connection: BoundedConnection, groups: Sequence[int] | None = No
     for group, first, last in connection.execute(
         READ_GROUPS, (groups is None, list(groups or ()))
     ).fetchall():
-        totals = [0, 0, 0]
+        totals, partitions = [0, 0, 0], 0
         for (low, high), (statement, measured) in product(bigint_ranges(first, last), measures):
             arguments = {"low": low, "high": high, "percent": 100 * share}
             arguments |= {"small": PACKED_ROW_BYTES, "crowded": CROWDED_OBJECTS * measured}
-            row = connection.execute(SUM_SIZES.format(sizes=statement), arguments).fetchall()[0]
+            *row, occupied = connection.execute(SUM_SIZES.format(sizes=statement), arguments).fetchall()[0]
+            partitions += occupied
             totals = [
                 total + round(int(more or 0) / measured) for total, more in zip(totals, row, strict=True)
             ]
-        sizes[group] = GroupSize(*totals)
+        objects, packed_bytes, packable = totals
+        sizes[group] = GroupSize(objects, packed_bytes, packable, min(partitions, last - first + 1))
     return sizes
 
 

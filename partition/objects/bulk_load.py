@@ -1,15 +1,16 @@
 """Builds a store from millions of images in any order, without ever holding them all unpacked.
 
 It is a bucket sort in two passes. The first collects each column's rows in packed chunks. The second splits
-one column at a time into its tables, which take over the memory of the chunks.
+one column at a time into its tables, and returns the memory of its chunks to the system.
 """
 
 from __future__ import annotations
 
+import mmap
 from collections import defaultdict
 from collections.abc import Callable, Set
 from functools import partial
-from operator import attrgetter, call
+from operator import attrgetter, call, itemgetter
 
 from msgspec import Struct
 
@@ -23,6 +24,8 @@ STEP_OBJECTS = 32_768
 STEP_BYTES = 4 << 20
 LARGE_BYTES = 2_048
 """A larger image bypasses the chunks, because it is unlikely to end up in a packed table."""
+MAPPINGS = 16
+"""The chunks of one step are divided among this many memory mappings, which are freed one at a time."""
 
 _ColumnKey = tuple[str, int, int]
 """Kind, schema and block."""
@@ -54,7 +57,7 @@ class BulkLoad:
         self._store.allow_growth(0)  # a start must not need more memory than the running worker did
         self._recent: defaultdict[_ColumnKey, Rows] = defaultdict(dict)
         self._recent_objects = self._recent_bytes = self._objects = 0
-        self._chunks: defaultdict[_ColumnKey, list[bytes]] = defaultdict(list)
+        self._chunks: defaultdict[_ColumnKey, list[memoryview]] = defaultdict(list)
         self._irregular: list[Image] = []
         """Large and damaged images, which are added one at a time."""
 
@@ -74,9 +77,7 @@ class BulkLoad:
             self._run(self._pack_recent)
 
     def _pack_recent(self) -> None:
-        # Chunks that are freed one after the other are then adjacent, so that their memory coalesces.
-        for key in sorted(self._recent):
-            self._chunks[key].append(pack_rows(self._recent[key]))
+        self._keep([(key, pack_rows(rows)) for key, rows in self._recent.items()])
         self._recent.clear()
         self._objects += self._recent_objects
         self._recent_objects = self._recent_bytes = 0
@@ -84,17 +85,31 @@ class BulkLoad:
 
     def add_chunks(self, chunks: list[Chunk], outdated: Set[int]) -> None:
         """Like `add`, for objects that are already packed, except those with `outdated` ids."""
-        self._run(partial(self._keep_chunks, sorted(chunks, key=attrgetter("column")), outdated))
+        self._run(partial(self._keep_chunks, chunks, outdated))
 
     def _keep_chunks(self, chunks: list[Chunk], outdated: Set[int]) -> None:
+        current = []
         for chunk in chunks:
             packed, count = b"\xdf" + chunk.count.to_bytes(4) + chunk.entries, chunk.count
             if outdated and not outdated.isdisjoint(rows := unpack_rows(packed)):
                 rows = {oid: data for oid, data in rows.items() if oid not in outdated}
                 packed, count = pack_rows(rows), len(rows)
-            self._chunks[chunk.column].append(packed)
+            current.append((chunk.column, packed))
             self._objects += count
+        self._keep(current)
         self._on_progress(self._objects)
+
+    def _keep(self, chunks: list[tuple[_ColumnKey, bytes]]) -> None:
+        """Copy chunks to mappings. malloc would keep their memory, which small tables cannot reuse."""
+        chunks.sort(key=itemgetter(0))
+        count = len(chunks) // MAPPINGS + 1
+        for first in range(0, len(chunks), count):
+            neighbors = chunks[first : first + count]
+            mapping = mmap.mmap(-1, sum(len(packed) for _, packed in neighbors), mmap.MAP_PRIVATE)
+            view = memoryview(mapping)
+            for key, packed in neighbors:
+                start = mapping.tell()
+                self._chunks[key].append(view[start : start + mapping.write(packed)])
 
     def finish(self) -> Store:
         """Return the store with all objects."""

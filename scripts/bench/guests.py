@@ -50,7 +50,7 @@ def guest_objects(guests: int) -> Iterator[tuple[int, str, dict[str, Any]]]:
     """Yield the id, kind and fields of the objects that guests leave behind after one match."""
     rng, now = random.Random(1), time.time()
     for number in range(guests):
-        name, seen = f"g-{rng.getrandbits(64):016x}", now - rng.uniform(0, 59 * DAY_S)
+        name, seen = f"player-{rng.getrandbits(96):024x}", now - rng.uniform(0, 59 * DAY_S)
         user = named_id("user", name)
         near = object_id(partition_of(user), SEEDED_LOCAL + 2 * number)
         player = {"gold": 135, "ship": "skiff", "ships": ["skiff"], "rewarded_at": seen, NAME: name}

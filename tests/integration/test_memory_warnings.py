@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import ANY
 
 import psycopg
 import pytest
@@ -93,7 +94,7 @@ def test_sizes_are_of_the_latest_state_and_sampled_in_a_large_table(
             )
         assert counts.group_sizes(connection) == {
             0: GroupSize(0, 0),
-            1: GroupSize(10_000, 9_998 * 500 + 9, packable=2),
+            1: GroupSize(10_000, 9_998 * 500 + 9, packable=2, partitions=ANY),
         }
         monkeypatch.setattr(counts, "SAMPLE_BYTES", 3 * MIB)
         monkeypatch.setattr(counts, "SAMPLE", f"{counts.SAMPLE} REPEATABLE (1)")
