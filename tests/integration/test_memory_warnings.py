@@ -57,7 +57,7 @@ def test_check_warns_about_the_limit_and_the_machine(
     with Admin(config, Locations(config), lazy=True) as admin:
         assert [note for note in check_config(admin).notes if "memory" in note] == [
             "Warning: group 1 needs about 260 MiB of memory for 16 objects. With `worker_memory_mb = 256`, "
-            "its workers cannot start. Set it to 448 or more.",
+            "its workers may not start, and calls that store more data are rejected. Set it to 448 or more.",
             "Warning: this machine has 200 MiB of memory, and needs about 220 MiB for 2 workers alone. Give "
             "it more memory, or add nodes on other machines.",
         ]
