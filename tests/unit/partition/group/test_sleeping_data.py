@@ -217,10 +217,10 @@ def test_a_partition_is_converted_before_a_handler_and_its_time_limit_start() ->
     player, group = world.login("p0"), group_of(world)
     group.store.drop_live()
     world.use([game("stored")])
-    running = []
-    group.system_objects.on_progress = lambda: running.append(group.dispatcher.running)
+    before, runs = group.dispatcher.runs, []
+    group.system_objects.on_progress = lambda: runs.append(group.dispatcher.runs)
     assert player.call("game.sow", farm="new")["status"] == 0
-    assert running == [None]
+    assert runs == [before]
 
 
 def test_values_of_sleeping_entities_that_no_longer_fit_are_reported_once() -> None:
