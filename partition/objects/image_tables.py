@@ -365,16 +365,6 @@ class ImageTables:
         """Return the ids of all objects of these kinds, in any order."""
         return list(chain.from_iterable(self._rows_of(kinds)))
 
-    def id_batches(self, kinds: Iterable[str], size: int) -> list[list[int]]:
-        """Return the ids of all objects of these kinds, in lists of at most `size` from one table each."""
-        batches = []
-        for oids in map(list, self._rows_of(kinds)):
-            if len(oids) <= size:
-                batches.append(oids)
-            else:
-                batches += [oids[first : first + size] for first in range(0, len(oids), size)]
-        return batches
-
     def rows(self, kind: str) -> tuple[Iterator[int], Iterator[bytes]]:
         """Like `images`, but return only the ids and the data."""
         oids, rows = tee(self._rows_of([kind]))

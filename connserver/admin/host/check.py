@@ -10,7 +10,7 @@ from msgspec import field
 from connserver.admin.client import Admin
 from connserver.admin.group_ports import next_ports
 from connserver.admin.host.deletions import deletions_at_start
-from connserver.admin.host.memory import limit_advice, memory_warnings
+from connserver.admin.host.memory import memory_warnings
 from connserver.admin.host.prerequisites import (
     Finding,
     certificate_problem,
@@ -69,7 +69,7 @@ def check_config(admin: Admin, show: Callable[[str], None] = ignore) -> CheckRes
         faults=[],
         ports={node.name: ranges(node_ports(config, node.name, groups)) for node in networked},
         next_ports=next_ports(config, groups),
-        notes=[*notes, *filter(None, (limit_advice(config, groups), note))],
+        notes=[*notes, note] if note else notes,
     )
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from connserver.admin.host.database import existing_database, is_running
 from connserver.admin.host.stored_state import groups_on
+from connserver.config.groups import current_group_count
 from connserver.errors import ClusterError, StorageError
 from connserver.runtime.free_space import total_memory, usable_memory
 from connserver.runtime.memory_needs import (
@@ -32,16 +33,21 @@ MAX_EXPANSION: Final = 4
 def memory_warnings(config: ClusterConfig) -> list[str]:
     """Compare the stored game data with the memory that `config` and this machine give it.
 
-    There are no warnings if the database is empty or does not answer. `config` must have the DSN.
+    The data is ignored if the database does not answer. `config` must have the DSN.
     """
     _, total, scope = usable_memory()
     sizes = _stored_sizes(config) if _is_worth_reading(config, total) else {}
     local = [sizes[group] for node in config.host_nodes for group in groups_on(config, node.name, sizes)]
-    return [*limit_warnings(sizes, config.limits.worker_memory_mb << 20), *host_warnings(local, total, scope)]
+    limit = config.limits.worker_memory_mb << 20
+    warnings = [*limit_warnings(sizes, limit), *host_warnings(local, total, scope)]
+    if not warnings and (sizes or limit) and (advice := limit_advice(config)):
+        warnings.append(advice)
+    return warnings
 
 
-def limit_advice(config: ClusterConfig, groups: int) -> str:
+def limit_advice(config: ClusterConfig) -> str:
     """Explain that `worker_memory_mb` does not protect this machine; "" if it does."""
+    groups = current_group_count(config)
     workers = sum(len(groups_on(config, node.name, range(groups))) for node in config.host_nodes)
     (total, scope), limit = total_memory(), config.limits.worker_memory_mb
     if (

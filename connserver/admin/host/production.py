@@ -11,6 +11,7 @@ import psutil
 
 from connserver.admin.client import Admin
 from connserver.admin.host.check import CheckResult, ConfigFault, check_config
+from connserver.admin.host.memory import limit_advice
 from connserver.admin.host.prerequisites import exposed_secrets
 from connserver.admin.host.production_settings import setting_advice, setting_faults
 from connserver.admin.host.rolling import try_status
@@ -52,6 +53,8 @@ class _ProductionCheck:
         if (exposed := exposed_secrets(self._config).note) in self._result.notes:
             self._result.notes.remove(exposed)
             self._add_fault(exposed)
+        if (advice := limit_advice(self._config)) and advice not in self._result.notes:
+            self._result.notes.append(advice)
         self._check_providers()
         self._check_running_cluster()
         self._check_backups()

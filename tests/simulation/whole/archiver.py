@@ -23,6 +23,7 @@ from connserver.storage.ownership import ArchiveAccess
 from partition.archive import rounds
 from partition.archive.machine import ArchiveMachine, Phase
 from partition.archive.outcomes import ArchiveStatus, Close, Finish, GroupRow, Open, Outcome, Woke, Write
+from partition.objects.bulk_load import BulkLoad
 from partition.objects.groups import GROUPS, groups_in
 from partition.objects.rounds import ROUND
 from tests.simulation.whole.processes import Process
@@ -326,6 +327,10 @@ class Snapshot:
     def batches(self, since: int = 0) -> Iterator[list[Image]]:
         """Yield all objects."""
         yield self._objects
+
+    def read_into(self, load: BulkLoad) -> Iterator[None]:
+        """Add all objects to `load`."""
+        return map(load.add, self.batches())
 
 
 @contextmanager
