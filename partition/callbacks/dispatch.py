@@ -337,8 +337,6 @@ class Dispatcher:
             return self._run(invocation, context)
         except BaseException as error:
             self._context = None
-            if transaction.is_applied:
-                raise  # the process ends, because the call can neither be completed nor be undone
             return self._roll_back(invocation, context, error)
         finally:
             context.closed = True
@@ -454,6 +452,8 @@ class Dispatcher:
 
     def _roll_back(self, invocation: Invocation, context: RunContext, error: BaseException) -> Outcome:
         """Undo a handler that has raised `error`. Any exception, even SystemExit, fails only its call."""
+        if context.transaction.is_applied:
+            raise error  # the process ends, because the call can neither be completed nor be undone
         if isinstance(error, MemoryError):
             traceback.clear_frames(error.__traceback__)  # frees the plugin's allocations
         context.transaction.roll_back()

@@ -35,6 +35,7 @@ from partition.kernel.crash_guard import CrashGuard
 from partition.kernel.loans import Loans
 from partition.kernel.postponed import Delay, Postponed
 from partition.kernel.retries import Entry, Retries
+from partition.kernel.signals import Signal
 from partition.kernel.system_objects import SystemObjects
 from partition.kernel.work import Failure, StoredOperation, Waiter, Waiters, Work, with_failures
 from partition.messages.operations import BacklogFull, Borrow, Operation, Refusal
@@ -61,6 +62,8 @@ class Executor:
 
     def __init__(self, dispatcher: Dispatcher, objects: SystemObjects, router: CallRouter) -> None:
         self.dispatcher = dispatcher
+        self.entering = Signal[[int]]()
+        """A handler is about to run in this partition. It has listeners only while they have work there."""
         self._objects = objects
         self._router = router
         self._turn = objects.turn
@@ -101,6 +104,8 @@ class Executor:
             self._apply_breaker(invocation, again)
         if self._backlog.full or self._backlog.remote:
             self._apply_backpressure(invocation)
+        if self.entering.listeners:
+            self.entering.emit(partition_of(invocation.me) if invocation.me else invocation.partition)
         outcome = self.dispatcher.attempt(invocation, self._turn.now)
         if (error := outcome.error) is None:
             return outcome
@@ -117,6 +122,8 @@ class Executor:
         """Run a handler whose policy keeps nothing. Raises RequestMustWait if it says HOLD."""
         if self._backlog.full or self._backlog.remote:
             self._apply_backpressure(invocation)
+        if self.entering.listeners:
+            self.entering.emit(partition_of(invocation.me) if invocation.me else invocation.partition)
         outcome = self.dispatcher.attempt(invocation, self._turn.now)
         if (error := outcome.error) is None:
             return outcome

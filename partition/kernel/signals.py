@@ -20,6 +20,10 @@ class Signal(Generic[P]):
         """Add a listener, which is called after the earlier ones."""
         self.listeners.append(listener)
 
+    def disconnect(self, listener: Callable[P, None]) -> None:
+        """Remove a listener if it is connected."""
+        self.listeners = [each for each in self.listeners if each != listener]
+
     def emit(self, *arguments: P.args, **keywords: P.kwargs) -> None:
         """Call the listeners."""
         assert self.listeners, "a feature has not been connected"

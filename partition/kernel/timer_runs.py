@@ -11,7 +11,7 @@ from math import inf
 from typing import ClassVar, Final
 
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.protocol.ids import format_oid
+from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import pack
 from connserver.protocol.records import replace
 from partition.callbacks.blocked import Rerun
@@ -43,8 +43,6 @@ class TimerRuns:
         self._running: Timer | None = None
         self._router = router
         self._turn = turn
-        self.before_timer: Callable[[int], None] | None = None
-        """Is given the object of each due timer, and may postpone that timer."""
         outcomes.handle(SetTimer, self._set)
 
     def _set(self, effect: SetTimer, caller: Caller, request: PendingRequest | None) -> None:
@@ -66,9 +64,9 @@ class TimerRuns:
         if self.timers.next_due > self._turn.now:
             return
         for timer in self.timers.due(self._turn.now):
-            if self.before_timer is not None:
-                self.before_timer(timer.target)
-            if self.before_timer is None or self.timers.is_current(timer):
+            for listener in self._outcomes.executor.entering.listeners:
+                listener(partition_of(timer.target))  # which may postpone the timer
+            if self.timers.is_current(timer):
                 self.fire(timer, guard)
             self._router.deliver_local()  # while the crash guard still has its key
             self._turn.end_if_large()

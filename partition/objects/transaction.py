@@ -234,7 +234,7 @@ class Transaction(Struct, eq=False):
         if has_changed := self._collect_changes(changes):
             self._check(changes)
         if memory is not None and (changes or effects):
-            memory.check(self._add_demand(effects or Demand(), changes), self._store.size, begun=begun)
+            memory.check(self._demand(effects, changes), self._store.size, begun=begun)
         if has_changed:
             self.is_applied = True
             if self._kinds.tracked:
@@ -387,8 +387,8 @@ class Transaction(Struct, eq=False):
         used = (*self._touched.values(), *self._deleted.values(), *self.borrowed.values())
         return parts_of(draft.live._invisible for draft in used)
 
-    def _add_demand(self, demand: Demand, changes: list[Change]) -> Demand:
-        size_of = self._store.size_of
+    def _demand(self, effects: Demand | None, changes: list[Change]) -> Demand:
+        demand, size_of = effects or Demand(), self._store.size_of
         for change in changes:
             size = len(change.image.data or b"")
             demand.written += size

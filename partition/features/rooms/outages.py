@@ -2,7 +2,7 @@
 
 An outage stays stored until all rooms have it, and each room stores the last one that it has. A room
 therefore gets each outage once, through further crashes and splits. That happens in a time slice, but at the
-latest before a timer, join, call or other operation reaches its partition.
+latest before a handler runs in its partition, or a join or other operation reaches it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Outages:
         self._objects = core.objects
         self._rooms = core.rooms
         self._router = core.router
-        self._timer_runs = core.timer_runs
+        self._entering = core.executor.entering
         self._turn = core.turn
         self._deadlines = deadlines
         self.unfinished: tuple[Outage, ...] = ()
@@ -44,7 +44,7 @@ class Outages:
             return
         self._rooms.outage = self.unfinished[-1]
         self._router.observe(self._before_operation)
-        self._timer_runs.before_timer = self._before_use
+        self._entering.connect(self._before_use)
         self._partitions = self._deadlines.partitions()
         for oid in sorted(room.object for room in self._rooms.all() if room.kind in self._deadlines.kinds):
             self._step(oid)
@@ -60,7 +60,7 @@ class Outages:
         if not self._partitions:
             self.unfinished, self._rooms.outage = (), None
             self._router.observe(None)
-            self._timer_runs.before_timer = None
+            self._entering.disconnect(self._before_use)
 
     def _step(self, oid: int) -> None:
         self._catch_up(oid)
@@ -69,10 +69,10 @@ class Outages:
 
     def _before_operation(self, operation: Operation) -> None:
         if (receiver := receiver_of(operation)) is not None:
-            self._before_use(receiver)
+            self._before_use(partition_of(receiver))
 
-    def _before_use(self, target: int) -> None:
-        for oid in self._deadlines.rooms_in(partition_of(target)):
+    def _before_use(self, partition: int) -> None:
+        for oid in self._deadlines.rooms_in(partition):
             self._catch_up(oid)
 
     def _catch_up(self, oid: int) -> None:

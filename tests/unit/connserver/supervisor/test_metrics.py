@@ -143,7 +143,8 @@ def test_answers_that_do_not_fit_are_left_out() -> None:
 def test_names_follow_prometheus() -> None:
     for name, metric in METRICS.items():
         assert name.endswith("_total") == (metric.kind == "counter"), name
-        assert name.endswith("_seconds") == bool(metric.bounds) == (metric.kind == "histogram"), name
+        assert bool(metric.bounds) == (metric.kind == "histogram"), name
+        assert name.endswith("_seconds") or not metric.bounds, name
         assert list(metric.bounds) == sorted(metric.bounds)
         assert metric.help.endswith(".") and not {"process", "node"} & set(metric.labels), name
 

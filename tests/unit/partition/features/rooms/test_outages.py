@@ -41,6 +41,16 @@ def move(ctx: Context, me: Object, seconds: float, field: bool = True, timer: bo
     ctx.call(ctx.objects.named(Daily, "daily:g0"), Daily.move, seconds=seconds, field=field, timer=timer)
 
 
+@plugin.internal
+def judge(ctx: Context, me: Daily) -> None:
+    me.lost = me.due < ctx.now
+
+
+@plugin.method("daily.judge")
+def judge_all(ctx: Context, me: Object) -> None:
+    ctx.each(Daily, judge)
+
+
 def visit(world: TestWorld, number: int, seconds: float, bot: bool = False) -> None:
     ann = world.login("ann")
     ann.call("room.leave", room=ann.join(f"daily:g{number}", seconds=seconds, bot=bot))
@@ -202,3 +212,13 @@ def test_a_room_can_count_its_downtime() -> None:
 def test_downtime_needs_a_float_field(field: str) -> None:
     with pytest.raises(PluginLoadError, match="DOWNTIME_FIELD"):
         counting(field)
+
+
+def test_a_sweep_sees_no_deadline_that_has_yet_to_be_extended(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = games(0)
+    world.login("ann").call("daily.move", seconds=50, timer=False)
+    without_time_slices(monkeypatch)
+    world.restart(100)
+    world.login("ann").call("daily.judge")
+    world.advance(1)
+    assert remaining(world) == [49] and losses(world) == 0
