@@ -35,7 +35,7 @@ from pathlib import Path
 from connserver.system import used_memory
 
 if Path({broken!r}).with_name("large").exists():
-    table = bytearray(180 << 20)
+    table = bytearray(220 << 20)
 elif Path({broken!r}).exists():
     raise RuntimeError("on purpose")
 kept = []

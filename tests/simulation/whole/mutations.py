@@ -88,7 +88,7 @@ def _() -> list[Patch]:
 
 @mutation("answered_runs_again", "a resent request runs although its refusal is on its way", WHOLE)
 def _() -> list[Patch]:
-    return [(ResentRequests, "unanswered", lambda self, rows: rows)]
+    return [(ResentRequests, "is_answered", lambda self, row: False)]
 
 
 @mutation("reply_not_logged", "a reply is kept in memory only", WHOLE)
