@@ -139,7 +139,7 @@ class MemoryLimit:
         return self._used - self.limit > self._overdraft // 4
 
     def admits_sessions(self, count: int) -> bool:
-        """Whether a session can be added to `count`. Those that have ended leave their memory to new ones."""
+        """Whether a session can be added to `count`. New sessions reuse the memory of ended ones."""
         if not self.is_overdrawn:
             self._most_sessions = max(self._most_sessions, count)
         return count <= self._most_sessions

@@ -600,7 +600,7 @@ class Store:
             self._unread_transients[oid] = transients
 
     def restore_transients(self, oid: int, values: Mapping[str, Any]) -> None:
-        """Set some of an object's transient fields. Those that do not fit are added to `reset_fields`."""
+        """Set some of an object's transient fields. Mismatched fields are added to `reset_fields`."""
         try:
             live = self.live(oid)
         except Exception:  # a migration may raise anything; the next callback that gets the object fails

@@ -29,7 +29,7 @@ QUANTUM_S: Final = 0.001
 """A connection's requests run together for this long, so that their replies share a packet."""
 
 MAX_DELAY_S: Final = 1.0
-"""The most by which a sender is put back. A stall of the process is charged to whoever was running."""
+"""The maximum delay of a sender, because a stall of the process is charged to the running request."""
 
 MAX_BYTES: Final = 8 << 20
 """Beyond this, further requests wait in the gateways, in the order of their arrival."""

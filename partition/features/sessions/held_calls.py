@@ -1,6 +1,7 @@
 """Holds the calls that cannot run yet, and the later calls of their connections.
 
-These are rate-limited joins (`InitialStateRates.must_wait`), and calls that wait for a transaction.
+These are rate-limited joins (`InitialStateRates.must_wait`), calls that wait for a transaction, and calls
+behind a delayed login that did not fit into its time slice.
 
 Held calls are not stored. If the worker crashes, the gateway resends them to the next one.
 """

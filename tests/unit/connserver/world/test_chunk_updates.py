@@ -1,4 +1,4 @@
-"""Updating a chunk tile by tile gives the same snapshot as building it anew."""
+"""Updating a chunk tile by tile gives the same snapshot as rebuilding it."""
 
 from random import Random
 
