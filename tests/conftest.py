@@ -41,7 +41,21 @@ FILTERS = ("keyword", "markexpr", "deselect", "ignore", "ignore_glob", "lf")
 """The options of pytest that leave tests out."""
 
 
-def pytest_configure() -> None:
+class EarlyFailures:
+    """Prints each failure at once, because the summary of the slow suite comes most of an hour later."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.failed:
+            errors = [line[:300] for line in report.longreprtext.splitlines() if line.startswith("E ")]
+            self._config.get_terminal_writer().line("\n".join(["", f"FAILED {report.nodeid}", *errors[:5]]))
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if not hasattr(config, "workerinput") and _runs_whole_suite(config):
+        config.pluginmanager.register(EarlyFailures(config))
     if os.environ.get("PYTEST_XDIST_WORKER") in distribution.ADDITIONAL:
         os.nice(distribution.PRIORITY)
 
