@@ -35,8 +35,8 @@ from partition.archive.bulk_read import read_chunks
 from partition.archive.outcomes import GroupRow, WentBack, Write
 from partition.objects.bulk_load import BulkLoad
 from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT, NEXT_LOCAL, groups_in
+from partition.objects.id_ranges import FIRST_LOCAL
 from partition.objects.rounds import ROUND
-from partition.objects.store import FIRST_LOCAL
 
 FIRST_ROWS: Final = 16
 """The size of the first fetch. Later fetches grow according to the observed row size."""

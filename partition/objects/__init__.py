@@ -1,6 +1,7 @@
 """The objects of a partition group: in memory, as stored images, and in transactions.
 
 * `store` holds all objects, in the `columns` of `image_tables`, which `bulk_load` fills at a start.
+  `live_objects` has those that callbacks use, and `id_ranges` the ids for new ones.
 * `indexes` finds objects by the value of a field, and `due_times` the partitions with due timers.
   `queries` combines the indexes and their sorted `orders` with the changes of a transaction.
 * `kinds` and `fields` convert between a plugin's classes and images. `invisible` preserves data that is no

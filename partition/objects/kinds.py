@@ -462,6 +462,10 @@ class Kinds(Struct, eq=False):
             (kind.name, name) for kind in kinds for name in kind.fields if kind.fields[name].sensitive
         )
 
+    def stored_as(self, kind: Kind) -> tuple[str, ...]:
+        """The kinds of the images that are read as this kind."""
+        return (kind.name, USER) if kind.name == self.user != USER else (kind.name,)
+
     def indexed(self) -> list[Kind]:
         """The kinds with indexes."""
         return [kind for kind in self.by_class.values() if kind.index or kind.unique]

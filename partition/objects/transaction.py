@@ -24,11 +24,13 @@ from partition.objects import storing
 from partition.objects.copies import Copy, CopyDraft, check_writable
 from partition.objects.drafts import Draft
 from partition.objects.edits import Edit
+from partition.objects.id_ranges import IdRange
 from partition.objects.invisible import Parts, parts_of
 from partition.objects.kinds import REQUIRED, USER, Kind, Kinds
+from partition.objects.live_objects import Entries
 from partition.objects.memory import Demand, MemoryLimit
 from partition.objects.shared_change import SharedChange
-from partition.objects.store import Entries, IdRange, Store
+from partition.objects.store import Store
 from partition.objects.storing import Change
 
 ALWAYS_FITTING_OBJECTS = CALLBACK_BYTES // OBJECT_BYTES
@@ -177,8 +179,8 @@ class Transaction(Struct, eq=False):
 
     def _new_id(self) -> int:
         if self._id_mark is None:
-            self._id_mark = self._store.mark_ids(self.partition)
-        local, images = self._store.take_ids(self.partition)
+            self._id_mark = self._store.ids.mark(self.partition)
+        local, images = self._store.ids.take(self.partition)
         self._id_images += images
         return object_id(self.partition, local)
 
@@ -434,7 +436,7 @@ class Transaction(Struct, eq=False):
             if isinstance(borrowed, CopyDraft):
                 borrowed.close()
         if self._id_mark is not None:
-            self._store.reset_ids(self.partition, self._id_mark)
+            self._store.ids.reset(self.partition, self._id_mark)
 
     def _kind_of(self, live: Object) -> Kind:
         kind = self._kinds.by_class.get(type(live))

@@ -21,7 +21,7 @@ from partition.features.sync.spatial_field import SpatialField
 from partition.features.sync.stencils import PackedUpdate, Stencils
 from partition.features.sync.visibility import Audience, Connections, Part
 from partition.objects.kinds import Kind
-from partition.objects.store import Entries
+from partition.objects.live_objects import Entries
 
 Changes = list[tuple[Connections, Message]]
 """Deltas in sending order, each with the connections that receive it."""

@@ -20,7 +20,7 @@ from connserver.protocol.objects import Object, copied
 from partition.callbacks.context_views import Smoothing
 from partition.callbacks.plugin_table import RoomKind
 from partition.objects.kinds import Kind
-from partition.objects.store import Entries
+from partition.objects.live_objects import Entries
 
 COORDINATES: Final = frozenset("xyz")
 

@@ -14,7 +14,8 @@ from connserver.protocol.ids import object_id
 from partition.callbacks.assembly import assemble
 from partition.objects import bulk_load, image_tables
 from partition.objects.bulk_load import LARGE_BYTES, BulkLoad
-from partition.objects.store import FIRST_LOCAL, Store
+from partition.objects.id_ranges import FIRST_LOCAL
+from partition.objects.store import Store
 from tests.support.idle import pack
 
 PARTITIONS = (0, 1, 255, 256, 40_000, 65_535)

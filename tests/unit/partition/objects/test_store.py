@@ -19,7 +19,8 @@ from partition.callbacks.assembly import assemble
 from partition.objects import indexes
 from partition.objects.indexes import LARGE_OBJECT_BYTES, MARKED_OBJECTS
 from partition.objects.kinds import TRANSIENT, Kinds
-from partition.objects.store import IDLE_OBJECT_BYTES, Store
+from partition.objects.live_objects import IDLE_OBJECT_BYTES
+from partition.objects.store import Store
 
 plugin = Plugin("stage", version="1")
 
@@ -337,9 +338,9 @@ def test_a_return_to_the_default_can_still_be_saved_after_a_reload(store: Store)
 
 
 def test_an_interrupted_reservation_of_ids_is_undone(store: Store) -> None:
-    mark = store.mark_ids(3)
-    store.take_ids(3)
-    store.reset_ids(3, mark)
+    mark = store.ids.mark(3)
+    store.ids.take(3)
+    store.ids.reset(3, mark)
     assert len(store) == 0 and store.allocate(3)[0] == 1 << 20
     store.check_invariants()
 

@@ -15,7 +15,8 @@ from partition.callbacks.assembly import assemble
 from partition.callbacks.object_administration import delete, get
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects import kinds
-from partition.objects.store import COUNTER, FIRST_LOCAL, Store
+from partition.objects.id_ranges import COUNTER, FIRST_LOCAL
+from partition.objects.store import Store
 from partition.objects.stored_form import DamagedObject, is_whole, read_fields, values_in
 from tests.unit.partition.stages import ANN, HERE, Stage
 
