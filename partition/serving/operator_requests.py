@@ -320,7 +320,7 @@ def _list_rooms(request: players.ListRooms, group: Group, now: float) -> players
         return players.RoomPage([rooms.describe(request.room)] if rooms.get(request.room) else [], next="")
     search = request.search.lower()
     names = [name for name in rooms.names() if name > request.after and search in name.lower()]
-    rows = [rooms.describe(name) for name in names[: request.limit or ADMIN_ROWS]]
+    rows = [rooms.describe(name) for name in nsmallest(request.limit or ADMIN_ROWS, names)]
     return players.RoomPage(rows, next=rows[-1].room if len(names) > len(rows) else "")
 
 

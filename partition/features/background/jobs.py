@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import heapq
 import sys
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -121,6 +121,8 @@ class Jobs:
         """The world time at which each job joined `_ready`, which also has the IDs of cancelled jobs."""
         self._retrying: set[int] = set()
         """The jobs in `_delayed` that have not been cancelled."""
+        self._by_owner = defaultdict[int, set[int]](set)
+        """All stored jobs. Guests expire by the thousand, so an erasure must not read the whole backlog."""
         self._running: dict[int, QueueKey] = {}
         self._busy_threads: Counter[QueueKey] = Counter()
         core.outcomes.handle(StartJob, self._add)
@@ -179,6 +181,7 @@ class Jobs:
         return function if isinstance(function, DurableFunction) else None
 
     def _schedule(self, oid: int, job: JobState) -> None:
+        self._by_owner[job.owner].add(oid)
         if job.parked is not None:
             self._list_as_parked(oid, job, job.parked)
         elif (function := self._function(job)) is None:
@@ -279,6 +282,9 @@ class Jobs:
         self._retries.forget(oid)
         self._queued_at.pop(oid, None)
         self._retrying.discard(oid)
+        self._by_owner[job.owner].discard(oid)
+        if not self._by_owner[job.owner]:
+            del self._by_owner[job.owner]
         self._objects.delete(oid, Job.KIND)
         if not job.continuation:
             return
@@ -302,7 +308,7 @@ class Jobs:
         result = Result.of(
             None, Refused("erased", "the job was cancelled, because its user is being deleted")
         )
-        for oid in sorted(oid for oid, job in self._objects.scan(JobState) if job.owner == user):
+        for oid in sorted(self._by_owner.get(user, ())):
             if (job := self._objects.get(oid, Job)) is not None:
                 self._complete(oid, job, result)
 

@@ -86,10 +86,10 @@ class RoomRegistry:
         return self._objects.count(StoredRoom)
 
     def names(self) -> list[str]:
-        """The names of the rooms."""
+        """The names of the rooms, in any order."""
         for partition in sorted(self._unread):
             self._read_partition(partition)
-        return sorted({*self._rooms, *self._dormant})
+        return [*self._dormant, *(name for name in self._rooms if name not in self._dormant)]
 
     def describe(self, name: str) -> RoomRow:
         """Describe a room for an operator."""

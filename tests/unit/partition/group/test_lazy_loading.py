@@ -157,7 +157,7 @@ def test_dormant_rooms_are_listed_can_be_joined_and_expire(world: TestWorld) -> 
     world.advance(1)
     world.restart(1)
     rooms = group_of(world).rooms
-    assert (rooms.all(), len(rooms), rooms.names()) == ([], 2, ["home:a", "home:b"])
+    assert (rooms.all(), len(rooms), sorted(rooms.names())) == ([], 2, ["home:a", "home:b"])
     home = ann.join("home:a")
     assert ann.shared(home) == {"visits": 2, "heat": {"stove": 1}}
     ann.call("home.warm", room="home:a")

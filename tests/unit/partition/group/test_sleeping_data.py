@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from functools import cache, partial
 from itertools import count
-from types import FrameType
 from typing import Any
 
 import pytest
@@ -25,6 +23,7 @@ from partition.group import Group
 from partition.kernel import scans
 from partition.testing import TestWorld
 from partition.testing.invariants import TrackingStore
+from tests.support.line_counts import count_lines
 
 FEW, MANY = 4, 24
 KEPT_S = 1_000
@@ -114,25 +113,6 @@ def without_head_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(room_registry, "ERASED_PAGE", 2)
 
 
-def count_lines(action: Callable[[], object]) -> int:
-    lines = 0
-
-    def trace(frame: FrameType, event: str, argument: object) -> Any:
-        nonlocal lines
-        if "/partition/" not in (file := frame.f_code.co_filename) or file.endswith(UNCOUNTED):
-            return None
-        lines += 1
-        return trace
-
-    former = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        action()
-    finally:
-        sys.settrace(former)
-    return lines
-
-
 def failover(world: TestWorld) -> Callable[[], object]:
     store = TrackingStore()
     store.load(group_of(world).store)
@@ -179,7 +159,7 @@ OPERATIONS: dict[str, Callable[[TestWorld], Callable[[], object]]] = {
 
 @pytest.mark.parametrize("operation", OPERATIONS)
 def test_the_work_does_not_grow_with_what_is_asleep(operation: str) -> None:
-    few, many = (count_lines(OPERATIONS[operation](asleep(size))) for size in (FEW, MANY))
+    few, many = (count_lines(OPERATIONS[operation](asleep(size)), UNCOUNTED) for size in (FEW, MANY))
     assert many - few < MANY - FEW, "a loop over sleeping data runs at least one line for each item"
 
 

@@ -19,13 +19,14 @@ from partition.objects.memory import MemoryLimit
 from partition.report import JOBS_LATE_S, TIMERS_LATE_S, backlogs
 from partition.testing import TestWorld
 from tests.support.job_game import Service, job_game
+from tests.support.line_counts import count_lines
 from tests.support.operator import operator
 
 
 class Backlog:
     """Ann and Bob have ordered three jobs each. Ann's first runs until `drain`, and the others wait."""
 
-    def __init__(self) -> None:
+    def __init__(self, each: int = 3) -> None:
         self.service = Service()
         self.world = TestWorld([job_game(self.service, queue="one", retries=1)], partitions=1)
         self.admin = operator(self.world)
@@ -33,7 +34,7 @@ class Backlog:
         self._submit = self.group.jobs._submit
         self.group.jobs._submit = self._held = Mock()
         self.ann, self.bob = self.world.login("ann"), self.world.login("bob")
-        for player in [self.ann, self.bob] * 3:
+        for player in [self.ann, self.bob] * each:
             player.call("game.order")
 
     def drain(self) -> None:
@@ -90,6 +91,11 @@ def test_each_command_handles_a_bounded_part(backlog: Backlog) -> None:
         assert backlog.admin.call(CancelJobs(group=0, oids=[row.call for row in rows])).examined == 1
         abandon_waiting_jobs(backlog.admin, job="game.work", progress=Mock())
     assert backlog.results() == [["cancelled"] * 2, ["cancelled"] * 3]
+
+
+def test_an_erasure_does_not_read_the_jobs_of_others() -> None:
+    few, many = Backlog(3).group.jobs, Backlog(20).group.jobs
+    assert count_lines(lambda: few.erase(1)) == count_lines(lambda: many.erase(1))
 
 
 def test_the_command_line(backlog: Backlog) -> None:
