@@ -43,8 +43,9 @@ ARRIVAL_SLICES = 0.5
 """The part of a time slice after which the further requests of an event loop iteration are queued."""
 
 MIN_QUEUED_SLICES = 0.2
-"""Queued requests get twice the time of the work that has interrupted them, from this part of a time slice to
-a whole one. Short slices matter, because a call waits for several: to be read, to run and to commit.
+"""Queued requests and outbox messages get twice the time of the work that has interrupted them, from this
+part of a time slice to a whole one. Short slices matter, because a call waits for several: to be read, to run
+and to commit. Also, messages that are confirmed in large batches look cheap to `send_windows`.
 """
 
 OVERLOADED = ClientError(
@@ -93,7 +94,7 @@ class Intake:
         self.queue = RequestQueue(group.sessions, SendWindows(group.outbox), stopwatch)
         self.arrivals_s = 0.0
         """The time that arriving requests have taken in this event loop iteration. The primary resets it."""
-        self._interrupted_at = inf
+        self._interrupted_at = self._outbox_interrupted_at = inf
         self._budgets = group.input_runs.budgets = InputBudgets()
         group.dispatcher.schedule.aligns_ticks = group.worlds.ticks.awaits_gateways = True
 
@@ -114,12 +115,15 @@ class Intake:
 
     def run_queued(self, turn_full: Callable[[], None]) -> None:
         """Execute queued requests for one time slice."""
-        began = self._stopwatch()
-        slice_s = min(max(2 * (began - self._interrupted_at), MIN_QUEUED_SLICES * TIME_SLICE_S), TIME_SLICE_S)
-        self._requests(self.queue.take(began + slice_s), turn_full, None, are_new=False)
+        until = self._end_of_slice(self._interrupted_at)
+        self._requests(self.queue.take(until), turn_full, None, are_new=False)
         self._interrupted_at = self._stopwatch() if self.queue.ready else inf
         if self.queue.ready:
             self._budgets.fall_behind(self._group.dispatcher.clock())
+
+    def _end_of_slice(self, interrupted_at: float) -> float:
+        now = self._stopwatch()
+        return now + min(max(2 * (now - interrupted_at), MIN_QUEUED_SLICES * TIME_SLICE_S), TIME_SLICE_S)
 
     def _requests(
         self,
@@ -227,13 +231,13 @@ class Intake:
     def outbox_messages(self, items: OutboxBatch, turn_full: Callable[[], None]) -> SlicedInput:
         """Return a function that executes another group's messages in order, one time slice per call."""
         rows = zip(items.numbers, items.bodies, strict=False)
-        return partial(self._outbox_messages, items.source, rows, turn_full)
+        return partial(self._outbox_messages, items.source, rows, turn_full, self._stopwatch())
 
     def _outbox_messages(
-        self, source: int, rows: Iterator[tuple[int, bytes]], turn_full: Callable[[], None]
+        self, source: int, rows: Iterator[tuple[int, bytes]], turn_full: Callable[[], None], arrived_at: float
     ) -> bool:
         now = self.clock()
-        until = self._stopwatch() + TIME_SLICE_S
+        until, self._outbox_interrupted_at = self._end_of_slice(self._outbox_interrupted_at), inf
         with self._note, self._deadline:
             for number, body in rows:
                 quarantined = self._quarantined(source, number, body) if self._quarantine.any else None
@@ -243,8 +247,10 @@ class Intake:
                 self._check_descriptors()
                 if self._group.turn_size > TURN_BYTES:
                     turn_full()
-                if self._stopwatch() >= until:
-                    self._budgets.fall_behind(self._group.dispatcher.clock())
+                if (ended := self._stopwatch()) >= until:
+                    self._outbox_interrupted_at = ended
+                    if ended - arrived_at >= TIME_SLICE_S:
+                        self._budgets.fall_behind(self._group.dispatcher.clock())
                     return False
             self._note.enter(0, 0, 0)
             self._group.resume_waiters()
