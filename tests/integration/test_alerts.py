@@ -33,12 +33,14 @@ ALARM = """
 import time
 from pathlib import Path
 from connserver.system import used_memory
+from partition import report
 
 if Path({broken!r}).with_name("large").exists():
     table = bytearray(220 << 20)
 elif Path({broken!r}).exists():
     raise RuntimeError("on purpose")
 kept = []
+slow = Path({broken!r}).with_name("slow")
 
 @plugin.kind("sleeper")
 class Sleeper(Object):
@@ -56,6 +58,24 @@ def fail(ctx: Context, me: Object) -> None:
 @plugin.method("alarm.sleep")
 def sleep(ctx: Context, me: Object) -> None:
     ctx.objects.create(Sleeper, near=me)
+
+@plugin.method("alarm.queue")
+def queue(ctx: Context, me: Object) -> None:
+    report.JOBS_LATE_S = report.TIMERS_LATE_S = 1
+    for number in range(400):
+        ctx.timer(f"chore{{number}}").set(chore, after_s=0)
+    ctx.background(job)
+    ctx.background(job)
+
+@plugin.background(durable=True, queue="one")
+def job() -> None:
+    while slow.exists():
+        time.sleep(0.05)
+
+@plugin.internal
+def chore(ctx: Context, me: Object) -> None:
+    if slow.exists():
+        time.sleep(0.05)
 
 @plugin.every(hz=50, kind=Sleeper)
 def beat(ctx: Context) -> None:
@@ -179,6 +199,16 @@ def test_alert_metrics_identify_their_subject(cluster: Cluster) -> None:
         (samples,) = (family.samples for family in families if family.name == "connserver_alert_info")
     expected = {"severity": "critical", "about": "process", "subject": "gw-n2-0", "name": "process-down"}
     assert any(expected.items() <= sample.labels.items() for sample in samples)
+
+
+def test_backlogs_raise_alerts_until_they_have_drained(cluster: Cluster, place: Path) -> None:
+    expected = {"jobs-late", "timers-late"}
+    (place / "slow").touch()
+    with login(cluster.gateways[0], names_in_groups("user", "dan", GROUPS)[1]) as voice:
+        voice.good("alarm.queue")
+    wait_for("the alerts", lambda: expected <= alerts(cluster), 20)
+    (place / "slow").unlink()
+    wait_for("their end", lambda: not expected & alerts(cluster), 30)
 
 
 def test_worker_memory_alert_precedes_refused_calls(cluster: Cluster) -> None:
