@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.cluster.messages import OpenStream, RequestKind, Requests
+from connserver.cluster.messages import OpenStream, OutboxBatch, RequestKind, Requests
 from partition.serving import intake, request_queue
 from partition.serving.intake import TIME_SLICE_S
 from partition.serving.send_windows import MIN_WINDOW
@@ -203,6 +203,17 @@ def test_cheap_calls_to_another_group_open_the_window(game):
             break
         assert round_trips < 6
         game.confirm(1000)
+
+
+def test_slices_of_another_groups_messages_are_short_unless_other_work_would_starve_them(game):
+    game.group.outbox_message = lambda *message: setattr(game.loop, "now", game.loop.now + 0.003)
+    batch = OutboxBatch(GRANT, 1, 0, 1, list(range(1, 41)), [b""] * 40)
+    run_slice, slices_ms = game.worker._intake.outbox_messages(batch, lambda: None), []
+    for other_work_s in (0, 0, 0.005, 1, 0):
+        began = game.loop.now = game.loop.now + other_work_s
+        assert not run_slice()
+        slices_ms.append(round((game.loop.now - began) * 1000))
+    assert slices_ms == [6, 6, 12, 21, 6]
 
 
 def test_a_group_without_a_primary_blocks_nobody(game):

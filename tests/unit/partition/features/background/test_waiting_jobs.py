@@ -98,6 +98,13 @@ def test_an_erasure_does_not_read_the_jobs_of_others() -> None:
     assert count_lines(lambda: few.erase(1)) == count_lines(lambda: many.erase(1))
 
 
+def test_a_backlog_drains_in_linear_time() -> None:
+    few, many = Backlog(10), Backlog(100)
+    ignored = ("objects/fields.py",)  # which checks the game's growing list of results
+    assert count_lines(many.drain, ignored) < 10.5 * count_lines(few.drain, ignored)
+    assert many.results() == [["ok"] * 100] * 2
+
+
 def test_the_command_line(backlog: Backlog) -> None:
     assert "call list --waiting" in backlog.cli("list").output
     assert "game.work: 6 jobs" in backlog.cli("list", "--waiting").output
