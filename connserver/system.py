@@ -18,10 +18,10 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache, partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     import ctypes
@@ -483,6 +483,40 @@ def used_memory() -> int:
     import psutil
 
     return psutil.Process().memory_info().rss
+
+
+def resident_memory() -> int:
+    """The bytes of this process that are in RAM, except mapped files. Only for Linux."""
+    _, resident, shared, *_ = map(int, Path("/proc/self/statm").read_text().split())
+    return (resident - shared) * resource.getpagesize()
+
+
+@cache
+def _mallinfo() -> Callable[[], Any] | None:
+    import ctypes
+
+    class Info(ctypes.Structure):
+        _fields_ = (
+            ("others", ctypes.c_size_t * 8),
+            ("fordblks", ctypes.c_size_t),
+            ("keepcost", ctypes.c_size_t),
+        )
+
+    function = getattr(_libc(), "mallinfo2", None) if LINUX else None
+    if function is not None:
+        function.restype = Info
+    return function
+
+
+def free_heap() -> int:
+    """The freed bytes that malloc has kept; 0 before glibc 2.33. It visits each free block."""
+    mallinfo = _mallinfo()
+    return int(mallinfo().fordblks) if mallinfo else 0
+
+
+def trim_heap() -> None:
+    """Return the whole pages of a nonzero `free_heap` to the system. They still count in `used_memory`."""
+    _libc().malloc_trim(0)
 
 
 def memory_cgroup(root: Path = CGROUP, membership: Path = CGROUP_MEMBERSHIP) -> Path:

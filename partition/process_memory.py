@@ -7,7 +7,7 @@ Elsewhere only `MemoryLimit` applies it, to the calls that store something.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from connserver import system
@@ -17,6 +17,9 @@ from partition.objects.memory import MemoryLimit
 MALLOC_ARENAS = 8
 EXECUTOR_THREADS = 6
 _SPARE_BYTES = 100_000
+HEAP_CHECK_SHARE = 0.02
+"""The part of the time that may go into measuring the free heap, which is slow if it is fragmented."""
+TRIM_BYTES = 8 << 20
 
 
 def ignore_core_count(loop: asyncio.AbstractEventLoop) -> None:
@@ -26,21 +29,45 @@ def ignore_core_count(loop: asyncio.AbstractEventLoop) -> None:
     loop.set_default_executor(ThreadPoolExecutor(EXECUTOR_THREADS, "asyncio"))
 
 
-def limit_memory(mebibytes: int, what: str) -> tuple[MemoryLimit | None, Callable[[], None]]:
-    """Set the memory limit of this process; 0 means unlimited.
+class ProcessMemory:
+    """Limits this process, unless `mebibytes` is 0. `admission` admits calls, and names `what` in errors.
 
-    Returns the `MemoryLimit` that admits calls, and a function that lifts the limit, so that the process can
-    still log its exit when it is out of memory.
+    The heap rarely shrinks after a deletion. Near the limit, its free pages are therefore returned to the
+    system and not counted. Otherwise a full worker would stay full until it restarts.
     """
-    if not mebibytes:
-        return None, lambda: None
-    wanted = mebibytes << 20
-    allowed = system.set_memory_limit(wanted + overdraft(wanted))
-    limit = wanted if allowed == wanted + overdraft(wanted) else allowed - overdraft(allowed)
-    spare = [bytearray(_SPARE_BYTES)]
 
-    def remove() -> None:
-        spare.clear()  # for the next line
+    def __init__(self, mebibytes: int, what: str) -> None:
+        self.admission: MemoryLimit | None = None
+        self._spare = bytearray(_SPARE_BYTES)
+        self._allowed = self._free = self._trimmed = 0
+        self._check_at = 0.0
+        if wanted := mebibytes << 20:
+            allowed = self._allowed = system.set_memory_limit(wanted + overdraft(wanted))
+            limit = wanted if allowed == wanted + overdraft(wanted) else allowed - overdraft(allowed)
+            self.admission = MemoryLimit(limit, self._measure, what)
+
+    def _measure(self) -> int:
+        used, began = system.used_memory(), time.monotonic()
+        if used < self._allowed // 2:
+            self._free = self._trimmed = 0
+        elif began >= self._check_at:
+            cpu_s = time.thread_time()
+            free = system.free_heap()
+            self._check_at = began + (time.thread_time() - cpu_s) / HEAP_CHECK_SHARE
+            self._trimmed = min(self._trimmed, free)
+            if free > self._trimmed + TRIM_BYTES:
+                system.trim_heap()
+                used, self._trimmed = system.used_memory(), system.free_heap()
+            # Gaps that are smaller than a page stay resident.
+            self._free = self._trimmed and max(min(self._trimmed, used - system.resident_memory()), 0)
+        return used - self._free
+
+    def update_limit(self) -> None:
+        """Have the kernel allow for the free heap too, as of the last measurement."""
+        if self._allowed:
+            system.set_memory_limit(self._allowed + self._free)
+
+    def remove_limit(self) -> None:
+        """Lift the limit, so that the process can still log its exit when it is out of memory."""
+        self._spare.clear()  # for the next line
         system.remove_memory_limit()
-
-    return MemoryLimit(limit, system.used_memory, what), remove

@@ -62,10 +62,9 @@ from partition.listener import WorkerListener
 from partition.load_guard import LoadGuard
 from partition.main_thread import run_in_main_thread
 from partition.metrics import primary_samples
-from partition.objects.memory import MemoryLimit
 from partition.objects.store import Store
 from partition.plugin_commands import PLUGIN_COMMANDS, PluginCommands
-from partition.process_memory import ignore_core_count, limit_memory
+from partition.process_memory import ProcessMemory, ignore_core_count
 from partition.promotion import ActivePrimary, WorkerServices, promote
 from partition.report import report
 from partition.role_rules import Action, WorkerStatus, next_action
@@ -111,7 +110,7 @@ class Worker:
         self,
         loop: asyncio.AbstractEventLoop,
         options: ProcessOptions,
-        memory: MemoryLimit | None = None,
+        memory: ProcessMemory | None = None,
     ) -> None:
         self._loop = loop
         self._options = options
@@ -119,7 +118,8 @@ class Worker:
         self._group = options.group
         self._dispatcher: ref[Dispatcher] | None = None
         """A weak reference, so that the objects are released when the grant ends."""
-        self._memory = memory
+        self._process_memory = memory
+        self._memory = memory.admission if memory else None
         self._boot = secrets.randbits(63)
         self._context = open_context(loop, options.config.cluster_secret_file)
         self._role = Role(options.group, 0, BACKUP, 0, 0, False, 0, 0, 0)
@@ -568,6 +568,8 @@ class Worker:
             self._memory.measure()
             if self._memory.must_free() and self._state.backup is not None:
                 self._state.backup.store.drop_live()
+        if self._process_memory is not None and self._load_guard is None:
+            self._process_memory.update_limit()
         plugins = self._plugins.describe_plugins()
         return report(self._group, plugins, self._state, self._active, self._memory)
 
@@ -624,9 +626,9 @@ def main(options: ProcessOptions) -> int:
     """Run a worker until it is stopped; returns the exit status of the process."""
     loop = create_process_loop()
     ignore_core_count(loop)
-    memory, remove_limit = limit_memory(options.config.limits.worker_memory_mb, f"group {options.group}")
-    end_after_exceptions(loop, remove_limit)
-    end_after_memory_errors(remove_limit)
+    memory = ProcessMemory(options.config.limits.worker_memory_mb, f"group {options.group}")
+    end_after_exceptions(loop, memory.remove_limit)
+    end_after_memory_errors(memory.remove_limit)
     worker = Worker(loop, options, memory)
     telemetry.attribute(LogAttribution(worker.running))
     try:

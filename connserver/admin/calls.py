@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from msgspec.structs import asdict
 
-from connserver.admin.client import Admin
+from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
 from connserver.admin.operations import Effect, Limit, Name, Progress, Text, operation
 from connserver.admin.paging import read_page
+from connserver.admin.polling import retry
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.admin.users import login_name_of
 from connserver.cluster.admin_api.base import AdminRecord
@@ -23,7 +25,7 @@ from connserver.cluster.admin_api.objects import (
     ParkedCall,
     RetryCall,
 )
-from connserver.errors import ClusterError, NotFound, Unsupported
+from connserver.errors import ClusterError, NotFound, OutcomeUnknown, Retryable, Unsupported
 from connserver.protocol.ids import format_oid, parse_oid
 
 CANCEL_BATCH_JOBS: Final = 200
@@ -166,9 +168,13 @@ def abandon_waiting_jobs(
     for group, oids in by_group.items():
         position = 0
         while batch := oids[position : position + CANCEL_BATCH_JOBS]:
-            counts = admin.call(CancelJobs(group=group, oids=batch))
+            cancel = partial(admin.call, CancelJobs(group=group, oids=batch))
+            counts = retry(admin.clock, cancel, (Retryable, OutcomeUnknown), FAILOVER_TIMEOUT_S)
             position += counts.examined
             abandoned += counts.cancelled
             progress.show(f"abandoned {abandoned} of {total}")
-    progress.say(f"jobs abandoned: {abandoned}; already started: {total - abandoned}")
+    if total:
+        progress.say(f"jobs abandoned: {abandoned}; running or already ended: {total - abandoned}")
+    else:
+        progress.say("no waiting job matches; check the names with `cs-cluster call list --waiting`")
     return AbandonedJobs(abandoned, total - abandoned)

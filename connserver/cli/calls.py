@@ -58,8 +58,19 @@ WAITING_COLUMNS: Final[list[Column[JobRow]]] = [
 ]
 SHOWN_JOBS: Final = 20
 
-job_option = click.option("--job", default="", metavar="NAME", help="The waiting jobs of this function.")
-user_option = click.option("--user", default="", metavar="NAME", help="The waiting jobs of this user.")
+
+def _not_empty(context: click.Context, option: click.Parameter, name: str | None) -> str:
+    if name == "":  # such as an unset shell variable, which must not select everything
+        raise click.BadParameter("the name is empty")
+    return name or ""
+
+
+job_option = click.option(
+    "--job", callback=_not_empty, metavar="NAME", help="The waiting jobs of this function."
+)
+user_option = click.option(
+    "--user", callback=_not_empty, metavar="NAME", help="The waiting jobs of this user."
+)
 
 
 @click.group("call")

@@ -337,7 +337,6 @@ def carried_bytes(effects: list[CallEffect]) -> int:
     return size
 
 
-_RECORDS = frozenset({StartJob, EachObject})
 PASSING_BYTES = 2_048
 """A message of this size is not growth: it is soon deleted, or takes the place of an older one."""
 
@@ -348,12 +347,13 @@ def memory_demand(effects: list[CallEffect], is_new: Callable[[SetTimer], bool])
     for effect in effects:
         if name := _LOGGED_FIELD.get(type(effect)):
             size = len(pack(getattr(effect, name)))
-            is_record = type(effect) in _RECORDS or (
+            is_record = type(effect) is StartJob or (
                 type(effect) is SetTimer and not effect.cancel and is_new(effect)
             )
             demand.written += size
             demand.records += is_record
-            if is_record or size > PASSING_BYTES:
+            # A sweep counts only as a small change, because it may be what frees memory.
+            if is_record or size > PASSING_BYTES or type(effect) is EachObject:
                 demand.growth += size
     return demand if demand.written else None
 

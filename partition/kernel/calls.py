@@ -121,7 +121,7 @@ class Calls:
 
     def load(self) -> None:
         """Index the continuations, and fail the requests that awaited the former worker's threads."""
-        for oid, record in list(self._objects.all(Continuation)):
+        for oid, record in self._objects.all(Continuation):
             self._index(oid, record)
             if (parked := record.parked) is not None:
                 result = Return(

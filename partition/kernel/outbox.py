@@ -66,12 +66,13 @@ class Outbox:
             self._targets[stored["target"]] = _Target(stored["last"], stored["last"])
         for _, stored in self._objects.of_kind(CURSOR):
             self._cursors[stored["source"]] = stored["number"]
-        outbox_messages = sorted(self._objects.of_kind(OUTBOX_MESSAGE), key=lambda item: item[1]["number"])
-        for oid, stored in outbox_messages:
+        for oid, stored in self._objects.of_kind(OUTBOX_MESSAGE):
             target = self._targets.setdefault(stored["target"], _Target())
             target.unconfirmed.append((stored["number"], oid, stored["body"]))
             target.silent_since = self._objects.turn.world_time
             target.last = target.loaded = max(target.last, stored["number"])  # its counter may be damaged
+        for target in self._targets.values():
+            target.unconfirmed = deque(sorted(target.unconfirmed))
 
     def loaded_numbers(self) -> dict[int, int]:
         """By target group: the last number that was assigned before this worker became primary."""

@@ -153,7 +153,11 @@ class SystemObjects:
         return _read(image, record) if image is not None and image.kind == (kind or record.KIND) else None
 
     def all(self, record: type[R]) -> Iterator[tuple[int, R]]:
-        """Yield (id, record) for all undamaged objects of a record type, in id order."""
+        """Yield (id, record) for all undamaged objects of a record type, in id order.
+
+        The objects may change meanwhile. Do not collect the records of a backlog: they are several times as
+        large as their images, and a full group must be able to load.
+        """
         for count, image in enumerate(self._store.images(record.KIND), 1):
             if count % PROGRESS_OBJECTS == 0:
                 self.on_progress()

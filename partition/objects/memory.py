@@ -60,6 +60,8 @@ class MemoryLimit:
         self.limit = limit
         self._reserve = limit // RESERVE_SHARE
         self._overdraft = overdraft(limit)
+        self._reuse_limit = limit + self._overdraft // 8
+        """Deleted data can be replaced up to here. If its memory is reused, the process does not grow."""
         self._measure = used
         self._worker = what
         self._used = used()
@@ -96,7 +98,7 @@ class MemoryLimit:
 
     def _has_freed(self, stored: int) -> bool:
         self._largest = max(self._largest, stored)
-        return self._largest - stored > self._reserve // 8 and self.limit - self._used > self._reserve // 2
+        return self._largest - stored > self._reserve // 8 and self._used < self._reuse_limit
 
     def is_nearly_exhausted(self) -> bool:
         """Measure, and return whether half of the reserve is gone, so that optional work must stop."""
@@ -105,10 +107,10 @@ class MemoryLimit:
     def spare(self) -> int:
         """Measure, and return how much new plugin code may use: all but half of the reserve.
 
-        A full worker offers half of what it has left, because the new version may be what frees memory.
+        A full worker offers part of its overdraft, because the new version may be what frees memory.
         """
-        rest = max(0, self.limit - self.measure())
-        return rest - min(rest, self._reserve) // 2
+        rest = self.limit - self.measure()
+        return max(rest - self._reserve // 2, (rest + self._overdraft // 2) // 4, 0)
 
     @property
     def is_near(self) -> bool:
@@ -169,6 +171,8 @@ class MemoryLimit:
         if self._changed > self._reserve // MEASURE_SHARE:
             self.measure()
         if not self._fits(demand, needed, self._largest - stored, begun):
+            if demand.records and demand.written < RECORD_BYTES * demand.records:
+                raise self.refusal("new objects, timers or jobs")
             raise self.refusal(f"the {demand.written} bytes that this call writes")
 
     def _fits(self, demand: Demand, needed: int, freed: int, begun: bool) -> bool:
@@ -177,6 +181,6 @@ class MemoryLimit:
             return True
         if growth <= 0 or (growth <= SMALL_BYTES and not demand.records and not self.is_overdrawn):
             return needed <= rest + self._overdraft * 3 // 4
-        if growth <= freed and rest - needed > self._reserve // 4:
+        if growth <= freed and self._used + needed < self._reuse_limit:
             return True
         return needed <= rest and growth * REST_SHARE <= rest - self._reserve // (8 if begun else 2)

@@ -132,7 +132,7 @@ class Jobs:
         self._delayed, self._ready = [], {}
         self._queued_at.clear()
         self._retrying.clear()
-        for oid, job in sorted(self._objects.scan(JobState)):
+        for oid, job in self._objects.all(JobState):
             self._retries.forget(oid)
             if oid in self._running:
                 continue

@@ -1,15 +1,18 @@
 """A group at its memory limit refuses every kind of growth, and keeps serving its players."""
 
+import gc
+import tracemalloc
 from collections import Counter
 
 import pytest
 
-from connserver import Context, Object, Plugin, Refused
+from connserver import Context, Object, Plugin, Refused, Result
 from connserver.errors import ClientError
 from connserver.runtime.memory_needs import overdraft, suitable_limit
 from partition.objects import memory
 from partition.objects.memory import MemoryLimit
 from partition.testing import TestWorld
+from tests.support.primary import PrimaryHarness, name_in
 
 MIB = 1 << 20
 LIMIT = 256 * MIB
@@ -50,6 +53,33 @@ def store(ctx: Context, me: Player, how: str, size: int, number: int) -> None:
             ctx.timer(f"t{number}").set(keep, after_s=3600, text=text)
         case "call":
             ctx.call(me, keep, text=text)
+
+
+@plugin.internal
+def uploaded(ctx: Context, me: Player, result: Result) -> None:
+    pass
+
+
+@plugin.method("game.pile_up")
+def pile_up(ctx: Context, me: Player, how: str) -> None:
+    for number in range(500):
+        match how:
+            case "jobs":
+                ctx.background(upload, then=uploaded, text="")
+            case "timers":
+                ctx.timer(f"t{number}").set(keep, after_s=3600, text="")
+            case "messages":
+                ctx.call(ctx.objects.user(name_in(1, 2)), keep, text="")
+
+
+@plugin.internal
+def discard(ctx: Context, me: Note) -> None:
+    ctx.objects.delete(me)
+
+
+@plugin.method("game.clean")
+def clean(ctx: Context, me: Player) -> None:
+    ctx.each(Note, discard)
 
 
 @plugin.internal
@@ -97,6 +127,42 @@ def test_growth_is_refused_and_play_continues(world, how, size):
     assert limit.is_full(world._cluster.groups[0].store.size)
     world.advance(35)
     assert world.login("bob").call("game.play")["result"] == 3
+
+
+@pytest.mark.parametrize("how", ["jobs", "timers", "messages"])
+def test_a_new_primary_needs_little_more_memory_for_a_backlog_than_the_former(tmp_path, how):
+    tracemalloc.start()
+    try:
+        former = PrimaryHarness(tmp_path, groups=2, plugin=plugin)
+        former.open()
+        empty, _ = tracemalloc.get_traced_memory()
+        for connection in range(1, 5):
+            former.login(f"user{connection}", connection)
+            former.call("game.pile_up", connection, how=how)
+            former.commit()
+        backup, former.log.submits, former.delivered[:] = former.backup, [], []
+        assert len(backup.store) > 2000
+        gc.collect()
+        before, _ = tracemalloc.get_traced_memory()
+        backup.store.snapshots = former = None
+        gc.collect()
+        tracemalloc.reset_peak()
+        timers = PrimaryHarness(tmp_path, groups=2, plugin=plugin, backup=backup).group.timers
+        for partition in list(timers._unread):
+            timers._read_partition(partition)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak - empty < 1.3 * (before - empty)
+
+
+def test_a_full_group_can_be_cleaned_up_with_a_sweep(world):
+    ann = world.login("ann")
+    ann.call("game.store", how="object", size=10, number=0)
+    fill(world, 0)
+    assert ann.call("game.clean")["status"] == 0
+    world.advance(1)
+    assert not world._cluster.groups[0].store.count("note")
 
 
 def test_new_users_are_refused_until_there_is_room(world):

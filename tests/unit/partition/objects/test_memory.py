@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from typing import Any
 
 import pytest
 
-from connserver import Context, Object, Plugin
+from connserver import Context, Object, Plugin, system
 from connserver.runtime.memory_needs import overdraft
 from partition.objects.memory import COPIES, Demand, MemoryLimit, MemoryLimitReached
 from partition.objects.store import Store
@@ -99,11 +101,13 @@ def test_a_world_that_grows_can_always_restart() -> None:
     assert machine.used < LIMIT + overdraft(LIMIT) // 3
 
 
-def test_memory_freed_by_deletions_can_be_reused() -> None:
+@pytest.mark.parametrize("used", [230, 255])
+def test_memory_freed_by_deletions_can_be_reused(used: int) -> None:
     machine = Machine()
     memory = machine.memory
     memory.check(Demand(MIB, MIB), 80 * MIB, begun=False)
-    machine.use(230)
+    machine.use(used)
+    assert memory.has_room(70 * MIB)
     memory.check(Demand(MIB, MIB), 70 * MIB, begun=False)
     with pytest.raises(MemoryLimitReached):
         memory.check(Demand(MIB, MIB), 80 * MIB, begun=False)
@@ -161,3 +165,28 @@ def test_a_worker_is_not_full_once_objects_are_gone_although_it_keeps_their_memo
     assert machine.memory.is_full(60 * MIB)
     assert not machine.memory.is_full(30 * MIB) and machine.memory.is_near
     assert machine.memory.is_full(60 * MIB)
+
+
+def test_a_full_worker_can_load_a_small_plugin() -> None:
+    machine = Machine()
+    machine.use(272)
+    assert 4 * MIB <= machine.memory.spare() < overdraft(LIMIT) // 4
+
+
+REFILL = """
+from partition.process_memory import ProcessMemory
+memory = ProcessMemory(256, "group 0")
+blocks = [b"x" * 50_000 for _ in range(5_000)]
+full = memory.admission.measure()
+blocks = blocks[::100] + blocks[-1:]  # these keep the heap from shrinking
+memory._check_at = 0
+print(full, memory.admission.measure())
+memory.update_limit()
+large = b"x" * (150 << 20)
+"""
+
+
+@pytest.mark.skipif(not system.free_heap(), reason="needs glibc")
+def test_freed_memory_in_the_middle_of_the_heap_can_be_used_for_anything() -> None:
+    full, emptied = map(int, subprocess.check_output([sys.executable, "-c", REFILL]).split())
+    assert full - emptied > 220 * MIB

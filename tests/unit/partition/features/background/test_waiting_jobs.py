@@ -14,7 +14,7 @@ from connserver.admin.calls import abandon_job, abandon_waiting_jobs, iterate_jo
 from connserver.cli.calls import call_command
 from connserver.cluster.admin_api.objects import CancelJobs, ListJobs
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import ClusterError, NotFound
+from connserver.errors import ClusterError, NotFound, Retryable
 from partition.objects.memory import MemoryLimit
 from partition.report import JOBS_LATE_S, TIMERS_LATE_S, backlogs
 from partition.testing import TestWorld
@@ -93,6 +93,18 @@ def test_each_command_handles_a_bounded_part(backlog: Backlog) -> None:
     assert backlog.results() == [["cancelled"] * 2, ["cancelled"] * 3]
 
 
+def test_cancelling_continues_after_a_failover(backlog: Backlog) -> None:
+    call, errors = backlog.admin.call, [Retryable("group 0 is starting")]
+
+    def interrupted(request: Any) -> Any:
+        if isinstance(request, CancelJobs) and errors:
+            raise errors.pop()
+        return call(request)
+
+    with patch.object(backlog.admin, "call", interrupted):
+        assert abandon_waiting_jobs(backlog.admin, user="bob", progress=Mock()).abandoned == 3
+
+
 def test_an_erasure_does_not_read_the_jobs_of_others() -> None:
     few, many = Backlog(3).group.jobs, Backlog(20).group.jobs
     assert count_lines(lambda: few.erase(1)) == count_lines(lambda: many.erase(1))
@@ -111,6 +123,8 @@ def test_the_command_line(backlog: Backlog) -> None:
     assert len(json.loads(backlog.cli("list", "--user", "bob", "--json").output)["jobs"]) == 3
     for words in (["--yes"], ["--job", "game.work"], ["0" * 16, "--user", "bob", "--yes"]):
         assert backlog.cli("abandon", *words).exit_code
+    assert "empty" in backlog.cli("abandon", "--job", "game.work", "--user", "", "--yes").output
+    assert "no waiting job matches" in backlog.cli("abandon", "--job", "game.wrok", "--yes").output
     with pytest.raises(ClusterError, match="name a"):
         abandon_waiting_jobs(backlog.admin, progress=Mock())
     output = backlog.cli("abandon", "--job", "game.work", "--yes", "--json").output
