@@ -11,7 +11,7 @@ def primary_samples(group: int, active: ActivePrimary, archiver: Archiver) -> li
     """Return the samples for the group, its log, its archive and the durations of its callbacks."""
     primary, label = active.primary, (str(group),)
     executed, queue = primary.group, primary.queue
-    loans = executed.loans
+    loans, memory = executed.loans, executed.dispatcher.memory
     return [
         ("connserver_objects", label, len(executed.store)),
         ("connserver_sessions", label, len(executed.sessions)),
@@ -23,6 +23,7 @@ def primary_samples(group: int, active: ActivePrimary, archiver: Archiver) -> li
         ("connserver_stalled_loans", label, sum(map(loans.is_stalled, loans.locks))),
         ("connserver_loan_waiters", label, sum(lock.waiters for lock in loans.locks.values())),
         ("connserver_postponed_transactions", label, sum(1 for _ in executed.executor.postponed.delays())),
+        ("connserver_memory_limit_ratio", label, memory.measure() / memory.limit if memory else 0),
         ("connserver_waiting_jobs", label, executed.jobs.waiting),
         ("connserver_job_delay_seconds", label, executed.jobs.delay_s),
         ("connserver_timer_delay_seconds", label, executed.timer_runs.delay_s),

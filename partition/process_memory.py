@@ -7,8 +7,10 @@ Elsewhere only `MemoryLimit` applies it, to the calls that store something.
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from concurrent.futures import ThreadPoolExecutor
+from math import inf
 
 from connserver import system
 from connserver.runtime.memory_needs import overdraft
@@ -20,6 +22,8 @@ _SPARE_BYTES = 100_000
 HEAP_CHECK_SHARE = 0.02
 """The part of the time that may go into measuring the free heap, which is slow if it is fragmented."""
 TRIM_BYTES = 8 << 20
+FREE_DELAY_S = 3.0
+"""A demoted worker frees its primary's state after this time, when the handoff or split is over."""
 
 
 def ignore_core_count(loop: asyncio.AbstractEventLoop) -> None:
@@ -41,6 +45,7 @@ class ProcessMemory:
         self._spare = bytearray(_SPARE_BYTES)
         self._allowed = self._free = self._trimmed = 0
         self._check_at = 0.0
+        self._demoted_at = inf
         if wanted := mebibytes << 20:
             allowed = self._allowed = system.set_memory_limit(wanted + overdraft(wanted))
             limit = wanted if allowed == wanted + overdraft(wanted) else allowed - overdraft(allowed)
@@ -66,6 +71,18 @@ class ProcessMemory:
         """Have the kernel allow for the free heap too, as of the last measurement."""
         if self._allowed:
             system.set_memory_limit(self._allowed + self._free)
+
+    def on_demoted(self) -> None:
+        """Note that a primary's state has become garbage. It has cycles, and is frozen."""
+        self._demoted_at = time.monotonic()
+
+    def free_former_primary(self, after_s: float = 0.0) -> None:
+        """Make a full collection if the worker was demoted at least so long ago, and has made none since."""
+        if time.monotonic() - self._demoted_at >= after_s:
+            self._demoted_at = inf
+            gc.unfreeze()
+            gc.collect()
+            gc.freeze()
 
     def remove_limit(self) -> None:
         """Lift the limit, so that the process can still log its exit when it is out of memory."""

@@ -118,6 +118,7 @@ class ActivePrimary(Struct, frozen=True):
         self.primary.group.worlds.zones.terrains.generation.thread.cancel()
         self.primary.group.store.reset_transients(None)
         self.delivery.close()
+        self.deadline.close()
         if self.purger is not None:
             self.purger.stop()
 
@@ -160,6 +161,7 @@ def promote(
         on_progress=services.note.step,
         end_large_turn=lambda: primary.end_large_turn(),
         uncommitted_bytes=lambda: primary.queue.bytes,
+        unarchived_bytes=lambda: archiver.buffered_bytes,
         unserved_s=delivery.unserved_s,
         decrypt=lambda name, ciphertext: decrypt(key_file(config), name, ciphertext),
         on_user_erased=lambda name: log.info("user.erased", user=name),

@@ -64,7 +64,7 @@ from partition.main_thread import run_in_main_thread
 from partition.metrics import primary_samples
 from partition.objects.store import Store
 from partition.plugin_commands import PLUGIN_COMMANDS, PluginCommands
-from partition.process_memory import ProcessMemory, ignore_core_count
+from partition.process_memory import FREE_DELAY_S, ProcessMemory, ignore_core_count
 from partition.promotion import ActivePrimary, WorkerServices, promote
 from partition.report import report
 from partition.role_rules import Action, WorkerStatus, next_action
@@ -430,6 +430,8 @@ class Worker:
         granted = GrantedLog(self._gossip, self._group, role.grant)
         if role.clock is not None:
             self._clock.follow(role.clock)
+        if self._process_memory is not None and self._memory is not None and self._memory.is_near:
+            self._process_memory.free_former_primary()  # two might not fit
         try:
             self._plugins.load_from(backup.store)
             active = self._active = promote(services, backup, archiver, granted, role)
@@ -441,6 +443,7 @@ class Worker:
             )
             return
         primary = active.primary
+        services.plugins.keep_for_jobs(active.background.folders.values())
         self._state.promoted(role.view, primary.take_snapshot, primary.enter_round, primary.wake_archivers)
         self._primary_monitor.start()
         primary.when_active(
@@ -465,6 +468,8 @@ class Worker:
         log.info("worker.deposed", op=queue.commit)
         self._lost_grant = active.grant
         self._stop_primary(active)
+        if self._process_memory is not None:
+            self._process_memory.on_demoted()
         self._state.demoted(queue.commit, is_split=is_split)
         self._attach_when_possible()
         self._gossip.report_now()
@@ -570,6 +575,8 @@ class Worker:
                 self._state.backup.store.drop_live()
         if self._process_memory is not None and self._load_guard is None:
             self._process_memory.update_limit()
+            if self._active is None:
+                self._process_memory.free_former_primary(after_s=FREE_DELAY_S)
         plugins = self._plugins.describe_plugins()
         return report(self._group, plugins, self._state, self._active, self._memory)
 

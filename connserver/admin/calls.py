@@ -29,6 +29,8 @@ from connserver.errors import ClusterError, NotFound, OutcomeUnknown, Retryable,
 from connserver.protocol.ids import format_oid, parse_oid
 
 CANCEL_BATCH_JOBS: Final = 200
+CANCEL_PASSES: Final = 3
+"""A job that was running during one pass may await a retry in the next."""
 
 
 class GroupCall(ParkedCall, kw_only=True):
@@ -160,21 +162,34 @@ def abandon_waiting_jobs(
     if not job and not user:
         raise ClusterError("name a function or a user whose jobs to abandon")
     # List them first. Otherwise a `then` that starts its job again would keep this going forever.
+    listed = oids = [row.call for row in iterate_jobs(admin, job, user)]
+    total, abandoned = len(listed), 0
+    for _ in range(CANCEL_PASSES):
+        for count in _cancel(admin, oids):
+            abandoned += count
+            progress.show(f"abandoned {abandoned} of {total}")
+        if abandoned == total:
+            break
+        waiting = {row.call for row in iterate_jobs(admin, job, user) if row.state != "running"}
+        if not (oids := [oid for oid in listed if oid in waiting]):
+            break
+    if total:
+        progress.say(f"jobs abandoned: {abandoned}; running or already ended: {total - abandoned}")
+    else:
+        progress.say("no waiting job matches; check the names with `cs-cluster call list --waiting`")
+    return AbandonedJobs(abandoned, total - abandoned)
+
+
+def _cancel(admin: Admin, jobs: list[str]) -> Iterator[int]:
+    """Cancel jobs in batches, and yield the number of each batch's jobs that were waiting."""
     groups = admin.groups
     by_group: dict[int, list[str]] = {}
-    for row in iterate_jobs(admin, job, user):
-        by_group.setdefault(groups.of(parse_oid(row.call)), []).append(row.call)
-    total, abandoned = sum(map(len, by_group.values())), 0
+    for oid in reversed(jobs):  # the oldest are about to start
+        by_group.setdefault(groups.of(parse_oid(oid)), []).append(oid)
     for group, oids in by_group.items():
         position = 0
         while batch := oids[position : position + CANCEL_BATCH_JOBS]:
             cancel = partial(admin.call, CancelJobs(group=group, oids=batch))
             counts = retry(admin.clock, cancel, (Retryable, OutcomeUnknown), FAILOVER_TIMEOUT_S)
             position += counts.examined
-            abandoned += counts.cancelled
-            progress.show(f"abandoned {abandoned} of {total}")
-    if total:
-        progress.say(f"jobs abandoned: {abandoned}; running or already ended: {total - abandoned}")
-    else:
-        progress.say("no waiting job matches; check the names with `cs-cluster call list --waiting`")
-    return AbandonedJobs(abandoned, total - abandoned)
+            yield counts.cancelled

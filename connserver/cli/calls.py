@@ -131,6 +131,7 @@ def _print_waiting(jobs: list[JobRow], as_json: bool) -> None:
     if as_json:
         print_json(WaitingJobs(jobs, next=""))
         return
+    jobs.sort(key=lambda row: row.state != "running")
     console().print(record_table(WAITING_COLUMNS, jobs[:SHOWN_JOBS]))
     if len(jobs) > SHOWN_JOBS:
         echo(f"and {len(jobs) - SHOWN_JOBS} more, which --json prints")

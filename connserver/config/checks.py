@@ -25,7 +25,7 @@ MIN_SECRET_BYTES: Final = 32
 """Minimum length of a shared secret: the output size of HMAC-SHA-256 (RFC 2104, section 3)."""
 MAX_SECRET_FILE_BYTES: Final = 65_536
 MIN_WORKER_MB: Final = 256
-"""Memory that a worker without objects needs."""
+"""The lowest memory limit that leaves a worker room for objects and its reserve."""
 
 _PASSWORD = re.compile(r"(\A|[\s?&])password\s*=|\A\w+://[^/@\s]*:[^/@\s]*@", re.IGNORECASE)
 
@@ -314,8 +314,7 @@ def _check_memory_limit(config: ClusterConfig) -> Iterator[Problem]:
     if 0 < config.limits.worker_memory_mb < MIN_WORKER_MB:
         yield Problem(
             ("limits", "worker_memory_mb"),
-            f"worker_memory_mb must be at least {MIN_WORKER_MB}, which a worker without objects needs, "
-            "or 0 for no limit",
+            f"worker_memory_mb must be at least {MIN_WORKER_MB}, or 0 for no limit",
         )
 
 

@@ -72,6 +72,9 @@ METRICS: Final[dict[str, Metric]] = {
     "connserver_postponed_transactions": Metric(
         "gauge", "Transactions that wait for a reload or a failover.", ("group",)
     ),
+    "connserver_memory_limit_ratio": Metric(
+        "gauge", "The part of worker_memory_mb that is in use; 0 without a limit.", ("group",)
+    ),
     "connserver_waiting_jobs": Metric("gauge", "Durable jobs that are queued or await a retry.", ("group",)),
     "connserver_job_delay_seconds": Metric(
         "gauge", "How long the oldest queued durable job has waited.", ("group",)

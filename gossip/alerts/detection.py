@@ -160,7 +160,8 @@ def _memory(cluster: ClusterState) -> Iterable[Alert]:
             text = (
                 f"The worker of group {row.group} on {name} has reached its memory limit of {row.full_mb} "
                 "MiB. Calls that store more data are rejected. Raise `worker_memory_mb` in `[limits]` on "
-                "all nodes, delete objects, or abandon waiting jobs (`cs-cluster call list --waiting`)."
+                "all nodes and run `cs-cluster apply`, delete objects, or abandon waiting jobs "
+                "(`cs-cluster call list --waiting`)."
             )
             yield Alert("worker-full", f"group:{row.group}", text)
         elif row.filling_mb:

@@ -149,6 +149,11 @@ class Archiver:
             return self._machine.status(time.monotonic())
 
     @property
+    def buffered_bytes(self) -> int:
+        """The approximate memory of the images that wait for PostgreSQL."""
+        return self._machine.buffered_bytes
+
+    @property
     def archived_op(self) -> int:
         """The op up to which everything is in PostgreSQL."""
         return self._machine.archived

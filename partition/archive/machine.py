@@ -303,14 +303,18 @@ class ArchiveMachine:
         self._failures += 1
         self._retry_at = now + ARCHIVE_RETRY_MS.delay(self._failures) / 1000
 
+    @property
+    def buffered_bytes(self) -> int:
+        """The approximate memory of the images that wait for PostgreSQL."""
+        return self._dirty.size + self._in_flight.size
+
     def status(self, now: float) -> ArchiveStatus:
         """The state of the archiver."""
         objects = self._dirty.count() + self._in_flight.count()
-        size = self._dirty.size + self._in_flight.size
         lag = max(0, self.head - self.archived)
         state = self._state(now)
         error = self._lacks if state == "behind" else self._error
-        return ArchiveStatus(state, self.archived, lag, objects, size, error)
+        return ArchiveStatus(state, self.archived, lag, objects, self.buffered_bytes, error)
 
     def check_invariants(self) -> None:
         """Assert the invariants that hold between calls."""

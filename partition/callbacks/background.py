@@ -64,7 +64,9 @@ class BackgroundWork:
         self._hang_guard = hang_guard
         self.attempts = JobAttempts(loop, on_incident)
         self._loop = loop
-        self._on_result = on_result
+        self.folders: dict[int, str] = {}
+        """The code of each unfinished job, by the identity of its work. Reloads must not delete it."""
+        self._deliver = on_result
         self._on_incident = on_incident
         self._pools: dict[tuple[str, int], _Pool] = {}
         self._is_stopped = False
@@ -89,6 +91,7 @@ class BackgroundWork:
         except ClientError as quarantined:
             self._loop.call_soon(self._on_result, work, caller, None, quarantined)
             return
+        self.folders[id(work)] = function.folder
         if isinstance(function, DurableFunction):
             on_result = partial(self._on_result, work, caller)
             if function.process_timeout_s:
@@ -108,9 +111,14 @@ class BackgroundWork:
             self._loop.call_soon(self._on_result, dropped.work, dropped.caller, None, error)
         self._start_next(pool)
 
+    def _on_result(self, work: Background, caller: Caller, value: Value, error: ClientError | None) -> None:
+        self.folders.pop(id(work), None)
+        self._deliver(work, caller, value, error)
+
     def stop(self) -> None:
         """Cancel the jobs that have not started, and kill the processes."""
         self._is_stopped = True
+        self.folders.clear()
         self.attempts.stop()
         self.processes.stop()
         for pool in self._pools.values():
@@ -130,12 +138,14 @@ class BackgroundWork:
             pool.idle_threads -= 1
             job = pool.waiting.pop()
             if job.function.process_timeout_s:
-                self.processes.start(self._reloaded(job.function), job.work, partial(self._finish, pool, job))
+                function = self._reloaded(job.function)
+                self.folders[id(job.work)] = function.folder
+                self.processes.start(function, job.work, partial(self._finish, pool, job))
             else:
                 pool.executor.submit(self._run, pool, job)
 
     def _reloaded(self, function: BackgroundFunction) -> BackgroundFunction:
-        """Prefer the current version for a job that has waited, because reloads delete earlier folders."""
+        """Prefer the current version for a job that has waited, so that it can reuse a process."""
         current = self.functions.get(function.name, function)
         return current if current.process_timeout_s and not isinstance(current, DurableFunction) else function
 

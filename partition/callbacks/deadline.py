@@ -138,6 +138,10 @@ class Deadline:
         if self._armed:
             signal.signal(signal.SIGALRM, self._alarm)
 
+    def close(self) -> None:
+        """Let go of the group, because the signal handler keeps this object alive."""
+        self._overdue = lambda: False
+
     def __enter__(self) -> None:
         if self._armed:
             interval_s = self._interval_s = min(self.limit_s / ALARMS_PER_LIMIT, HEARTBEAT_S)

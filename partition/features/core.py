@@ -65,7 +65,7 @@ class Core:
         self.reply_sender = ReplySender(self.sessions, self.router, turn)
         executor = self.executor = Executor(dispatcher, objects, self.router)
         self.loans = executor.loans
-        self.timers = Timers(objects, executor.retries, dispatcher.store.due_times)
+        self.timers = Timers(objects, executor.retries, dispatcher.store.due_times, self.scans)
         self.transients = Transients(objects, dispatcher, executor.loans, self.scans)
         self.outcomes = Outcomes(executor, self.reply_sender, self.transients, self.timers, turn)
         self.calls = Calls(objects, self.router, self.outcomes, lambda oid: locator_id(oid) in store)

@@ -23,6 +23,8 @@ class Host(Struct, frozen=True, kw_only=True):
     """Ends the current turn if it is large. Not called during `Group.load`."""
     uncommitted_bytes: Callable[[], int]
     """The size of the entries that are in flight to the log. Not called during `Group.load`."""
+    unarchived_bytes: Callable[[], int]
+    """The memory of the committed changes that wait for PostgreSQL."""
     unserved_s: Callable[[int], float | None]
     """For how long the routing table has had no primary for a group, or None if it has one."""
     decrypt: Callable[[str, bytes], str]
@@ -43,6 +45,7 @@ NO_HOST = Host(
     on_progress=lambda: None,
     end_large_turn=lambda: None,
     uncommitted_bytes=int,
+    unarchived_bytes=int,
     unserved_s=lambda group: None,
     decrypt=_no_key,
     on_user_erased=lambda name: None,

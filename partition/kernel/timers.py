@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import sys
 from collections.abc import Iterator, Set
 from math import inf
 from operator import itemgetter
@@ -14,6 +15,7 @@ from connserver.protocol.ids import object_id, partition_of
 from connserver.protocol.model import Message
 from partition.callbacks.effects import SetTimer
 from partition.kernel.retries import Retries
+from partition.kernel.scans import Scan, Scans
 from partition.kernel.system_objects import SystemObjects
 from partition.objects.due_times import DueTimes
 from partition.objects.kinds import TIMER
@@ -58,7 +60,8 @@ class Timers:
     time with its local id 0, which sorts before its timers.
     """
 
-    def __init__(self, objects: SystemObjects, retries: Retries, due_times: DueTimes) -> None:
+    def __init__(self, objects: SystemObjects, retries: Retries, due_times: DueTimes, scans: Scans) -> None:
+        self._scans = scans
         self._retries = retries
         self._objects = objects
         self._due_times = due_times
@@ -81,6 +84,13 @@ class Timers:
         """Load the due times from the group's objects."""
         self._unread = self._due_times.by_partition(self._objects.on_progress)
         self._rebuild_queue()
+        self._scans.start("timers", self._read_large_partitions())
+
+    def _read_large_partitions(self) -> Scan:
+        """Decode the timers that are never dropped. Otherwise new data could take the memory they need."""
+        for partition in self._due_times.never_packed():
+            self._read_partition(partition)
+            yield len(self._by_partition.get(partition, ()))
 
     def _read_partition(self, partition: int) -> None:
         if partition not in self._unread:
@@ -89,7 +99,8 @@ class Timers:
         for oid, stored in self._objects.of_kind(TIMER, partition):
             try:
                 target, name, method, due, arguments = _required_fields(stored)
-            except KeyError:
+                method = sys.intern(method)  # or a new primary would need more memory than the former
+            except (KeyError, TypeError):
                 continue  # damaged
             self._index(Timer(oid, target, name, method, due, arguments, stored.get("every_s", 0.0)))
             heapq.heappush(self._queue, (due, oid))

@@ -8,7 +8,7 @@ from operator import attrgetter
 
 import msgspec
 
-from partition.objects.columns import Rows
+from partition.objects.columns import Rows, can_pack
 from partition.objects.image_tables import ImageTables
 from partition.objects.kinds import TIMER
 
@@ -53,3 +53,7 @@ class DueTimes:
                 due_times[partition] = _first_due(timers)
                 on_progress()
         return due_times
+
+    def never_packed(self) -> list[int]:
+        """Return the partitions whose timers are too many or too large to be packed."""
+        return [partition for partition, rows in self._images.tables([TIMER]) if rows and not can_pack(rows)]

@@ -140,6 +140,10 @@ class MemoryLimit:
         """Whether so much of the overdraft is used that more growth could prevent a restart."""
         return self._used - self.limit > self._overdraft // 4
 
+    def admits_buffer(self, size: int) -> bool:
+        """Whether bulk work may add to a buffer of this size, or must wait until it has drained."""
+        return size <= max((self.limit - self._used) // 4, self._overdraft // 8)
+
     def admits_sessions(self, count: int) -> bool:
         """Whether a session can be added to `count`. New sessions reuse the memory of ended ones."""
         if not self.is_overdrawn:
@@ -181,6 +185,8 @@ class MemoryLimit:
             return True
         if growth <= 0 or (growth <= SMALL_BYTES and not demand.records and not self.is_overdrawn):
             return needed <= rest + self._overdraft * 3 // 4
+        if growth <= freed and begun and needed <= rest + self._overdraft * 3 // 4:
+            return True  # such as the refund for a job that was cancelled to make room
         if growth <= freed and self._used + needed < self._reuse_limit:
             return True
         return needed <= rest and growth * REST_SHARE <= rest - self._reserve // (8 if begun else 2)

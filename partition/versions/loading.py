@@ -7,7 +7,7 @@ imported only once, so changing one plugin preserves the classes of all others.
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Set
+from collections.abc import Collection, Mapping, Set
 from pathlib import Path
 
 from msgspec import Struct
@@ -69,6 +69,7 @@ class PluginLoader:
         self._plugins: dict[str, tuple[StagedPlugin, Plugin]] = {}
         self.libraries: list[str] = []
         """The modules that plugins have imported from outside their folders. They are never unloaded."""
+        self.job_folders: Collection[str] = ()
 
     def imported_folders(self) -> list[str]:
         """The folders of the copies that are imported."""
@@ -153,7 +154,8 @@ class PluginLoader:
         return plugin
 
     def drop_unused(self, digests: Set[str]) -> None:
-        """Unload and delete all versions except those with these digests."""
+        """Unload and delete all versions except those with these digests, and those in `job_folders`."""
+        digests = {*digests, *(Path(folder).name for folder in list(self.job_folders))}
         for digest in set(self._plugins) - digests:
             copy, _ = self._plugins.pop(digest)
             forget_modules(copy.manifest.folder)

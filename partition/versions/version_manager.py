@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -425,6 +425,10 @@ class VersionManager:
         self._write_plugin_set(new, plan.code, store, objects)
         self.problem = ""
         return result
+
+    def keep_for_jobs(self, folders: Collection[str]) -> None:
+        """Keep the versions in this changing collection, whose jobs may yet read their files."""
+        self._loader.job_folders = folders
 
     def drop_unused(self) -> None:
         """Unload the versions that the plugin set does not use. No change may be in planning."""

@@ -43,6 +43,8 @@ class _Worker:
         self._outgoing = os.fdopen(os.dup(1), "wb")
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         os.dup2(2, 1)
+        # A forked child would keep the pipe open, which hides a crash of this process from the worker.
+        os.register_at_fork(after_in_child=lambda: os.dup2(0, self._outgoing.fileno(), inheritable=False))
         self.settings = SimpleQueue[messages.Settings]()
         self.runs = SimpleQueue[messages.Run]()
         self._secrets = SimpleQueue[messages.Secret]()
@@ -103,6 +105,7 @@ def _run(job: messages.Run, worker: _Worker) -> messages.Finished:
         if isinstance(failure, MemoryError):
             system.remove_memory_limit()  # the traceback needs memory too
             is_reusable = False
+            failure.add_note("A job process can use as much memory as `worker_memory_mb` in `[limits]`.")
         lines = traceback.format_exception(without_message(failure) if job.is_login else failure)
         incident = _incident_text([f"{what}\n", *lines])
         return ""

@@ -37,7 +37,9 @@ class Scheduler:
         jobs: Jobs,
     ) -> None:
         outcomes, router, turn = core.outcomes, core.router, core.turn
-        self.sweeps = Sweeps(core.number, core.objects, core.calls, outcomes, router, turn)
+        self.sweeps = Sweeps(
+            core.number, core.objects, core.calls, outcomes, router, turn, core.host.unarchived_bytes
+        )
         self.periodic_tasks = PeriodicTasks(core.rooms, inputs, sync.tick_updates, outcomes, router, turn)
         self.delayed_writes = DelayedWrites(core.sessions, core.rooms, core.transients)
         expiry = Expiry(rooms.members, sessions.terminator, router, turn)

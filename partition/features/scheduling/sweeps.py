@@ -40,6 +40,7 @@ PAGE = 1_024
 """The number of ids to fetch at once."""
 
 MAX_PENDING_CALLS = 32
+ARCHIVE_WAIT_S = 0.1
 
 
 class StoredSweep(StoredRecord):
@@ -72,7 +73,9 @@ class Sweeps:
         outcomes: Outcomes,
         router: CallRouter,
         turn: TurnBuilder,
+        unarchived_bytes: Callable[[], int],
     ) -> None:
+        self._unarchived_bytes = unarchived_bytes
         self._first, self._last = router.groups.partitions(group)
         self._objects = objects
         self._calls = calls
@@ -126,6 +129,8 @@ class Sweeps:
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Process objects until the time slice ends."""
+        if not self._running or self._awaits_archive():
+            return
         for oid in list(self._running):
             while self._can_run(oid):
                 if (target := self._next_target(oid)) is None:
@@ -136,8 +141,15 @@ class Sweeps:
                     return
 
     def next_due(self) -> float:
-        """Return 0 if a sweep can run, and otherwise infinity."""
-        return 0.0 if self._running and any(map(self._can_run, self._running)) else inf
+        """Return when a sweep may be able to run."""
+        if not (self._running and any(map(self._can_run, self._running))):
+            return inf
+        return self._turn.now + ARCHIVE_WAIT_S if self._awaits_archive() else 0.0
+
+    def _awaits_archive(self) -> bool:
+        """A sweep can outrun PostgreSQL, and every replica buffers the changes meanwhile."""
+        memory = self._outcomes.dispatcher.memory
+        return memory is not None and not memory.admits_buffer(self._unarchived_bytes())
 
     def _can_run(self, oid: int) -> bool:
         """Whether a sweep waits neither for its plugin nor for results. Each page ends with none pending."""

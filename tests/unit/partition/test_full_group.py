@@ -2,17 +2,22 @@
 
 import gc
 import tracemalloc
+import weakref
 from collections import Counter
+from unittest.mock import patch
 
 import pytest
 
 from connserver import Context, Object, Plugin, Refused, Result
 from connserver.errors import ClientError
 from connserver.runtime.memory_needs import overdraft, suitable_limit
+from partition.callbacks.assembly import assemble
 from partition.objects import memory
 from partition.objects.memory import MemoryLimit
+from partition.process_memory import ProcessMemory
 from partition.testing import TestWorld
 from tests.support.primary import PrimaryHarness, name_in
+from tests.support.promotion import Promoted
 
 MIB = 1 << 20
 LIMIT = 256 * MIB
@@ -130,7 +135,7 @@ def test_growth_is_refused_and_play_continues(world, how, size):
 
 
 @pytest.mark.parametrize("how", ["jobs", "timers", "messages"])
-def test_a_new_primary_needs_little_more_memory_for_a_backlog_than_the_former(tmp_path, how):
+def test_a_new_primary_needs_as_much_memory_for_a_backlog_as_the_former(tmp_path, how):
     tracemalloc.start()
     try:
         former = PrimaryHarness(tmp_path, groups=2, plugin=plugin)
@@ -147,22 +152,38 @@ def test_a_new_primary_needs_little_more_memory_for_a_backlog_than_the_former(tm
         backup.store.snapshots = former = None
         gc.collect()
         tracemalloc.reset_peak()
-        timers = PrimaryHarness(tmp_path, groups=2, plugin=plugin, backup=backup).group.timers
-        for partition in list(timers._unread):
-            timers._read_partition(partition)
-        _, peak = tracemalloc.get_traced_memory()
+        new = PrimaryHarness(tmp_path, groups=2, plugin=plugin, backup=backup)
+        new.group.tick(1100)
+        after, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
     assert peak - empty < 1.3 * (before - empty)
+    assert after - empty > 0.8 * (before - empty), "what it needs later must count against the limit"
 
 
-def test_a_full_group_can_be_cleaned_up_with_a_sweep(world):
+def test_a_demoted_worker_frees_everything_but_its_store(tmp_path):
+    process, worker = ProcessMemory(0, "group 0"), Promoted(tmp_path, assemble([plugin]))
+    store, jobs = worker.primary.group.store, weakref.ref(worker.primary.group.jobs)
+    worker.active.stop()
+    del worker
+    process.on_demoted()
+    process.free_former_primary(after_s=3600)
+    assert jobs() is not None
+    process.free_former_primary()
+    assert jobs() is None and store.snapshots is None
+
+
+def test_a_full_group_can_be_cleaned_up_with_a_sweep_that_waits_for_the_archive(world):
     ann = world.login("ann")
     ann.call("game.store", how="object", size=10, number=0)
     fill(world, 0)
-    assert ann.call("game.clean")["status"] == 0
+    (group,) = world._cluster.groups
+    with patch.object(group.scheduler.sweeps, "_unarchived_bytes", lambda: 20 * MIB):
+        assert ann.call("game.clean")["status"] == 0
+        world.advance(1)
+    assert group.store.count("note")
     world.advance(1)
-    assert not world._cluster.groups[0].store.count("note")
+    assert not group.store.count("note")
 
 
 def test_new_users_are_refused_until_there_is_room(world):

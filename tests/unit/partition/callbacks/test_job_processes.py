@@ -42,6 +42,7 @@ def think(task: str):
         case "refuse": raise Refused("mate", "no move is left")
         case "raise": raise ValueError("x" * 100_000)
         case "exit": os._exit(3)
+        case "fork and exit": os._exit(3) if os.fork() else threading.Event().wait()
         case "hog": return bytes(3 << 30)[0]
         case "huge": return bytes(5 << 20)
         case "set": return set()
@@ -194,6 +195,19 @@ def test_a_crash_fails_only_the_job_that_was_running(worker: Worker) -> None:
 
 @pytest.mark.skipif(not system.LINUX, reason="only Linux limits memory")
 @pytest.mark.slow
+def test_a_forked_child_does_not_hide_a_crash(worker: Worker) -> None:
+    assert worker.ask("fork and exit") == "plugin_error"
+
+
+@either_kind
+def test_a_job_holds_its_code_until_it_ends(worker: Worker, tmp_path: Path) -> None:
+    folders = worker.active.background.folders.values()
+    worker.start("version")
+    worker.reload("2")
+    assert list(folders) == [str(tmp_path / "1")]
+    assert worker.result().value == "1" and not folders
+
+
 def test_a_process_that_runs_out_of_memory_is_not_reused(worker: Worker) -> None:
     assert worker.ask("hog") == "plugin_error" and "MemoryError" in worker.incident
     worker.await_event(Exited)

@@ -280,6 +280,20 @@ def test_a_rollback_uses_the_down_migrations_of_the_newer_version(world: World, 
     assert {copy.name for copy in copies} == world.manager.current.plugin_set.digests
 
 
+def test_a_version_is_kept_while_a_job_runs_it(world: World, tmp_path: Path) -> None:
+    (first,) = (tmp_path / "n1" / "plugins" / "0" / "pets").iterdir()
+    world.manager.keep_for_jobs(folders := [str(first)])
+    for version in ("2.1", "2.2"):
+        world.change(
+            "reload", "pets", plugin_folder(tmp_path / "pets", "pets", pets(2, UP + DOWN), version=version)
+        )
+    world.manager.drop_unused()
+    assert first.exists()
+    folders.clear()
+    world.manager.drop_unused()
+    assert not first.exists()
+
+
 def test_a_stored_object_that_cannot_be_migrated_refuses_the_change(world: World, tmp_path: Path) -> None:
     stored(world, 1, name="rex")  # without `noise`, as an even older version may have left it
     newer = plugin_folder(tmp_path / "pets", "pets", pets(2, UP), version="2.0")

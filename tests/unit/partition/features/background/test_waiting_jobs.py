@@ -55,8 +55,11 @@ def backlog() -> Backlog:
     return Backlog()
 
 
-def test_cancelled_jobs_never_run_and_are_refunded_even_in_a_full_group(backlog: Backlog) -> None:
-    memory = backlog.group.dispatcher.memory = MemoryLimit(256 << 20, lambda: 245 << 20, "group 0")
+@pytest.mark.parametrize("used_mb", [245, 290])
+def test_cancelled_jobs_never_run_and_are_refunded_even_in_a_full_group(
+    backlog: Backlog, used_mb: int
+) -> None:
+    memory = backlog.group.dispatcher.memory = MemoryLimit(256 << 20, lambda: used_mb << 20, "group 0")
     assert memory.is_full(backlog.group.store.size)
     done = abandon_waiting_jobs(backlog.admin, user="ann", progress=Mock())
     assert (done.abandoned, done.skipped, backlog.group.jobs.waiting) == (2, 1, 3)
@@ -103,6 +106,13 @@ def test_cancelling_continues_after_a_failover(backlog: Backlog) -> None:
 
     with patch.object(backlog.admin, "call", interrupted):
         assert abandon_waiting_jobs(backlog.admin, user="bob", progress=Mock()).abandoned == 3
+
+
+def test_a_job_whose_attempt_fails_during_the_command_is_cancelled_too(backlog: Backlog) -> None:
+    backlog.service.outcomes.append(Refused("busy", retry_after_ms=5000))
+    steps = [Mock(), backlog.drain]
+    progress = Mock(show=lambda _: steps.pop()())
+    assert abandon_waiting_jobs(backlog.admin, user="ann", progress=progress).abandoned == 3
 
 
 def test_an_erasure_does_not_read_the_jobs_of_others() -> None:
