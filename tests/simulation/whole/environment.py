@@ -64,6 +64,9 @@ class Untimed:
     def __init__(self, limit_s: float, overdue: Callable[[], bool], heartbeat: Callable[[], None]) -> None:
         pass
 
+    def close(self) -> None:
+        pass
+
     def __enter__(self) -> None:
         pass
 
