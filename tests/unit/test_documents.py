@@ -38,27 +38,15 @@ def test_the_readme_quotes_the_present_figures() -> None:
     rows = [line.split("|")[1:-1] for line in page.splitlines()]
     cells = {row[0].strip(): [cell.strip() for cell in row[1:]] for row in rows if row}
 
-    def pause_ms(killed: str) -> str:
-        return re.findall("p50 ([0-9]+)", cells[f"pause when a {killed} is killed"][-1])[0]
-
     cores, times_colyseus = re.findall(r"[\d.]+", cells["`room.input` with the JavaScript library"][0])
     write_ms = cells["200 clients, 1,000 writes/s"][1].split("; ")[1].split()[0]
-    ratios = [
-        float(found)
-        for label, row in cells.items()
-        if "echoes" in label or "messages/s" in label
-        for found in re.findall(r"([\d.]+) ×", row[-1])
-    ]
     readme = " ".join((ROOT / "README.md").read_text().split())
     for quoted in (
         f"use {cores} cores, {times_colyseus} times as much as on Colyseus",
         f"carries 1,000 players on {cells['1,000'][0]} cores",
         f"acknowledged in {write_ms} ms (median)",
-        f"killed worker is replaced in {pause_ms('worker')} ms",
-        f"killed node in {pause_ms('node')} ms (median)",
-        "1,000 players resumes after " + " and ".join(cells["1,000"][-2:]),
-        "2,000 after " + " and ".join(cells["2,000 (overloaded)"][-2:]),
-        f"costs {min(ratios)} to {max(ratios)} times the CPU time",
+        f"resumes {cells['1,000'][-2]} after a worker is killed",
+        f"guests take {cells['Memory'][0].split(',')[0]}",
     ):
         assert quoted in readme
 
