@@ -71,7 +71,7 @@ class MemoryLimit:
         self._freed_at = 0
         """The memory in use when data was last dropped. The process keeps it, and reuses it for objects."""
         self._largest = 0
-        """The peak total size of all images. That much memory remains available to them."""
+        """The peak total size of all images near the limit. That much memory remains available to them."""
         self._most_sessions = MIN_SESSIONS
         self._measured_at = 0
         """The total size of all images when `has_room` last measured."""
@@ -81,7 +81,7 @@ class MemoryLimit:
         self._used, self._changed = self._measure(), 0
         if not self.is_near:
             self._has_refused = False
-            self._freed_at = 0
+            self._freed_at = self._largest = 0
         return self._used
 
     @property

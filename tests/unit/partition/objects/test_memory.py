@@ -167,6 +167,15 @@ def test_a_worker_is_not_full_once_objects_are_gone_although_it_keeps_their_memo
     assert machine.memory.is_full(60 * MIB)
 
 
+def test_a_deletion_whose_memory_was_released_does_not_raise_the_limit() -> None:
+    machine = Machine()
+    machine.use(230)
+    assert machine.memory.is_full(100 * MIB)
+    machine.use(120)
+    machine.use(230)  # small objects take far more memory than their images
+    assert machine.memory.is_full(30 * MIB)
+
+
 def test_a_full_worker_can_load_a_small_plugin() -> None:
     machine = Machine()
     machine.use(272)
