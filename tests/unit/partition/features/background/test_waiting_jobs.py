@@ -121,10 +121,11 @@ def test_an_erasure_does_not_read_the_jobs_of_others() -> None:
 
 
 def test_a_backlog_drains_in_linear_time() -> None:
-    few, many = Backlog(10), Backlog(100)
+    backlogs = [Backlog(each) for each in (10, 60, 110)]
     ignored = ("objects/fields.py",)  # which checks the game's growing list of results
-    assert count_lines(many.drain, ignored) < 10.5 * count_lines(few.drain, ignored)
-    assert many.results() == [["ok"] * 100] * 2
+    few, more, many = (count_lines(backlog.drain, ignored) for backlog in backlogs)
+    assert many - more < 1.02 * (more - few), "the second hundred jobs cost as much as the first"
+    assert backlogs[-1].results() == [["ok"] * 110] * 2
 
 
 def test_the_command_line(backlog: Backlog) -> None:
