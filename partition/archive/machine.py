@@ -164,10 +164,10 @@ class ArchiveMachine:
             self._write_at = self._deferred_until = now  # a new group may wait for it
         if self._history and (causes or any(not kind.startswith(SYSTEM) for kind in kinds)):
             self._dirty.put_causes(op, causes)
-        if self._dirty.size + self._in_flight.size > self._limit:
+        if self.buffered_bytes > self._limit:
             self._dirty.compact()
             self._in_flight.compact()
-            if self._dirty.size + self._in_flight.size > self._limit:
+            if self.buffered_bytes > self._limit:
                 self._drop_images(Overflowed(op))
 
     def readd_all(self, op: int, images: Iterable[Image], now: float) -> None:
@@ -320,7 +320,7 @@ class ArchiveMachine:
         """Assert the invariants that hold between calls."""
         self._dirty.check_invariants()
         assert all(self.archived < op <= self.head for op in self._dirty.ops())
-        assert self._dirty.size + self._in_flight.size <= self._limit, "the memory for images is limited"
+        assert self.buffered_bytes <= self._limit, "the memory for images is limited"
         assert (self._write is not None) == (self.phase is Phase.WRITING)
         assert self._missing_through is None or self._missing_through > self.archived
         assert (self._missing_through is None) == (self._missing_report is None)
