@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from partition.kernel.outbox import Outbox
+from partition.kernel.outbox import OUTBOX_MESSAGE, Outbox
 from tests.unit.partition.worlds import Kept
 
 
@@ -90,3 +90,15 @@ def test_a_source_that_lost_its_last_messages_does_not_reuse_their_numbers() -> 
     source.outbox.send(1, b"newer")
     assert source.outbox.unconfirmed() == [(1, 6, b"newer")]
     source.outbox.check_invariants()
+
+
+def test_messages_are_resent_by_number_whatever_the_order_of_their_object_ids() -> None:
+    source = Side(0)
+    objects = source.kept.objects
+    for number in (1, 2, 3):
+        source.outbox.send(1, b"%d" % number)
+    oids, messages = zip(*objects.of_kind(OUTBOX_MESSAGE), strict=True)
+    for oid, message in zip(oids, reversed(messages), strict=True):
+        objects.write(oid, OUTBOX_MESSAGE, message)
+    source.reload()
+    assert source.outbox.unconfirmed() == [(1, 1, b"1"), (1, 2, b"2"), (1, 3, b"3")]
