@@ -111,8 +111,9 @@ def hand_off(admin: Admin, group: int, to: str | None) -> Handoff:
     _require_served(before)
     started_at = admin.clock.monotonic()
     admin.call(HandOff(group=group, to=to))
-    after = _wait_for_new_primary(admin, group, before.node)
+    _wait_for_new_primary(admin, group, before.node)
     probe(admin, group)  # the route is ready before the new primary has loaded its sessions and rooms
+    after = _wait_for_new_primary(admin, group, before.node)  # it may have crashed while loading
     took_ms = round((admin.clock.monotonic() - started_at) * 1000)
     return Handoff(group=group, from_node=before.node, to_node=after.node, view=after.view, took_ms=took_ms)
 

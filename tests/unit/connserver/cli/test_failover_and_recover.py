@@ -103,7 +103,19 @@ class TestFailover:
         assert result.exit_code == 0, result.output
         assert result.output.startswith("group 2: n1 → n3 in ") and result.output.endswith(" ms (view 1)\n")
         assert cluster.requests("failover") == [{"group": 2}]
-        assert cluster.received[-1] == ("worker.usage", {"group": 2}), "the time includes its first answer"
+        assert cluster.requests("worker.usage") == [{"group": 2}], "the time includes its first answer"
+
+    @pytest.mark.parametrize(("successor", "message"), [("n3", "went to n3"), ("n1", "is still on n1")])
+    def test_a_target_that_crashes_during_its_promotion_is_reported(
+        self, cluster: FakeCluster, successor: str, message: str
+    ) -> None:
+        def crash(group: int) -> None:
+            cluster.move(group, successor)
+            raise ClusterError("the worker has exited")
+
+        cluster.on["failover"] = lambda group, to: cluster.move(group, to)
+        cluster.on["worker.usage"] = crash
+        assert message in str(run("failover", "0", "--to", "n2").exception)
 
     def test_to_a_node_as_json(self, cluster: FakeCluster) -> None:
         cluster.on["failover"] = lambda group, to: cluster.move(group, to)
