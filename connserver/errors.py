@@ -189,6 +189,10 @@ class PluginLoadError(ConnServerError):
     """A plugin cannot be attached; the message says which one and why."""
 
 
+class PluginWarning(UserWarning):
+    """A plugin loads, but probably does not do what its author intends."""
+
+
 class WireError(ConnServerError):
     """Another process sent invalid data, because it is a different program or an incompatible version."""
 

@@ -17,6 +17,7 @@ from connserver.parts.mentions import Holder
 from connserver.parts.moderation import MAX_LINE_CHARS, Moderation
 from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
+from connserver.plugin.unfinished import finished
 from connserver.protocol.names import composed
 
 PUBLIC_RETENTION_S: Final = 7 * 86_400.0
@@ -46,7 +47,7 @@ class Channel(RoomObject, Holder):
 
     def on_join(self, ctx: Context, member: Member) -> None:
         self.trim()  # a reload may have lowered `lines`
-        self.on_profile(ctx, member)
+        finished(self.on_profile(ctx, member))
 
     def on_profile(self, ctx: Context, member: Member) -> None:
         if member.profile:  # it is also empty if the profile handler has failed

@@ -15,6 +15,7 @@ from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner, restart_lost_timers
 from connserver.parts.part import Part
 from connserver.parts.schedules import DAY_S, Schedule, local_date, occurrence_in_period, period_s
+from connserver.plugin.unfinished import finished
 
 CHECK_INTERVAL_S: Final = 3600.0
 """How often a weekly or monthly clock looks for a changed schedule, in case nobody logs in."""
@@ -81,7 +82,7 @@ class Recurring(Part):
     def _fire(self, ctx: Context, me: _Clock, is_rearmed: bool = False) -> None:
         """Rearm the clock, and then run the job in a second call, which earlier releases can also execute."""
         if is_rearmed:
-            self._run(ctx)
+            finished(self._run(ctx))
             return
         self._adopt_schedule(ctx, me)
         if me.due <= ctx.now:

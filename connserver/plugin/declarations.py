@@ -33,6 +33,7 @@ class KindDeclaration:
     unique: tuple[str, ...]
     source: SourceLine
     undo: UndoPolicy = "reverse"
+    is_user: bool = False
     fixed: Mapping[str, Any] = field(default_factory=dict)
 
 

@@ -41,6 +41,7 @@ C = TypeVar("C", bound=type[Object])
 R = TypeVar("R", bound=type[RoomObject])
 
 _is_plugin_name = re.compile(r"[a-z][a-z0-9_-]{0,31}\Z").match
+_is_internal_name = re.compile(r"[A-Za-z0-9_.-]{1,64}\Z").match
 _is_kind_name = re.compile(r"[a-z][a-z0-9_-]{0,47}\Z").match
 
 
@@ -83,6 +84,7 @@ class Plugin:
         self.rooms: list[RoomDeclaration] = []
         self.http_routes: list[HttpDeclaration] = []
         self.providers: list[Provider] = []
+        self.user_callbacks: list[Callable[..., Any]] = []  # which parts call with (ctx, user object, …)
         self.new_features: list[str] = []  # what its parts do that the previous release cannot
         self.folder = ""  # set by the loader
         self.source = caller()
@@ -98,6 +100,7 @@ class Plugin:
         self,
         name: str,
         *,
+        user: bool = False,
         schema: int = 1,
         index: Iterable[str] = (),
         unique: Iterable[str] = (),
@@ -111,6 +114,8 @@ class Plugin:
         also through a `type` alias. A `TypedDict` cannot be generic, and no type can contain itself.
         A dict key can be any string of up to 256 characters, such as a user name.
 
+        * `user`: user objects have this kind. If no kind says so, it is the one with which client methods
+          annotate `me`.
         * `schema`: the schema version. Increment it when the fields change, and declare a migration with
           `@plugin.migrate`.
         * `index`: fields to index, which makes `ctx.objects.where` and `query` on them fast.
@@ -145,6 +150,7 @@ class Plugin:
                     index=as_names(index),
                     unique=as_names(unique),
                     undo=undo,
+                    is_user=user,
                     fixed=dict(fixed or {}),
                     source=source,
                 )
@@ -292,6 +298,7 @@ class Plugin:
         self,
         function: None = None,
         *,
+        name: str = "",
         create: bool = False,
         payment: bool | Literal["refund"] = False,
         after_commit: bool = False,
@@ -300,6 +307,7 @@ class Plugin:
         self,
         function: F | None = None,
         *,
+        name: str = "",
         create: bool = False,
         payment: bool | Literal["refund"] = False,
         after_commit: bool = False,
@@ -311,6 +319,9 @@ class Plugin:
         first creates the object with default values. `payment` is as in `Plugin.method`; `"refund"` also
         protects the changes from `cs-cluster undo`, but runs no `on_payment` handlers.
 
+        Timers and pending calls store the function's name without its module, so that it can move to another
+        file. If two modules use the same name, give one function a `name`, such as `"crops.grow"`.
+
         A call within a partition group normally runs before its caller's reply is sent. With
         `after_commit=True` it runs afterwards, so that the reply's timing does not reveal whether an account
         exists, for example. Later calls can overtake it, and it cannot borrow.
@@ -318,13 +329,17 @@ class Plugin:
         A method that `ctx.call` runs can borrow objects as in `Plugin.method`: `def deposit(ctx, me: Guild,
         donor: Player)` changes both in one transaction. So can a timer's method, but not a `then`.
         """
+        if name and not _is_internal_name(name):
+            caller().refuse(
+                f"internal: {name!r} is not a valid name: use at most 64 letters, digits and '_.-'"
+            )
 
         def declare(function: F) -> F:
-            name = f"{self.name}.{function.__name__}"
+            full_name = f"{self.name}.{name or function.__name__}"
             self.internals.append(
                 InternalDeclaration(
-                    name=name,
-                    function=checked_callback(function, name),
+                    name=full_name,
+                    function=checked_callback(function, full_name),
                     create=create,
                     payment=payment,
                     after_commit=after_commit,

@@ -88,6 +88,7 @@ class Shared:
     at: tuple[str, str] | None = None
     deadline: bool = False
     rewind_s: float = 0.0
+    is_inherited: bool = False
 
 
 def shared(

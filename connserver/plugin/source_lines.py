@@ -1,4 +1,4 @@
-"""Finds the source line of a plugin's declaration, so that errors can point to it."""
+"""Finds the source line of a plugin's declaration, so that errors and warnings can point to it."""
 
 from __future__ import annotations
 
@@ -6,17 +6,21 @@ import ast
 import inspect
 import os
 import sys
-from collections.abc import Callable
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent
 from typing import Any, NoReturn
 
-from connserver.errors import PluginLoadError
+from connserver.errors import PluginLoadError, PluginWarning
 
 _LIBRARY_FOLDERS = tuple(
     f"{Path(__file__).parents[1] / name}{os.sep}" for name in ("plugin", "parts", "world")
 )
+_held: ContextVar[list[tuple[SourceLine, str]] | None] = ContextVar("held warnings", default=None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +33,35 @@ class SourceLine:
     def refuse(self, reason: str) -> NoReturn:
         """Raise `PluginLoadError` with this location and the reason."""
         raise PluginLoadError(f"{self.file}:{self.line}: {reason}")
+
+    def warn(self, reason: str) -> None:
+        """Issue a `PluginWarning` with this location and the reason."""
+        if (held := _held.get()) is None:
+            warnings.warn_explicit(f"{self.file}:{self.line}: {reason}", PluginWarning, self.file, self.line)
+        elif (self, reason) not in held:
+            held.append((self, reason))
+
+
+@contextmanager
+def held_warnings() -> Iterator[list[tuple[SourceLine, str]]]:
+    """Collect this thread's calls of `SourceLine.warn` instead of issuing them."""
+    held: list[tuple[SourceLine, str]] = []
+    before = _held.set(held)
+    try:
+        yield held
+    finally:
+        _held.reset(before)
+
+
+@contextmanager
+def plugin_warnings() -> Iterator[list[str]]:
+    """Collect the block's `PluginWarning`s in a list that is filled at its end. Not thread-safe."""
+    messages: list[str] = []
+    with warnings.catch_warnings(record=True, action="always", category=PluginWarning) as caught:
+        yield messages
+    messages += dict.fromkeys(
+        str(each.message) for each in caught if issubclass(each.category, PluginWarning)
+    )
 
 
 def caller() -> SourceLine:
@@ -47,16 +80,25 @@ def source_of(function: Callable[..., Any]) -> SourceLine:
     return SourceLine(file=code.co_filename, line=code.co_firstlineno)
 
 
-def source_of_attribute(cls: type, name: str) -> SourceLine | None:
-    """Return the line of a class body that assigns this attribute, or None if it cannot be found."""
+def class_syntax(cls: type) -> tuple[str, ast.ClassDef] | None:
+    """Return the file and the syntax tree of a class, or None if its source cannot be found."""
     try:
         lines, first = inspect.getsourcelines(cls)
         file = inspect.getsourcefile(cls)
         (body,) = ast.parse(dedent("".join(lines))).body
     except (OSError, TypeError, ValueError, SyntaxError):
         return None
-    for statement in body.body if isinstance(body, ast.ClassDef) else ():
-        targets = statement.targets if isinstance(statement, ast.Assign) else ()
-        if file is not None and any(isinstance(target, ast.Name) and target.id == name for target in targets):
-            return SourceLine(file=file, line=first + statement.lineno - 1)
+    return (file, ast.increment_lineno(body, first - 1)) if file and isinstance(body, ast.ClassDef) else None
+
+
+def source_of_attribute(cls: type, name: str) -> SourceLine | None:
+    """Return the line of a class body that declares this attribute, or None if it cannot be found."""
+    if (syntax := class_syntax(cls)) is None:
+        return None
+    file, body = syntax
+    for statement in body.body:
+        if isinstance(statement, ast.Assign | ast.AnnAssign):
+            targets = statement.targets if isinstance(statement, ast.Assign) else [statement.target]
+            if any(isinstance(target, ast.Name) and target.id == name for target in targets):
+                return SourceLine(file=file, line=statement.lineno)
     return None

@@ -57,7 +57,11 @@ def resolve_markers(cls: type) -> None:
     """Record who sees each field of a new class, and turn its markers into those of ordinary objects."""
     table: dict[str, Visible] = {}
     for base in reversed(cls.__mro__):
-        table |= vars(base).get(_TABLE, {})
+        own_table = vars(base).get(_TABLE)
+        for name in table.keys() & vars(base).keys():
+            if isinstance(vars(base)[name], Sensitive) if own_table is None else name not in own_table:
+                del table[name]  # a class that hides a field does so for its subclasses too
+        table |= own_table or {}
         table |= {name: value for name, value in vars(base).items() if isinstance(value, Visible)}
     for name, marker in list(table.items()):
         value = getattr_static(cls, name)

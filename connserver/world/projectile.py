@@ -6,6 +6,7 @@ from typing import Any, Final, dataclass_transform
 
 from connserver.plugin.context import Context
 from connserver.plugin.results import Result
+from connserver.plugin.unfinished import finished
 from connserver.protocol.references import Ref
 from connserver.world.context import running
 from connserver.world.entity import Entity
@@ -86,7 +87,7 @@ class Projectile(Entity):
 
 def hit_wall(ctx: Context, impact: bytes, zone: str, x: float, y: float) -> None:
     """Run `Projectile.on_hit_wall`."""
-    running.get().entities.projectile(impact, zone, "").on_hit_wall(ctx, x, y)
+    finished(running.get().entities.projectile(impact, zone, "").on_hit_wall(ctx, x, y))
 
 
 def hit_wall_by_call(ctx: Context, impact: bytes, zone: str, x: float, y: float) -> None:

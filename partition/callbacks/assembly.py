@@ -22,7 +22,7 @@ from connserver.plugin.declarations import (
 )
 from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
-from connserver.plugin.source_lines import SourceLine
+from connserver.plugin.source_lines import SourceLine, held_warnings, source_of
 from connserver.protocol.objects import Object
 from connserver.world import Entity, WorldState
 from partition.callbacks.arguments import read_job_signature, read_signature
@@ -30,24 +30,44 @@ from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
 from partition.callbacks.kind_assembly import add_kind, add_migrations_down, require_defaults
+from partition.callbacks.log_attribution import log_as
 from partition.callbacks.login_handlers import is_login_continuation, login_function
-from partition.callbacks.mistakes import refuse_mistakes
+from partition.callbacks.mistakes import report_mistakes
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.room_assembly import add_room, refuse_taken
+from partition.callbacks.user_kind import choose_user_kind
 from partition.callbacks.world_assembly import add_worlds
-from partition.objects.kinds import USER, Kind, Kinds
+from partition.objects.kinds import Kind, Kinds
 
 
 def assemble(
-    plugins: Iterable[Plugin], newer: Iterable[Plugin] = (), running: Container[str] = ()
+    plugins: Iterable[Plugin],
+    newer: Iterable[Plugin] = (),
+    running: Container[str] = (),
+    *,
+    is_test: bool = False,
 ) -> PluginTable:
     """Build the table of these plugins; PluginLoadError if they are incompatible.
 
     `newer` are the versions that ran before a rollback. Only their down migrations are used: objects may
     still be stored in a schema that the older version does not know. `running` names the plugins that the
-    cluster already runs, which are not refused for mistakes that earlier releases did not detect.
+    cluster already runs, which are not refused for mistakes that earlier releases did not detect. `is_test`
+    also refuses certain faults about which a cluster only warns.
     """
     listed = list(plugins)
+    with held_warnings() as warnings:
+        table = _build(listed, newer, running, is_test)
+    for source, reason in warnings:
+        table.warnings.append(f"{source.file}:{source.line}: {reason}")
+        plugin = next((each for each in listed if source.file.startswith(f"{each.folder}/")), listed[0])
+        with log_as(plugin.name, plugin.version):  # so that `dev` shows it
+            source.warn(reason)
+    return table
+
+
+def _build(
+    listed: list[Plugin], newer: Iterable[Plugin], running: Container[str], is_test: bool
+) -> PluginTable:
     table = PluginTable()
     kinds: dict[str, tuple[Kind, SourceLine]] = {}
     for plugin in listed:
@@ -59,8 +79,7 @@ def assemble(
             table.new_features[plugin.name] = plugin.new_features[0]
         for declared in plugin.kinds:
             add_kind(declared, plugin, kinds)
-        if plugin.name not in running:
-            refuse_mistakes(plugin)
+        report_mistakes(plugin, is_running=plugin.name in running, is_test=is_test)
     for plugin in newer:
         add_migrations_down(plugin, kinds)
     table.kinds = Kinds.of(kind for kind, _ in kinds.values())
@@ -73,7 +92,7 @@ def assemble(
     for plugin in listed:
         add_worlds(plugin, table)
     add_export_methods(table)
-    _choose_user_kind(table, kinds)
+    choose_user_kind(table, listed)
     _check_visible(table, kinds)
     check_borrowing(table)
     table.name_calls()
@@ -141,8 +160,12 @@ class _Callbacks:
 
     def _add_background(self, declared: BackgroundDeclaration) -> None:
         name, plugin = declared.name, self._plugin
-        if name in self._table.backgrounds:
-            declared.source.refuse(f"{name}: two background functions have this name")
+        if other := self._table.backgrounds.get(name):
+            source = source_of(other.function)
+            declared.source.refuse(
+                f"{name}: two background functions have this name, which jobs store; the other is at "
+                f"{source.file}:{source.line}. Rename the new one"
+            )
         self._table.backgrounds[name] = background_function(declared, plugin)
 
     def _add_method(self, declared: MethodDeclaration) -> None:
@@ -159,8 +182,11 @@ class _Callbacks:
         )
 
     def _add_internal(self, declared: InternalDeclaration) -> None:
-        if declared.name in self._table.internals:
-            declared.source.refuse(f"{declared.name}: two internal methods have this name")
+        if other := self._table.internals.get(declared.name):
+            declared.source.refuse(
+                f"{declared.name}: two internal methods have this name, which timers and calls store; the "
+                f'other is at {other.source.file}:{other.source.line}. Give the new one internal(name="…")'
+            )
         if is_login_continuation(declared.function):
             method = self._about_user(declared, declared.function, "the `then` of a login")
         else:
@@ -270,60 +296,17 @@ class _Callbacks:
         )
 
 
-def _choose_user_kind(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
-    """Set the kind of user objects: the one with which client methods and hooks annotate `me`.
-
-    Some of them can have a base class of it instead.
-    """
-    chosen: tuple[type[Object], Method] | None = None
-    hooks = [method for methods in (*table.hooks.values(), *table.guards.values()) for method in methods]
-    hooks += [*table.profiles, *table.profile_changes, *table.exports]
-    own = [route.run for route in table.https.values() if route.is_users]
-    for method in [*table.methods.values(), *hooks, *own]:
-        cls = method.signature.me
-        if cls is None or cls is Object or method.room:
-            continue
-        if chosen is None or issubclass(cls, chosen[0]):
-            chosen = cls, method
-        elif not issubclass(chosen[0], cls):
-            by = chosen[1]
-            raise PluginLoadError(
-                f"all user objects have the same kind, but {by.name} of plugin {by.plugin} annotates `me` "
-                f"with {_class_label(chosen[0], table)}, and {method.name} of plugin {method.plugin} with "
-                f"{_class_label(cls, table)}; annotate `me` as Object in one of them"
-            )
-    if chosen is None:
-        table.kinds.user = USER
-        return
-    cls, by = chosen
-    if cls not in table.kinds.by_class:
-        by.source.refuse(
-            f"{by.name}: `me` is annotated with {cls.__name__}, and several kinds could inherit from it; "
-            "annotate it with the class of the kind that user objects have"
-        )
-    kind = table.kinds.of_class(cls)
-    require_defaults(
-        kind, kinds[kind.name][1], f"kind {kind.name} is the kind of user objects, which are created at login"
-    )
-    table.kinds.user = kind.name
-
-
-def _class_label(cls: type[Object], table: PluginTable) -> str:
-    kind = table.kinds.by_class.get(cls)
-    return f"kind {kind.name}" if kind else f"class {cls.__name__}"
-
-
 def _check_visible(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
     for kind, source in kinds.values():
         if (
-            kind.shared
+            any(field.shared and not field.shared.is_inherited for field in kind.shared)
             and kind.name != table.kinds.user
             and not issubclass(kind.cls, RoomObject | WorldState)
         ):
             source.refuse(
                 f"kind {kind.name}: no client sees the shared field {kind.shared[0].name!r}: only those of "
-                "rooms (@plugin.room) and of users are sent. To make it the user's kind, declare a "
-                f"@plugin.method with `me: {kind.cls.__name__}`"
+                "rooms (@plugin.room) and of users are sent. To make it the user's kind, write "
+                f'@plugin.kind("{kind.name}", user=True)'
             )
 
 

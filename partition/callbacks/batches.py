@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from connserver.plugin.unfinished import finished
 from connserver.protocol.objects import Object
 from connserver.runtime.metrics import Histogram
 from partition.callbacks.context import RunContext
@@ -91,6 +92,8 @@ class Batch(Struct, gc=False):
                 value = function(room, context, *step.arguments, **step.keywords)
             else:
                 value = function(*(head + step.arguments))
+            if value is not None:
+                finished(value)
             if index == final or has_stored_changes():
                 # A transaction has one caller, so stored changes must not mix with those of the next sender.
                 break
@@ -101,7 +104,7 @@ class Batch(Struct, gc=False):
                 ):
                     break
                 checked = len(effects)
-            finished, step, now = step.method, steps[index + 1], clock()
+            previous, step, now = step.method, steps[index + 1], clock()
             elapsed_s = now - context.started
             if now > self.until or elapsed_s > self.expensive_s:
                 break
@@ -109,7 +112,7 @@ class Batch(Struct, gc=False):
                 hang_guard.leave_callback()
             elif hang_guard.enter_callback(step.method, step.caller) is not None:
                 break  # quarantined: it is refused when it begins a transaction of its own
-            times[finished.name].observe(elapsed_s)
+            times[previous.name].observe(elapsed_s)
             context.started = now
             context.method = step.method
             context.caller = step.caller

@@ -29,6 +29,7 @@ from connserver.plugin.checked_calls import checked_call, checked_timer
 from connserver.plugin.context import Bot, Callback, Context, Log, Objects, Room, Target, Timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member, RoomObject
+from connserver.plugin.unfinished import finished
 from connserver.plugin.values import outgoing, outgoing_fields, unreserved
 from connserver.protocol.model import Message, is_name, is_text
 from connserver.protocol.names import is_displayable
@@ -194,7 +195,7 @@ class RunContext(Context):
         for guard in self.plugins.guards.get(topic, ()):
             guard.signature.check_call(packed)
             positional, keywords = guard.signature.bind_internal(packed, None)
-            guard.function(self, user, *positional, **keywords)
+            finished(guard.function(self, user, *positional, **keywords))
 
     @property
     def plugins(self) -> PluginTable:

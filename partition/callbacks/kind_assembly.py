@@ -21,6 +21,7 @@ from connserver.protocol.objects import Object, Sensitive, Transient
 from connserver.world import Entity
 from connserver.world.intents import INTENT
 from partition.callbacks.arguments import type_hints
+from partition.callbacks.inherited_markers import MARKERS, assignments, marked_default
 from partition.callbacks.world_kinds import with_world_options
 from partition.objects.drafts import ContainerField
 from partition.objects.fields import field_type
@@ -29,7 +30,6 @@ from partition.objects.shared_fields import check_shared
 
 OBJECT_ATTRIBUTES = frozenset(name for name in dir(Object) if not name.startswith("_"))
 """Attributes that every object has; a field cannot have one of these names."""
-MARKERS = (Transient, Shared, Sensitive)
 
 
 def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
@@ -44,7 +44,7 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
     if any(kind.cls is cls for kind, _ in kinds.values()):
         declared.source.refuse(f"class {cls.__name__} is declared as two kinds; make one class per kind")
     _check_class(cls, declared)
-    fields = _fields(cls, declared)
+    fields = _fields(cls, declared, plugin)
     _check_downtime_field(declared, fields)
     for name in (*declared.index, *declared.unique):
         if name not in fields:
@@ -122,7 +122,7 @@ def _check_class(cls: type[Object], declared: KindDeclaration) -> None:
                 )
 
 
-def _fields(cls: type[Object], declared: KindDeclaration) -> dict[str, Field]:
+def _fields(cls: type[Object], declared: KindDeclaration, plugin: Plugin) -> dict[str, Field]:
     hints = type_hints(cls, f"kind {declared.name}", declared.source)
     for name in dict.fromkeys(name for base in cls.__mro__ for name in vars(base)):
         marker = _default(cls, name)
@@ -145,7 +145,7 @@ def _fields(cls: type[Object], declared: KindDeclaration) -> dict[str, Field]:
                 f"{label}: a field's name is at most {NAME_CHARS} ASCII letters, digits and '_', and begins "
                 "with a letter"
             )
-        default = _default(cls, name)
+        default = marked_default(declared, plugin, name, annotation)
         shared = default if isinstance(default, Shared) else None
         transient = isinstance(default, Transient) or (shared is not None and shared.fast)
         sensitive = isinstance(default, Sensitive)
@@ -186,12 +186,7 @@ def type_of_default(default: Any) -> str:
 
 
 def _default(cls: type[Object], name: str) -> Any:
-    for base in cls.__mro__:
-        if name in base.__dict__:
-            value = base.__dict__[name]
-            # an earlier `assemble` has replaced the default by a ContainerField
-            return value.default if isinstance(value, ContainerField) else value
-    return REQUIRED
+    return next((value for _, value in assignments(cls, name)), REQUIRED)
 
 
 def _migrations(plugin: Plugin, declared: KindDeclaration, *, down: bool) -> dict[int, Migration]:

@@ -1,14 +1,12 @@
-"""Refuses new plugins for mistakes that would only show later: a list that all rooms share, a method that is
-never called.
+"""Reports mistakes that would only show later: a list that all rooms share, a method that is never called.
 
-Plugins that a cluster runs already are not checked, so that an update of the server stops no game.
+Plugins that a cluster runs already only get warnings, so that an update of the server stops no game.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, TypeAlias
 
 from connserver.plugin.declarations import (
@@ -20,22 +18,31 @@ from connserver.plugin.declarations import (
 )
 from connserver.plugin.http import HttpDeclaration
 from connserver.plugin.registry import Plugin
+from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import DECLARED, RoomObject
-from connserver.plugin.source_lines import source_of, source_of_attribute
-from connserver.protocol.objects import Object
+from connserver.plugin.source_lines import SourceLine, source_of
+from connserver.plugin.unfinished import ASYNC_REMEDY, is_async, suspending_function
 from connserver.world import Entity
 from partition.callbacks.arguments import type_hints
-from partition.callbacks.kind_assembly import type_of_default
+from partition.callbacks.class_attributes import check_attribute
 
 Callback: TypeAlias = (
     MethodDeclaration | InternalDeclaration | PeriodicDeclaration | HookDeclaration | HttpDeclaration
 )
 
 
-def refuse_mistakes(plugin: Plugin) -> None:
-    """PluginLoadError with file and line if the plugin has such a mistake."""
+def report_mistakes(plugin: Plugin, *, is_running: bool, is_test: bool) -> None:
+    """Raise PluginLoadError or warn, with file and line, if the plugin has such a mistake."""
+    report = SourceLine.warn if is_running else SourceLine.refuse
     for kind in plugin.kinds:
-        _check_kind(kind)
+        hints = type_hints(kind.cls, f"kind {kind.name}", kind.source)
+        for owner, name, value in _attributes(kind.cls):
+            if inspect.isfunction(value):
+                _check_method(kind, name, value, report)
+            elif name not in hints:
+                check_attribute(kind, owner, name, value, is_running=is_running, is_test=is_test)
+    for function in (*plugin.user_callbacks, *(migration.function for migration in plugin.migrations)):
+        _warn_if_suspending(function)
     callbacks: list[Callback] = [
         *plugin.methods,
         *plugin.internals,
@@ -47,29 +54,37 @@ def refuse_mistakes(plugin: Plugin) -> None:
         *plugin.profile_changes,
     ]
     for callback in (*callbacks, *plugin.presences, *plugin.logins, *plugin.profiles, *plugin.deletions):
+        _warn_if_suspending(callback.function)
         if next(iter(inspect.signature(callback.function).parameters), "") == "self":
-            callback.source.refuse(
+            report(
+                callback.source,
                 f"{callback.name} is in a class, but @plugin.… is for functions outside of classes; in the "
-                "class of a room, write @method(…) for clients, @every(…), or nothing for timers and calls"
+                "class of a room, write @method(…) for clients, @every(…), or nothing for timers and calls",
             )
 
 
-def _check_kind(kind: KindDeclaration) -> None:
-    hints = type_hints(kind.cls, f"kind {kind.name}", kind.source)
-    for owner, name, value in _attributes(kind.cls):
-        if hasattr(value, DECLARED) and not issubclass(kind.cls, RoomObject | Entity):
-            source_of(value).refuse(
-                f"kind {kind.name}: @method and @every are for rooms, so nothing calls {name}; write a "
-                "function outside of the class, with @plugin.method or @plugin.every"
-            )
-        if name not in hints and _is_state(owner, name, value):
-            default = "..." if value else "{}" if isinstance(value, dict) else "[]"
-            source = source_of_attribute(owner, name) or kind.source
-            source.refuse(
-                f"kind {kind.name}, field {name!r}: its type is missing; write {name}: "
-                f"{type_of_default(value)} = {default}, or {name.upper()} if it never changes: all objects "
-                "would share the same value"
-            )
+def _check_method(
+    kind: KindDeclaration, name: str, function: Callable[..., Any], report: Callable[[SourceLine, str], None]
+) -> None:
+    if hasattr(function, DECLARED) and not issubclass(kind.cls, RoomObject | Entity):
+        report(
+            source_of(function),
+            f"kind {kind.name}: @method and @every are for rooms, so nothing calls {name}; write a "
+            "function outside of the class, with @plugin.method or @plugin.every",
+        )
+    if inner := suspending_function(function):
+        is_handler = name == "think" or name.startswith("on_") or declaration_of(kind.cls, name)
+        # Timers can run any method with a `ctx`, but a generator among those is probably a helper.
+        if is_handler or (is_async(inner) and "ctx" in inspect.signature(inner).parameters):
+            _warn_if_suspending(inner)
+
+
+def _warn_if_suspending(handler: Callable[..., Any]) -> None:
+    """Warn, but do not refuse: a decorator may run the function to its end."""
+    if inner := suspending_function(handler):
+        problem, remedy = ("is `async def`", ASYNC_REMEDY) if is_async(inner) else ("yields", "use `return`")
+        name = getattr(inner, "__name__", "a handler")
+        source_of(inner).warn(f"{name} {problem}, so it fails unless a decorator runs it; {remedy}")
 
 
 def _attributes(cls: type) -> Iterator[tuple[type, str, Any]]:
@@ -78,13 +93,3 @@ def _attributes(cls: type) -> Iterator[tuple[type, str, Any]]:
     for owner in cls.__mro__:
         yield from ((owner, name, value) for name, value in vars(owner).items() if name not in seen)
         seen.update(vars(owner))
-
-
-def _is_state(owner: type, name: str, value: object) -> bool:
-    """Whether this is a container that holds mutable state rather than a constant.
-
-    Base classes that are not objects often have lookup tables with lowercase names, so there only an empty
-    container counts as state.
-    """
-    is_constant = name.startswith("_") or name.isupper() or bool(value and not issubclass(owner, Object))
-    return isinstance(value, (list, dict, set, deque, bytearray)) and not is_constant

@@ -281,6 +281,8 @@ class PluginTable(Struct, kw_only=True, eq=False):
     providers: list[Provider] = field(default_factory=list)
     new_features: dict[str, str] = field(default_factory=dict)
     """By plugin, something that its parts do and the previous release cannot."""
+    warnings: list[str] = field(default_factory=list)
+    """What `SourceLine.warn` has reported while the table was built, as "file:line: text"."""
     _call_names: dict[Method, str] = field(default_factory=dict)
     _called: dict[str, Method] = field(default_factory=dict)
 

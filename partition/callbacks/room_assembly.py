@@ -17,6 +17,7 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import FALLBACK, HOOKS, RoomDeclaration, has_hook, have_common_method
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, source_of
+from connserver.plugin.unfinished import finished
 from partition.callbacks.arguments import Parameter, Signature, argument, read_room_signature, type_hints
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.plugin_table import Every, Method, PluginTable, RoomKind
@@ -205,8 +206,8 @@ class _Methods:
         on_create, on_join = cls.on_create, cls.on_join if has_hook(cls, "on_join") else _accept
 
         def join(ctx: Any, me: Any, member: Any, *positional: Any, **keywords: Any) -> None:
-            on_create(me, ctx)
-            on_join(me, ctx, member, *positional, **keywords)
+            finished(on_create(me, ctx))
+            finished(on_join(me, ctx, member, *positional, **keywords))
 
         callback = self.method(f"{self._declared.name}.on_join", on_join, source_of(on_join), member=True)
         signature = replace(callback.signature, also=self._declared.by)

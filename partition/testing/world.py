@@ -592,7 +592,8 @@ class TestWorld:
 
 
 def _table(plugins: Iterable[Source]) -> PluginTable:
-    return assemble(plugin if isinstance(plugin, Plugin) else load_plugin(Path(plugin)) for plugin in plugins)
+    loaded = [plugin if isinstance(plugin, Plugin) else load_plugin(Path(plugin)) for plugin in plugins]
+    return assemble(loaded, is_test=True)
 
 
 def _oid(target: Target | Client | WorldView) -> int:

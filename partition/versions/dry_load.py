@@ -32,9 +32,9 @@ from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField
+from connserver.plugin.source_lines import plugin_warnings
 from connserver.runtime.memory_needs import spare_for_plugins
 from connserver.runtime.process import describe_exit
-from connserver.world.maps.problems import map_warnings
 from partition.callbacks.assembly import assemble
 from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.live_data import LiveSample
@@ -182,7 +182,7 @@ def _load(request: dict[str, Any]) -> PluginTable:
 def check(request: dict[str, Any]) -> dict[str, Any]:
     """Load the plugins and read the samples; returns the result for `dry_load`."""
     try:
-        with map_warnings() as warnings:
+        with plugin_warnings() as warnings:
             table = _load(request)
         if request["needs_login"]:
             table.require_login()

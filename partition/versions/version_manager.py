@@ -445,7 +445,16 @@ class VersionManager:
             plugins=convert(self.describe_plugins(), list[PluginRow]),
             fixed_kinds=[] if store is None else self.fixed_kinds(store),
             is_changing=is_changing,
+            warnings=[self._with_source_folders(text) for text in self.current.table.warnings],
         )
+
+    def _with_source_folders(self, text: str) -> str:
+        """Replace the folder of this node's copy, with which a warning begins, by the author's folder."""
+        for plugin in self.current.plugin_set.plugins:
+            _, is_inside, rest = text.partition(f"/{plugin.chosen.digest}/")
+            if is_inside:
+                return f"{plugin.chosen.folder}/{rest}"
+        return text
 
     def fixed_kinds(self, store: Store) -> list[str]:
         """The kinds that have fixed options and objects in this group."""

@@ -109,9 +109,9 @@ def summarize(error: PluginLoadError) -> str:
 
 
 def _print_warnings(config: ClusterConfig) -> None:
-    from connserver.world.maps.problems import map_warnings
+    from connserver.plugin.source_lines import plugin_warnings
 
-    with TemporaryDirectory() as temporary_folder, map_warnings() as warnings:
+    with TemporaryDirectory() as temporary_folder, plugin_warnings() as warnings:
         load_as_workers_do(config, Path(temporary_folder))
     staged = re.compile(rf"\S*{re.escape(temporary_folder)}/plugins/\d+/([^/]+)/\w+/")
     for warning in dict.fromkeys(staged.sub(r"plugin \1: ", text) for text in warnings):

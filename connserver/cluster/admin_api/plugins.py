@@ -81,6 +81,8 @@ class GroupPlugins(AdminRecord):
     """The kinds with fixed options of which the group has objects."""
     is_changing: bool = fallback(False)
     """Whether the worker is checking or preparing a change."""
+    warnings: list[str] = fallback([])
+    """The load-time warnings of the running plugins."""
 
 
 class ListGroupPlugins(Request[GroupPlugins]):

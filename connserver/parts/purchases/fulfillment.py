@@ -25,6 +25,7 @@ from connserver.parts.purchases.refunds import RefundFeeds
 from connserver.parts.purchases.store_jobs import StoreJobs
 from connserver.parts.purchases.stores import Refund
 from connserver.parts.schedules import DAY_S
+from connserver.plugin.unfinished import finished
 from connserver.protocol.ids import named_id
 
 Handler = Callable[[Context, Any, dict[str, Any]], None]
@@ -236,7 +237,7 @@ class Fulfillment(part.Part):
             0.0,
         )
         ctx.timer("next", on=paid).cancel()
-        self._deliver_goods(ctx, me, describe(paid, paid.held))
+        finished(self._deliver_goods(ctx, me, describe(paid, paid.held)))
         ctx.call(paid, self._acknowledge)
         ctx.tell(me, f"{self.name}.purchase", purchase=describe(paid, paid.held))
         return {"purchase": describe(paid, paid.held)}
@@ -299,4 +300,4 @@ class Fulfillment(part.Part):
             refunded.held, refunded.problem = refunded.held - units, ""
             purchase = {**describe(refunded, units), "reason": refunded.refund_reason}
             ctx.tell(me, f"{self.name}.refund", purchase=purchase)
-            self._on_refund(ctx, me, purchase)
+            finished(self._on_refund(ctx, me, purchase))

@@ -16,6 +16,7 @@ from connserver.parts.purchases.checkout import Checkout
 from connserver.parts.purchases.fulfillment import refusal
 from connserver.parts.purchases.kinds import digest
 from connserver.parts.purchases.stores import Product, Store
+from connserver.plugin.unfinished import finished
 
 
 class Purchases(part.Part):
@@ -101,6 +102,7 @@ class Purchases(part.Part):
             )
         elif verify is None or any((stores, catalog, on_refund, buyer, tester_role, not_before)):
             raise ValueError(f"purchases {name}: pass `catalog`, `stores` and `on_refund`, or only `verify`")
+        plugin.user_callbacks += [callback for callback in (deliver, on_refund, buyer) if callback]
         self._verify_receipt, self._deliver_goods = verify, deliver
         super().__init__(plugin, name)
 
@@ -156,7 +158,7 @@ class Purchases(part.Part):
         ctx.objects.create(
             self.Delivery, near=me, player=me.named, claim=claim, purchase=purchase, at=ctx.now
         )
-        self._deliver_goods(ctx, me, purchase)
+        finished(self._deliver_goods(ctx, me, purchase))
         ctx.call(ctx.objects.named(self.Claim, claim), self._confirm)
         return {"purchase": purchase}
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NotRequired, TypedDict
 
+from connserver.errors import PluginWarning
 from connserver.world.maps.chunks import (
     CHUNK_AREA,
     OPAQUE,
@@ -33,7 +34,7 @@ class MapError(ValueError):
     """A map cannot be created. The message names the file, the problem and the remedy."""
 
 
-class MapWarning(UserWarning):
+class MapWarning(PluginWarning):
     """A map loads, but probably not as its author meant. The message names the remedy."""
 
 

@@ -2,24 +2,14 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice
 from typing import Final
 
-from connserver.world.maps.contents import MapError, MapWarning
+from connserver.world.maps.contents import MapError
 
 MAX_LISTED: Final = 50
-
-
-@contextmanager
-def map_warnings() -> Iterator[list[str]]:
-    """Collect the block's `MapWarning`s in a list that is filled at its end. Not thread-safe."""
-    messages: list[str] = []
-    with warnings.catch_warnings(record=True, action="always", category=MapWarning) as caught:
-        yield messages
-    messages += dict.fromkeys(str(each.message) for each in caught if each.category is MapWarning)
 
 
 class Problems:

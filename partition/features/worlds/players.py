@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import Refused
+from connserver.plugin.unfinished import finished
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message
 from connserver.protocol.references import Ref
@@ -310,4 +311,4 @@ def _create_avatar(world: WorldKind, oid: int, user: int, ctx: RunContext) -> No
     place = next(iter(world.declared.maps))
     avatar = create_entity(world.avatar.cls, place, None, {}, entity_id=Ref(oid), user=Ref(user))
     ctx.me = oid
-    avatar.on_spawn(ctx)
+    finished(avatar.on_spawn(ctx))
