@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from connserver.admin.client import Admin
-from connserver.admin.objects import parse_object
+from connserver.admin.objects import resolve_object
 from connserver.admin.operations import Effect, Limit, Name, operation
 from connserver.admin.roles import VIEWER
 from connserver.admin.times import parse_past_time
@@ -25,9 +25,9 @@ def object_history(
     from connserver.admin.history.reading import open_history
     from connserver.admin.history.records import change_list, object_at
 
-    number, _ = parse_object(oid)
     moment = None if at is None else parse_past_time(at)
     with admin.retrying() as retrying, open_history(retrying) as history:
+        number, _ = resolve_object(retrying, oid)
         if moment is not None:
             return object_at(history, number, moment)
         return change_list(*history.last_changes(number, limit))

@@ -15,6 +15,7 @@ from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord, Empty, GameFields, GameValue
 from connserver.cluster.admin_api.objects import (
     DeleteObject,
+    ListKinds,
     ListObjects,
     ObjectPage,
     ObjectWritten,
@@ -50,6 +51,15 @@ def parse_object(text: str) -> tuple[int, str]:
     return named_id(kind, name), name
 
 
+def resolve_object(admin: Admin, text: str) -> tuple[int, str]:
+    """Like `parse_object`, but also for a renamed kind, whose objects keep their ids."""
+    oid, name = parse_object(text)
+    if not name or (kind := text.partition(":")[0]) == "user":
+        return oid, name
+    details = admin.call(ListKinds(group=admin.groups.of(oid))).details
+    return named_id(details.renamed.get(kind, kind) if details else kind, name), name
+
+
 @operation("kind.list", VIEWER, Effect.READS)
 def count_kinds(admin: Admin) -> KindCounts:
     """Count the objects of each kind, in the groups that answer."""
@@ -63,7 +73,7 @@ def count_kinds(admin: Admin) -> KindCounts:
 @operation("object.get", VIEWER, Effect.READS)
 def get_object(admin: Admin, oid: Name) -> StoredObject:
     """Read an object, given by id or as KIND:NAME. Raises NotFound."""
-    return read_object(admin, parse_object(oid)[0])
+    return read_object(admin, resolve_object(admin, oid)[0])
 
 
 @operation("object.list", VIEWER, Effect.READS)
@@ -109,7 +119,7 @@ def delete_object(admin: Admin, oid: Name) -> Empty:
 @operation("object.call", OPERATOR, Effect.DISRUPTS)
 def call_object(admin: Admin, object: Name, method: Name, fields: GameFields = {}) -> GameValue:  # noqa: B006
     """Run an internal method on an object, given by id or as KIND:NAME, and return its result."""
-    oid, name = parse_object(object)
+    oid, name = resolve_object(admin, object)
     account = find_account(admin, name) if name and method.endswith(f".{RESET_PASSWORD}") else None
     if account is not None and oid == named_id(name_kind(account.part), name):
         oid, name = account.oid, account.name  # account names are stored case-folded

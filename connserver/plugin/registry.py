@@ -31,9 +31,11 @@ from connserver.plugin.declarations import (
 from connserver.plugin.http import HttpDeclaration, HttpRequest, declare_http
 from connserver.plugin.migrations import declare_renames
 from connserver.plugin.providers import Provider
+from connserver.plugin.renames import Renames
+from connserver.plugin.retention import Retention
 from connserver.plugin.room_declarations import RoomDeclaration, declare_room
 from connserver.plugin.rooms import RESERVED_PREFIXES, RoomObject, check_method_name
-from connserver.plugin.source_lines import caller, source_of
+from connserver.plugin.source_lines import SourceLine, caller, source_of
 from connserver.protocol.objects import Object
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -72,6 +74,10 @@ class Plugin:
         self.internals: list[InternalDeclaration] = []
         self.periodic_tasks: list[PeriodicDeclaration] = []
         self.migrations: list[MigrationDeclaration] = []
+        self.renamed_kinds = Renames("kind")
+        self.renamed_methods: list[tuple[Mapping[str, str], SourceLine]] = []
+        self.has_renames = False
+        self.retentions: list[Retention] = []  # those of its parts
         self.presences: list[PresenceDeclaration] = []
         self.backgrounds: list[BackgroundDeclaration] = []
         self.logins: list[HookDeclaration] = []
@@ -395,14 +401,20 @@ class Plugin:
         renamed: Mapping[str, str] | None = None,
         dropped: Iterable[str] = (),
     ) -> None: ...
+    @overload
+    def migrate(
+        self, *, kinds: Mapping[str, str] | None = None, methods: Mapping[str, str] | None = None
+    ) -> None: ...
     def migrate(
         self,
-        kind: type[Object] | str,
+        kind: type[Object] | str = "",
         *,
-        to: int,
+        to: int = 0,
         down: bool = False,
         renamed: Mapping[str, str] | None = None,
         dropped: Iterable[str] = (),
+        kinds: Mapping[str, str] | None = None,
+        methods: Mapping[str, str] | None = None,
     ) -> Callable[[F], F] | None:
         """Declare a schema migration: a function that converts stored fields from schema `to - 1` to `to`.
 
@@ -416,8 +428,19 @@ class Plugin:
         statement: `plugin.migrate(Player, to=2, renamed={"ships": "fleet"}, dropped=["nick"])`. Use a path
         for nested fields: `"merchants.*.wins"` is the key `wins` of every `TypedDict` in the list or dict
         `merchants`.
+
+        To rename kinds, or methods that pending timers, calls and jobs refer to, omit `kind` and `to`:
+        `plugin.migrate(kinds={"crop": "plant"}, methods={"plant.grow": "plant.ripen", "pay": "pay_out"})`.
+        Keep that call in all later versions. See [Renames](plugins.md#renames).
         """
         source = caller()
+        if kinds is not None or methods is not None:
+            if any((kind, to, down, renamed, dropped)):
+                source.refuse(
+                    "migrate: `kinds` and `methods` need no schema; put them in a call of their own"
+                )
+            self._rename(kinds or {}, methods or {}, source)
+            return None
         if to < 1:
             source.refuse(f"migrate: `to` must be at least 1, not {to}")
         if renamed or dropped:
@@ -439,6 +462,14 @@ class Plugin:
             return function
 
         return declare
+
+    def _rename(self, kinds: Mapping[str, str], methods: Mapping[str, str], source: SourceLine) -> None:
+        self.renamed_kinds.add(kinds, source)
+        if invalid := [name for name in kinds if not _is_kind_name(name) or name == "user"]:
+            source.refuse(f"migrate: no plugin can have declared the kind {invalid[0]!r}; check its spelling")
+        Renames("method").add(methods, source)  # only validates: a later call may rename their kinds
+        self.renamed_methods.append((dict(methods), source))
+        self.has_renames = True
 
     def login(self, function: F) -> F:
         """Declare the handler that authenticates logins when `[auth] provider = "plugin"` is configured.

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import ceil
 from typing import Any, Final
 
 from connserver.plugin.fixed_options import ChangeableOption
+from connserver.plugin.renames import Renames
 from connserver.plugin.source_lines import SourceLine
 from connserver.world.context import running
 from connserver.world.maps import TileMap
 from connserver.world.maps.scene import Scene
+from connserver.world.maps.tile_ids import SAME_IDS, TileIds
 from connserver.world.state import WorldState
 
 HANDOVER_MARGIN: Final = 4.0
@@ -32,24 +34,37 @@ START: Final = "start"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorldDeclaration:
-    """The options of a `World`, which describes them. `maps` begins with the map on which avatars start."""
+    """The options of a `World`, which describes them. `maps` begins with the map on which avatars start.
+
+    Maps are listed by their stored names, which places and zones use too.
+    """
 
     name: str
-    maps: Mapping[str, TileMap]
+    maps: dict[str, TileMap]
     zone_size: int
     sight: float
     hz: float
     bytes_per_s: int
-    instance_kept_s: Mapping[str, float]
+    instance_kept_s: dict[str, float]
     source: SourceLine
     editable: bool = False
     state: type[WorldState] | None = None
+    renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))
+    renamed_maps: Renames = field(default_factory=lambda: Renames("map"))
+    tile_ids: dict[str, TileIds] = field(default_factory=dict)
+    """For the maps whose tiles were renumbered, by their current names."""
+    named_maps: Mapping[str, TileMap] = field(default_factory=dict)
+    """The maps by the names that the game and its clients use."""
 
     def tiles(self, place: str) -> TileMap:
         """Return the map of a place for the running handler."""
         if self.editable:
             return running.get().terrain(self.name, place)
         return self.maps[place.partition("/")[0]]
+
+    def tile_ids_of(self, place: str) -> TileIds:
+        """Return how the tiles of a place are stored."""
+        return self.tile_ids.get(self.renamed_maps.current(place.partition("/")[0]), SAME_IDS)
 
     @property
     def cell_size(self) -> float:
@@ -89,6 +104,11 @@ class EntityDeclaration:
     blocks: bool | str = False
     opaque: bool = True
     source: SourceLine
+
+    @property
+    def stored_name(self) -> str:
+        """The name of the kind in stored data."""
+        return self.world.renamed_kinds.stored(self.name)
 
 
 @dataclass(frozen=True)

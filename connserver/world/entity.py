@@ -171,7 +171,7 @@ class Entity(Object):
     @property
     def map(self) -> str:
         """The name of the entity's map."""
-        return split_place(self.place)[0]
+        return self.DECLARATION.world.renamed_maps.current(split_place(self.place)[0])
 
     @property
     def instance(self) -> str:
@@ -184,7 +184,7 @@ class Entity(Object):
         world = self.DECLARATION.world
         if world.editable:
             return running.get().terrain(world.name, self.place)
-        return world.maps.get(self.place) or world.maps[self.map]
+        return world.maps.get(self.place) or world.named_maps[self.map]
 
     def distance_to(self, other: Position) -> float:
         """Return the straight distance to an entity or to a point `(x, y)`."""
@@ -456,7 +456,7 @@ class Entity(Object):
 
     def _areas(self) -> list[MapObject]:
         """Return the areas that the entity has entered and not left. A removed map has none."""
-        tiles = self.DECLARATION.world.maps.get(self.map)
+        tiles = self.DECLARATION.world.maps.get(split_place(self.place)[0])
         return [] if tiles is None else tiles.area_keys.unpack(self.area_ids, *self.position)
 
     def _exit_areas(self, ctx: Context, kept: Collection[MapObject]) -> None:

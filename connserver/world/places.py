@@ -1,4 +1,7 @@
-"""Places and points. A *place* is a map or one instance of it, named `MAP` or `MAP/INSTANCE`."""
+"""Places and points. A *place* is a map or one instance of it, named `MAP` or `MAP/INSTANCE`.
+
+`MAP` is the stored name of the map, which a rename does not change.
+"""
 
 from __future__ import annotations
 
@@ -44,14 +47,17 @@ def split_place(place: str) -> tuple[str, str]:
 
 def checked_place(world: WorldDeclaration, map_name: str, instance: str) -> str:
     """Return the name of a place. Raises ValueError if there can be no such place."""
-    if map_name not in world.maps:
-        raise ValueError(f"world {world.name} has no map {map_name!r}; its maps: {', '.join(world.maps)}")
+    if map_name not in world.named_maps:
+        raise ValueError(
+            f"world {world.name} has no map {map_name!r}; its maps: {', '.join(world.named_maps)}"
+        )
     if not (isinstance(instance, str) and len(instance) <= MAX_INSTANCE_CHARS and instance.isprintable()):
         raise ValueError(
             f"the name of an instance must be a string of at most {MAX_INSTANCE_CHARS} printable characters, "
             f"not {instance!r:.80}"
         )
-    return f"{map_name}/{composed(instance)}" if instance else map_name
+    stored = world.renamed_maps.stored(map_name)
+    return f"{stored}/{composed(instance)}" if instance else stored
 
 
 def destination(tiles: TileMap, to: Point | str | None) -> Point:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, TypeVar, cast
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import Refused
 from connserver.plugin.context import Context, Target
-from connserver.plugin.declarations import UndoPolicy
+from connserver.plugin.declarations import UndoPolicy, as_names
 from connserver.plugin.registry import Plugin
 from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RESERVED_PREFIXES
@@ -32,6 +33,7 @@ from connserver.world.declarations import (
 )
 from connserver.world.entity import Entity, create_entity
 from connserver.world.maps import CHUNK_TILES, TileMap
+from connserver.world.maps.tile_ids import SAME_IDS
 from connserver.world.places import Point, checked_place
 from connserver.world.projectile import MAX_FLIGHT_SPEED, MAX_HIT_RADIUS, MIN_FLIGHT_SPEED, Projectile
 from connserver.world.state import WorldState
@@ -109,19 +111,23 @@ class World(Generic[S]):
             kept_s = dict.fromkeys(self.maps, instance_kept_s)
         self._declared = WorldDeclaration(
             name=name,
-            maps=self.maps,
+            maps=dict(self.maps),
+            renamed_kinds=plugin.renamed_kinds,
+            named_maps=self.maps,
             zone_size=zone_size,
             sight=sight,
             hz=hz,
             bytes_per_s=bytes_per_s,
-            instance_kept_s=kept_s,
+            instance_kept_s=dict(kept_s),
             source=caller(),
             state=state,
             editable=editable
             or any(isinstance(each, TileMap) and each.contents.generate for each in self.maps.values()),
         )
         _check_options(self._declared)
-        self._state_ref = None if state is None else _state_ref(plugin, self._declared)
+        self._kept_s = kept_s
+        if state is not None:
+            _state_ref(plugin, self._declared)
         if self._declared.editable:
             plugin.kind(chunk_kind(name), fixed=self._zone_grids())(type("Chunk", (StoredChunk,), {}))
 
@@ -129,7 +135,7 @@ class World(Generic[S]):
     def state(self) -> S:
         """A read-only copy of the world's `WorldState`, in any handler. Change it with `ctx.call`."""
         handler = running.get(None)
-        if self._state_ref is None:
+        if self._declared.state is None:
             raise self._no_state()
         if handler is None or handler.closed:
             raise AttributeError("only handlers can read world.state; in a test, use fields(world.state_ref)")
@@ -138,9 +144,9 @@ class World(Generic[S]):
     @property
     def state_ref(self) -> Ref[Any]:
         """A reference to the world's `WorldState` that also works outside handlers, as in tests."""
-        if self._state_ref is None:
+        if self._declared.state is None:
             raise self._no_state()
-        return self._state_ref
+        return _state_ref(self._plugin, self._declared)
 
     def _no_state(self) -> AttributeError:
         return AttributeError(f"world {self.name} has no state; pass a subclass of WorldState as state=…")
@@ -249,6 +255,61 @@ class World(Generic[S]):
 
         return declare
 
+    def migrate(
+        self,
+        *,
+        maps: Mapping[str, str] | None = None,
+        tiles: Mapping[int, int] | None = None,
+        on: Iterable[str] = (),
+    ) -> None:
+        """Declare that maps were renamed or tiles renumbered, each as `{OLD: NEW}`, and keep what is stored.
+
+        * `maps`: such as `{"farm": "ranch"}`. The map keeps its entities, instances and changed tiles.
+        * `tiles`: such as `{11: 15}`, in all layers. A stored tile that has a new ID and is not listed swaps
+          with the old one.
+        * `on`: the current names of the maps whose `tiles` were renumbered. By default all.
+
+        Keep the call in all later versions, and add another below it for the next change. A rollback needs
+        nothing more. See [Renames](plugins.md#renames).
+        """
+        source = caller()
+        self._plugin.has_renames = True
+        if maps is not None:
+            self._rename_maps(maps, source)
+        if tiles is not None:
+            for name in as_names(on) or self.maps:
+                self._renumber_tiles(name, tiles, source)
+
+    def _rename_maps(self, maps: Mapping[str, str], source: SourceLine) -> None:
+        declared, former_grids = self._declared, self._zone_grids()
+        declared.renamed_maps.add(maps, source)
+        if invalid := [name for name in maps if not _is_map_name(name)]:
+            source.refuse(f"migrate: no map can have had the name {invalid[0]!r}; check its spelling")
+        declared.maps.clear()
+        declared.instance_kept_s.clear()
+        for name, tiles in self.maps.items():
+            stored = declared.renamed_maps.stored(name)
+            declared.maps[stored], declared.instance_kept_s[stored] = tiles, self._kept_s[name]
+        for index, kind in enumerate(self._plugin.kinds):
+            if former_grids.keys() <= kind.fixed.keys():
+                others = {option: value for option, value in kind.fixed.items() if option not in former_grids}
+                self._plugin.kinds[index] = replace(kind, fixed=others | self._zone_grids())
+
+    def _renumber_tiles(self, name: str, tiles: Mapping[int, int], source: SourceLine) -> None:
+        if name not in self.maps:
+            source.refuse(f"migrate: `on` names {name!r}, but the maps are {', '.join(self.maps)}")
+        mask, by_map = self.maps[name].contents.id_mask, self._declared.tile_ids
+        if not isinstance(tiles, Mapping) or not all(
+            isinstance(tile, int) and 0 < tile <= mask for pair in tiles.items() for tile in pair
+        ):
+            source.refuse(f"migrate: write tiles={{OLD: NEW}} with IDs from 1 to {mask}, not {tiles!r:.80}")
+        if len(set(tiles.values())) < len(tiles):
+            source.refuse(
+                "migrate: two `tiles` get the same ID, which cannot be rolled back; give each its own"
+            )
+        step = {int(old): int(new) for old, new in tiles.items()}
+        by_map[name] = by_map.get(name, SAME_IDS).followed_by(step, mask)
+
     def spawn(
         self,
         kind: Callable[P, E],
@@ -293,7 +354,7 @@ class World(Generic[S]):
 
     def _zone_grids(self) -> dict[str, object]:
         fixed: dict[str, object] = {}
-        for name, tiles in self.maps.items():
+        for name, tiles in self._declared.maps.items():
             fixed[f"{self.name}:{name}"] = FixedZoneGrid(self._declared, name)
             if scene := tiles.contents.scene:
                 fixed[f"{self.name}:{name}:scene"] = FixedScene(self._declared, name, scene)
@@ -349,7 +410,7 @@ def _state_ref(plugin: Plugin, world: WorldDeclaration) -> Ref[Any]:
         world.source.refuse(
             f"world {world.name}: `state` must be a subclass of WorldState that is declared with @plugin.kind"
         )
-    return Ref(named_id(kind.name, world.name), world.name)
+    return Ref(named_id(plugin.renamed_kinds.stored(kind.name), world.name), world.name)
 
 
 def _check_options(world: WorldDeclaration) -> None:

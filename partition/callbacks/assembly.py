@@ -29,11 +29,17 @@ from partition.callbacks.arguments import read_job_signature, read_signature
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
-from partition.callbacks.kind_assembly import add_kind, add_migrations_down, require_defaults
+from partition.callbacks.kind_assembly import (
+    add_kind,
+    add_migrations_down,
+    names_in_migrations,
+    require_defaults,
+)
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.login_handlers import is_login_continuation, login_function
 from partition.callbacks.mistakes import report_mistakes
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
+from partition.callbacks.rename_assembly import apply_renames
 from partition.callbacks.room_assembly import add_room, refuse_taken
 from partition.callbacks.user_kind import choose_user_kind
 from partition.callbacks.world_assembly import add_worlds
@@ -75,6 +81,8 @@ def _build(
             raise PluginLoadError(f"plugin {plugin.name} is listed twice; a plugin can be attached once")
         table.plugins[plugin.name] = plugin.version
         table.providers += plugin.providers
+        plugin.renamed_kinds.check([kind.name for kind in plugin.kinds])
+        table.retentions += plugin.retentions
         if plugin.new_features:
             table.new_features[plugin.name] = plugin.new_features[0]
         for declared in plugin.kinds:
@@ -95,6 +103,7 @@ def _build(
     choose_user_kind(table, listed)
     _check_visible(table, kinds)
     check_borrowing(table)
+    apply_renames(listed, table)
     table.name_calls()
     for plugin in listed:
         for tick in plugin.periodic_tasks:
@@ -150,7 +159,7 @@ class _Callbacks:
             self._table.guards.setdefault(guard.topic, []).append(checker)
         for background in self._plugin.backgrounds:
             self._add_background(background)
-        known = {name for kind in self._plugin.kinds for name in (kind.name, kind.cls)}
+        known = {name for kind in self._plugin.kinds for name in names_in_migrations(self._plugin, kind)}
         for migration in self._plugin.migrations:
             if migration.kind not in known:
                 migration.source.refuse(
@@ -366,7 +375,7 @@ def _kinds_of_every(
         declared.source.refuse(
             f"{declared.name}: annotate `me` with the class of the objects on which it runs"
         )
-    own = [table.kinds.by_name[kind.name] for kind in plugin.kinds]
+    own = [table.kinds.of_class(kind.cls) for kind in plugin.kinds]
     kinds = tuple(kind for kind in own if kind.name != table.kinds.user) or tuple(own)
     if not kinds:
         declared.source.refuse(

@@ -515,7 +515,7 @@ class RunContext(Context):
                 partition=self.partition,
                 origin=self.me or 0,
                 owner=0 if owner is None else oid_of(owner),
-                function=function.name,
+                function=self.plugins.background_of(function.name),
                 arguments={**packed, JOB_ID: outgoing(job_id)},
                 then=then.name if then else "",
             )

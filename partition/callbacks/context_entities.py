@@ -91,7 +91,11 @@ class RunEntities(Struct, gc=False):
     def _set_blocking(self, entity: Entity, is_blocking: bool) -> None:
         """Change a blocker's tile in this transaction if the handler can. Otherwise its zone reports it."""
         context, world = self._context, entity.DECLARATION.world
-        if context.can_restart and entity.map in world.maps and (not is_blocking or entity._cs_is_blocking()):
+        if (
+            context.can_restart
+            and entity.map in world.named_maps
+            and (not is_blocking or entity._cs_is_blocking())
+        ):
             context.terrain(world.name, entity.place)
             assert context.participant is not None
             context.participant.set_blocking(entity, is_blocking)

@@ -34,10 +34,11 @@ OBJECT_ATTRIBUTES = frozenset(name for name in dir(Object) if not name.startswit
 
 def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
     """Add the kind that this declaration describes; PluginLoadError if it does not fit."""
-    if declared.name in kinds:
-        other, source = kinds[declared.name]
+    stored_name = plugin.renamed_kinds.stored(declared.name)
+    if stored_name in kinds:
+        other, source = kinds[stored_name]
         declared.source.refuse(
-            f"kind {declared.name} is already declared by plugin {other.plugin} "
+            f"kind {stored_name} is already declared by plugin {other.plugin} "
             f"({source.file}:{source.line}); choose another name"
         )
     cls = declared.cls
@@ -66,7 +67,7 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
                 "string, a number or a list"
             )
     kind = Kind(
-        name=declared.name,
+        name=stored_name,
         cls=cls,
         schema=declared.schema,
         plugin=plugin.name,
@@ -82,13 +83,13 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
         if field.type.container:
             default = _default(cls, field.name)
             setattr(cls, field.name, ContainerField(field, default))
-    kinds[declared.name] = with_world_options(kind), declared.source
+    kinds[stored_name] = with_world_options(kind), declared.source
 
 
 def add_migrations_down(newer: Plugin, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
     """Add the migrations down of a newer version; those of the attached version take precedence."""
     for declared in newer.kinds:
-        kind = kinds.get(declared.name)
+        kind = kinds.get(newer.renamed_kinds.stored(declared.name))
         if kind is not None and kind[0].plugin == newer.name:
             kind[0].down = {**_migrations(newer, declared, down=True), **kind[0].down}
 
@@ -189,10 +190,16 @@ def _default(cls: type[Object], name: str) -> Any:
     return next((value for _, value in assignments(cls, name)), REQUIRED)
 
 
+def names_in_migrations(plugin: Plugin, declared: KindDeclaration) -> set[type[Object] | str]:
+    """What a migration can call a kind. Those that were written before a rename have an earlier name."""
+    former = set(plugin.renamed_kinds.former.get(declared.name, ())) - {kind.name for kind in plugin.kinds}
+    return {declared.name, declared.cls, *former}
+
+
 def _migrations(plugin: Plugin, declared: KindDeclaration, *, down: bool) -> dict[int, Migration]:
     migrations: dict[int, Migration] = {}
     for migration in plugin.migrations:
-        if migration.down != down or migration.kind not in (declared.name, declared.cls):
+        if migration.down != down or migration.kind not in names_in_migrations(plugin, declared):
             continue
         to = migration.to
         if to in migrations:

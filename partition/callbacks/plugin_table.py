@@ -17,6 +17,8 @@ from connserver.errors import PluginLoadError
 from connserver.limits import DEFAULT_SEND_HZ
 from connserver.plugin.declarations import JobPolicy, Presence
 from connserver.plugin.providers import Provider
+from connserver.plugin.renames import Renames
+from connserver.plugin.retention import Retention
 from connserver.plugin.room_declarations import RoomDeclaration
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
@@ -283,6 +285,13 @@ class PluginTable(Struct, kw_only=True, eq=False):
     """By plugin, something that its parts do and the previous release cannot."""
     warnings: list[str] = field(default_factory=list)
     """What `SourceLine.warn` has reported while the table was built, as "file:line: text"."""
+    retentions: list[Retention] = field(default_factory=list)
+    """Those that parts declare."""
+    with_renames: set[str] = field(default_factory=set)
+    """The plugins that declare a rename, which the previous release cannot load."""
+    renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))
+    stored_backgrounds: dict[str, str] = field(default_factory=dict)
+    """The names under which the jobs of renamed background functions are stored."""
     _call_names: dict[Method, str] = field(default_factory=dict)
     _called: dict[str, Method] = field(default_factory=dict)
 
@@ -363,7 +372,7 @@ class PluginTable(Struct, kw_only=True, eq=False):
         """The full name of the background function with this function or name; TypeError if there is none."""
         for name, known in self.backgrounds.items():
             if function == name or function is known.function:
-                return name
+                return self.stored_backgrounds.get(known.name, name)
         name = function if isinstance(function, str) else getattr(function, "__name__", repr(function))
         raise TypeError(f"{name} is not a background function; declare it with @plugin.background")
 

@@ -20,7 +20,7 @@ def read_spawn_points(
     world: WorldDeclaration, kinds: Sequence[EntityKind]
 ) -> dict[str, tuple[SpawnPoint, ...]]:
     """Return each map's spawn points from left to right. Raises PluginLoadError."""
-    by_name = _spawnable(kinds)
+    by_name = _by_any_name(kinds)
     problems, buried = Problems(), Problems()
 
     def read(map_name: str) -> Iterator[SpawnPoint]:
@@ -37,7 +37,7 @@ def read_spawn_points(
                 buried.add(f"{label}: it is deep inside a wall, and spawns nothing; move it")
             offered = {"name": shape.name, **shape.properties} if shape.name else shape.properties
             fields = _fields(offered, kind.kind, label, problems)
-            yield SpawnPoint(_name(shape.type, x, y, counts), x, y, kind, fields, is_buried)
+            yield SpawnPoint(_name(kind.kind.name, x, y, counts), x, y, kind, fields, is_buried)
 
     points = {name: tuple(sorted(read(name), key=lambda point: point.x)) for name in world.maps}
     if problems:
@@ -49,9 +49,9 @@ def read_spawn_points(
     return points
 
 
-def check_generated(world: WorldKind, spawns: Sequence[Spawn]) -> None:
-    """Raise MapError unless the spawn points of a new chunk fit the world's kinds."""
-    kinds, problems = _spawnable(world.kinds), Problems()
+def check_generated(world: WorldKind, spawns: Sequence[Spawn]) -> list[Spawn]:
+    """Return the spawn points of a new chunk as they are stored. Raises MapError unless they fit."""
+    kinds, problems = _by_any_name(world.kinds), Problems()
     for name, _, _, fields in spawns:
         label = f"chunk.spawn({name!r:.80})"
         if name not in kinds:
@@ -63,6 +63,7 @@ def check_generated(world: WorldKind, spawns: Sequence[Spawn]) -> None:
         _fields(fields, kinds[name].kind, label, problems)
     if problems:
         raise MapError(str(problems))
+    return [(kinds[name].kind.name, x, y, fields) for name, x, y, fields in spawns]
 
 
 def generated_points(world: WorldKind, spawns: Sequence[Spawn]) -> Iterator[SpawnPoint]:
@@ -87,6 +88,12 @@ def chunk_of_point(name: str) -> ChunkKey:
 
 def _spawnable(kinds: Sequence[EntityKind]) -> dict[str, EntityKind]:
     return {kind.kind.name: kind for kind in kinds if not (kind.is_avatar or kind.flight)}
+
+
+def _by_any_name(kinds: Sequence[EntityKind]) -> dict[str, EntityKind]:
+    """A map that still has the stored name of a renamed kind keeps its spawn points and their entities."""
+    stored = _spawnable(kinds)
+    return stored | {kind.declared.name: kind for kind in stored.values()}
 
 
 def _name(kind: str, x: float, y: float, counts: Counter[str]) -> str:

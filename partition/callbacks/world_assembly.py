@@ -67,6 +67,7 @@ def add_worlds(plugin: Plugin, table: PluginTable) -> None:
 def _add_world(kinds: list[EntityKind], plugin: Plugin, table: PluginTable) -> None:
     declared = kinds[0].declared.world
     name, source = declared.name, declared.source
+    declared.renamed_maps.check(declared.named_maps)
     avatar = next((kind for kind in kinds if kind.is_avatar), None)
     if avatar is None:
         source.refuse(f"world {name} has no avatar; declare a subclass of Avatar with @world.avatar")

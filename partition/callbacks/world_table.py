@@ -108,7 +108,9 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
     def blocking_flags(self) -> dict[str, int]:
         """What its kinds with `blocks` add to the flags of their tiles, by name."""
         declared = (kind.declared for kind in self.kinds)
-        return {each.name: SOLID | OPAQUE if each.opaque else SOLID for each in declared if each.blocks}
+        return {
+            each.stored_name: SOLID | OPAQUE if each.opaque else SOLID for each in declared if each.blocks
+        }
 
     @property
     def new_features(self) -> list[str]:

@@ -85,9 +85,8 @@ def _get_object(request: objects.GetObject, group: Group, now: float) -> objects
 
 def _list_objects(request: objects.ListObjects, group: Group, now: float) -> objects.ObjectPage:
     search = TextSearch(request.search, ignore_accents=request.ignore_accents) if request.search else None
-    return group.dispatcher.admin_list(
-        request.kind, _cursor(request.after), request.limit or ADMIN_ROWS, search
-    )
+    kind = group.plugins.renamed_kinds.stored(request.kind)
+    return group.dispatcher.admin_list(kind, _cursor(request.after), request.limit or ADMIN_ROWS, search)
 
 
 def _put_object(request: objects.PutObject, group: Group, now: float) -> objects.ObjectWritten:
@@ -96,7 +95,8 @@ def _put_object(request: objects.PutObject, group: Group, now: float) -> objects
     if oid is not None and oid in group.store.lent:
         raise ObjectLent(oid)  # even if it has these values, which its borrower may have changed
     group.set_time(now)
-    outcome = group.dispatcher.admin_put(oid, request.kind, request.fields, near, operator(request.operator))
+    kind = group.plugins.renamed_kinds.stored(request.kind)
+    outcome = group.dispatcher.admin_put(oid, kind, request.fields, near, operator(request.operator))
     return convert(_apply(group, outcome, now), objects.ObjectWritten)
 
 
@@ -186,6 +186,7 @@ def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects
         payments=[method.name for method in (*table.methods.values(), *routes) if method.payment],
         declared={kind: list(names) for kind, names in masking.declared.items()},
         sensitive={kind: list(names) for kind, names in masking.sensitive.items()},
+        renamed={name: table.renamed_kinds.stored(name) for name in table.renamed_kinds.former},
         follows_entities=group.dispatcher.level >= FeatureLevel.CLUSTER_TIME,
     )
     return objects.DeclaredKinds(kinds=_declared_kinds(group), details=details)

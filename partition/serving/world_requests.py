@@ -40,17 +40,18 @@ def _list_zones(request: ListZones, group: Group, now: float) -> ZoneList:
     maps = [
         MapRow(world.name, name, tiles.width, tiles.height, world.declared.zone_size)
         for world in group.plugins.worlds.values()
-        for name, tiles in world.declared.maps.items()
+        for name, tiles in world.declared.named_maps.items()
     ]
     loaded = list(group.worlds.zones.loaded.values())
     if not request.map:
         busiest = nlargest(ADMIN_ROWS, loaded, key=lambda zone: (len(zone.players), zone.load))
         return ZoneList(maps, [_describe(zone, group, now, 0) for zone in busiest])
     world = _find(group, request.world, request.map)
-    loaded = [zone for zone in loaded if zone.world.name == world.name and zone.region.place == request.map]
+    place = world.renamed_maps.stored(request.map)
+    loaded = [zone for zone in loaded if zone.world.name == world.name and zone.region.place == place]
     rows = {
         square: ZoneRow(world.name, request.map, "", *square)
-        for square in zones_of_group(world, request.map, group.router.groups, group.group)
+        for square in zones_of_group(world, place, group.router.groups, group.group)
     }
     for zone in loaded:
         rows[zone.region.square] = _describe(zone, group, now, MAX_POSITIONS // len(loaded))
@@ -63,9 +64,11 @@ def _describe(zone: Zone, group: Group, now: float, max_positions: int) -> ZoneR
         player.entry.route.position(now + group.dispatcher.world_offset)
         for player in islice(zone.players.values(), max_positions)
     )
+    map_name, instance = split_place(zone.region.place)
     return ZoneRow(
         zone.world.name,
-        *split_place(zone.region.place),
+        zone.world.declared.renamed_maps.current(map_name),
+        instance,
         *zone.region.square,
         is_awake=zone.name in group.worlds.zones.awake,
         players=len(zone.players),
@@ -78,10 +81,10 @@ def _describe(zone: Zone, group: Group, now: float, max_positions: int) -> ZoneR
 
 def _get_outline(request: GetMapOutline, group: Group, now: float) -> MapOutline:
     world = _find(group, request.world, request.map)
-    tiles = world.maps[request.map]
+    tiles = world.named_maps[request.map]
     if not world.editable:
         return _fixed_outline(tiles)
-    terrain = group.worlds.zones.terrains.loaded.get((world.name, request.map))
+    terrain = group.worlds.zones.terrains.loaded.get((world.name, world.renamed_maps.stored(request.map)))
 
     def symbol(x: int, y: int) -> str:
         # Loading or generating the other chunks would stall the game.
@@ -106,7 +109,7 @@ def _sample(width: int, height: int, symbol: Callable[[int, int], str]) -> MapOu
 
 def _find(group: Group, name: str, map_name: str) -> WorldDeclaration:
     world = group.plugins.worlds.get(name)
-    if world is None or map_name not in world.declared.maps:
+    if world is None or map_name not in world.declared.named_maps:
         raise ClientError("not_found", f"no attached plugin has a world {name!r} with a map {map_name!r}")
     return world.declared
 

@@ -76,10 +76,15 @@ def views_of(groups: list[LoadedPlugins]) -> list[View]:
     if user_kind != USER:
         del newest[USER]
     sensitive = {pair for group in groups for pair in group.table.kinds.sensitive_fields()}
-    names = sql_names(newest, (SNAPSHOT_VIEW, IN_FLIGHT_VIEW), are_views=True)
+    titles = {name: name for name in newest}
+    for group in groups:
+        titles |= {names[0]: title for title, names in group.table.renamed_kinds.former.items()}
+    if len(set(titles.values())) < len(titles):  # groups with different versions use one name for two kinds
+        titles = {name: name for name in newest}
+    names = sql_names(titles.values(), (SNAPSHOT_VIEW, IN_FLIGHT_VIEW), are_views=True)
     return [
         define_view(
-            names[name],
+            names[titles[name]],
             kind,
             tuple(sorted({name, USER} if name == user_kind else {name})),
             {field for owner, field in sensitive if owner == name},

@@ -52,7 +52,7 @@ def spawn(
         raise ValueError(f"{name!r} is not a kind of entity; the plugins have: {', '.join(kinds) or 'none'}")
     kind, spawned = kinds[name], list[int]()
     world = cluster.plugins.worlds[kind.cls.DECLARATION.world.name]
-    where = checked_place(world.declared, map_name or next(iter(world.declared.maps)), instance)
+    where = checked_place(world.declared, map_name or next(iter(world.declared.named_maps)), instance)
 
     def create(ctx: object) -> None:
         entity = create_entity(kind.cls, where, at, field_values(kind.kind, copied(fields)))
@@ -95,7 +95,7 @@ def use_tile(
         raise ValueError(
             f"pass the name of a world as `world`; the plugins have: {', '.join(worlds) or 'none'}"
         )
-    where = checked_place(world.declared, map_name or next(iter(world.declared.maps)), instance)
+    where = checked_place(world.declared, map_name or next(iter(world.declared.named_maps)), instance)
 
     def handle(ctx: RunContext) -> None:
         ctx.can_restart = True

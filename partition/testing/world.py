@@ -31,7 +31,7 @@ from connserver.protocol.ids import format_oid, named_id, object_id, parse_oid
 from connserver.protocol.model import Message, pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
-from connserver.world.places import Point, split_place
+from connserver.world.places import Point
 from partition.callbacks.assembly import assemble
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.plugin_table import PluginTable
@@ -458,8 +458,8 @@ class TestWorld:
             raise KeyError(f"there is no object {oid:016x}")
         if not isinstance(live, Entity):
             return dict(live.__dict__)
-        (x, y), (map_name, instance) = read_route(live.route).position(self.now), split_place(live.place)
-        return {**live.__dict__, "x": x, "y": y, "map": map_name, "instance": instance}
+        x, y = read_route(live.route).position(self.now)
+        return {**live.__dict__, "x": x, "y": y, "map": live.map, "instance": live.instance}
 
     def _stored_id(self, target: Target | Client | WorldView) -> int:
         return entities.stored_id(self._cluster, _oid(target))
@@ -588,7 +588,10 @@ class TestWorld:
         assert not self.incidents, "\n\n".join([*self.incidents.values(), self._describe_seed()])
 
     def _kind(self, kind: type[Object] | str) -> str:
-        return kind if isinstance(kind, str) else self._cluster.plugins.kinds.of_class(kind).name
+        plugins = self._cluster.plugins
+        return (
+            plugins.renamed_kinds.stored(kind) if isinstance(kind, str) else plugins.kinds.of_class(kind).name
+        )
 
 
 def _table(plugins: Iterable[Source]) -> PluginTable:

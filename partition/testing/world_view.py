@@ -79,7 +79,7 @@ class WorldView:
         description = self._state.description["map"]
         seen = SeenMap(description["name"])
         world = self._client._cluster.plugins.worlds.get(self._name)
-        fixed = None if world is None or description.get("editable") else world.declared.maps.get(seen)
+        fixed = None if world is None or description.get("editable") else world.declared.named_maps.get(seen)
         seen._tiles = fixed or WorldMap(description, self._state.chunks)
         return seen
 

@@ -174,6 +174,8 @@ class KindDetails(AdminRecord):
     sensitive: dict[str, list[str]]
     follows_entities: bool = fallback(False)
     """Whether all workers can execute an `ObjectReversal` that has an `entity`."""
+    renamed: dict[str, str] = fallback({})
+    """The stored name of each kind that was renamed."""
 
 
 class DeclaredKinds(AdminRecord):

@@ -7,11 +7,14 @@ from array import array
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, compress, count
 from operator import ne
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from msgspec import DecodeError, Struct, msgpack
 
 from connserver.protocol.records import pack_record
+
+if TYPE_CHECKING:
+    from connserver.world.maps.tile_ids import TileIds
 
 CHUNK_TILES: Final = 32
 """The width and height of the squares in which a map is generated, stored and sent."""
@@ -64,10 +67,10 @@ class ChunkTiles(Struct, frozen=True, eq=False):
         layers = tuple(compact(ground.layers.get(name) or bytes(CHUNK_AREA)) for name in names)
         return cls(layers, _flags_by_rule(layers, rule).to_bytes(CHUNK_AREA), ground.spawns, ground.outside)
 
-    def pack_as_ground(self, names: Sequence[str]) -> bytes:
+    def pack_as_ground(self, names: Sequence[str], ids: TileIds) -> bytes:
         """Return the stored form of a generated chunk."""
         layers = dict(zip(names, map(list, self.layers), strict=True))
-        return pack_ground(Ground(layers, list(self.spawns), self.outside))
+        return pack_ground(Ground(ids.to_stored(layers), list(self.spawns), self.outside))
 
     def extended(self, new: ChunkTiles) -> ChunkTiles:
         """Fill the tiles that were `outside` from the same chunk of a map that has grown."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NotRequired, TypedDict
 
 from connserver.errors import PluginWarning
 from connserver.world.maps.chunks import (
     CHUNK_AREA,
+    MAX_TILE_ID,
     OPAQUE,
     SOLID,
     ChunkKey,
@@ -92,6 +93,10 @@ class Contents:
     origin: tuple[int, int] = (0, 0)
     tile_flags: TileFlags = lambda layer, tile: 0
     """The rule for the tiles that handlers set or `generate` makes."""
+    special_ids: Collection[int] = ()
+    """The IDs that `tile_flags` can tell apart. It treats all others but 0 alike."""
+    id_mask: int = MAX_TILE_ID
+    """The bits of an ID that select the tile. The others flip it."""
     generate: Callable[[str, ChunkKey], Ground] | None = None
     """Makes a chunk of an instance, if the map is generated."""
     scene: Scene | None = None

@@ -79,6 +79,7 @@ def declare_generated(
         layers=[Layer(name, np.zeros((1, 1), np.uint32)) for name in names],
         objects=objects,
         tile_flags=lambda layer, tile: flags.get(tile, 0),
+        special_ids=flags.keys(),
         generate=generate,
     )
 

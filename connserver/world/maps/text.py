@@ -53,4 +53,5 @@ def read_text(text: str, solid: str, transparent: str, types: Mapping[str, str])
         layers=[Layer("ground", ids.reshape(height, width))],
         objects=objects,
         tile_flags=lambda layer, tile: flags.get(tile, 0),
+        special_ids=flags.keys(),
     )

@@ -225,10 +225,10 @@ class Publication:
         description = {
             "hz": world.declared.hz,
             "sight": world.declared.sight,
-            "kinds": [{"name": kind.kind.name, "fields": kind.public} for kind in world.kinds],
+            "kinds": [{"name": kind.declared.name, "fields": kind.public} for kind in world.kinds],
             "own": world.avatar.private,
             "map": {
-                "name": map_name,
+                "name": world.declared.renamed_maps.current(map_name),
                 "instance": instance,
                 **world.declared.maps[map_name].describe(),
                 **editable,

@@ -8,7 +8,7 @@ from typing import Final
 from connserver.plugin import Result
 from connserver.protocol.model import Message
 from connserver.world.intents import INTENT, WALK
-from connserver.world.places import Point
+from connserver.world.places import Point, split_place
 from partition.callbacks.effects import SYSTEM_CALLER, Call, Caller, Outcome
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.plugin_table import Method
@@ -97,14 +97,19 @@ class TickHandlers:
         """Leave and enter areas, each in its own transaction, so that a failing handler disables no other."""
         entity = self._zones.read(entry.body)
         assert entity is not None
-        tiles = zone.world.declared.maps[entity.map]
+        tiles = zone.world.declared.named_maps[entity.map]
         keys, route, body = tiles.area_keys, entry.planned, entry.body
         before, after = keys.unpack(entity.area_ids, *point), tiles.objects_at(*point)
         inside = before
         self._store.set_transient(body, "area_ids", keys.pack(inside))  # the map may have been edited
         for area in [area for area in (*before, *after) if (area in before) != (area in after)]:
             key, hooks, caller = keys.pack([area]), entry.kind.hooks, self._caller_of(zone, entry)
-            crossed: Message = {"map": entity.map, "key": key, "at": [*point], "has_entered": area in after}
+            crossed: Message = {
+                "map": split_place(entity.place)[0],
+                "key": key,
+                "at": [*point],
+                "has_entered": area in after,
+            }
             invocation = Invocation(ROUTE_HOOK, hooks["areas"], body, caller, None, (time, key))
             later = Deferred(body, self._dispatcher, hooks["earlier areas"], caller, crossed, may_fail=False)
             if self._run_route_hook(zone, invocation, later, in_request):

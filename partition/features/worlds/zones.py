@@ -215,7 +215,7 @@ class ZoneRegistry:
         elif dist(former.position(since), route.position(since)) <= ROUNDING_TILES:
             passed = [each for each in entry.crossings if each.begin < since and not each.is_arrival]
         current = passed[-1].area_ids if passed else entity.area_ids
-        ahead = find_crossings(zone.world.declared.maps[entity.map], route, since, current)
+        ahead = find_crossings(zone.world.declared.named_maps[entity.map], route, since, current)
         if passed:
             passed[-1].end = ahead[0].begin if ahead else inf
             passed[-1].time = min(passed[-1].time, since)

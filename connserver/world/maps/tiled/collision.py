@@ -87,6 +87,11 @@ class Collision:
             properties, "opaque"
         )
 
+    @property
+    def special_ids(self) -> list[int]:
+        """The tiles for which the `rule` can differ from that of their layer."""
+        return list(self._tiles)
+
     def rule(self, layers: Sequence[tuple[bool | None, bool | None]]) -> TileFlags:
         """Return the rule for the tiles that handlers set, given `solid` and `opaque` of each layer."""
         tiles = self._tiles  # so that the rule does not keep the masks in memory

@@ -32,7 +32,7 @@ from connserver.world.maps.tiled.collision import (
     flag,
 )
 from connserver.world.maps.tiled.files import RESAVE, read_file
-from connserver.world.maps.tiled.references import Templates, Tilesets
+from connserver.world.maps.tiled.references import ID_MASK, Templates, Tilesets
 from connserver.world.maps.tiled.schema import Block, Layer, Map
 from connserver.world.maps.tiled.shapes import convert_object
 from connserver.world.maps.tiled.tile_data import decode_tiles
@@ -120,6 +120,8 @@ def _build(
         tilesets=tilesets.describe(),
         properties=source.values(),
         origin=(left, top),
+        special_ids=collision.special_ids,
+        id_mask=ID_MASK,
         tile_flags=collision.rule([(layer.solid, layer.opaque) for layer, _ in tile_layers if layer.visible]),
     )
     return contents, [*_doubt_layers(placed, is_solid), *_doubt_tilesets(tilesets)]

@@ -39,10 +39,13 @@ STALE_BLOCKERS_LOCAL: Final = 0xD_0001
 
 def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
     """Return the tiles that an entity covers, by chunk: those of its unit square."""
-    (x, y), n = read_route(entity.route).destination, entity.DECLARATION.world.maps[entity.map].resolution
+    (x, y), n = (
+        read_route(entity.route).destination,
+        entity.DECLARATION.world.named_maps[entity.map].resolution,
+    )
     key, first = locate(int(x) * n, int(y) * n)
     indexes = [first + row * CHUNK_TILES + column for row in range(n) for column in range(n)]
-    return {key: (entity.DECLARATION.name, indexes)}
+    return {key: (entity.DECLARATION.stored_name, indexes)}
 
 
 class _Listing(StoredRecord):
@@ -86,7 +89,7 @@ class BlockerReports:
     def report(self, entity: Entity, *, is_removed: bool = False) -> None:
         """Queue a message if an entity of a kind with `blocks` has begun or ceased to block."""
         world = self._dispatcher.plugins.worlds[entity.DECLARATION.world.name]
-        if entity.map not in world.declared.maps:
+        if split_place(entity.place)[0] not in world.declared.maps:
             return
         terrain = self._terrains.get(world, entity.place)
         for key, tiles in footprint(entity).items():

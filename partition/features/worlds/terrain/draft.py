@@ -115,7 +115,7 @@ class TileDraft(Struct, eq=False):
             self.require(terrain, key)
             data = terrain.loaded[key].data
             self._blockers[terrain, key] = read_blockers(data.blockers)
-            self._changes[terrain, key] = read_changes(data.changes)
+            self._changes[terrain, key] = terrain.ids.read(read_changes(data.changes))
         return self._changes[terrain, key]
 
     def _paint(self, terrain: Terrain, key: ChunkKey, index: int) -> None:
@@ -141,14 +141,14 @@ class TileDraft(Struct, eq=False):
         if not all(self._is_current(oid) for oid, _ in names.values()):
             self._block(MustBorrow(dict(names.values())))
         for (terrain, key), changes in self._changes.items():
-            loaded, packed = terrain.loaded[key], pack_changes(changes)
+            loaded, packed = terrain.loaded[key], pack_changes(terrain.ids.to_stored(changes))
             blockers = pack_blockers(self._blockers[terrain, key])
             if packed == loaded.data.changes and blockers == loaded.data.blockers:
                 continue
             stored = self._open(*names[terrain, key])
             stored.changes, stored.blockers = packed, blockers
             if terrain.contents.generate is not None and (not stored.ground or loaded.base.is_extended):
-                stored.ground = loaded.base.pack_as_ground(terrain.layers)
+                stored.ground = loaded.base.pack_as_ground(terrain.layers, terrain.ids)
 
     def close(self) -> None:
         """See `TileUse`."""

@@ -47,7 +47,7 @@ class _Job(NamedTuple):
         contents = self.contents
         assert contents.generate is not None
         ground = contents.generate(split_place(self.place)[1], self.key)
-        check_generated(self.world, ground.spawns)
+        ground.spawns = check_generated(self.world, ground.spawns)
         return ChunkTiles.of_ground(ground, list(ground.layers), contents.tile_flags)
 
 

@@ -38,13 +38,17 @@ class StandIns:
         stored = self._core.objects.get(self._id_of(terrain, key), StandIn)
         if stored is None:
             return None
-        return ChunkTiles.of_ground(read_ground(stored.ground), terrain.layers, terrain.contents.tile_flags)
+        ground = terrain.ids.read_ground(read_ground(stored.ground))
+        return ChunkTiles.of_ground(ground, terrain.layers, terrain.contents.tile_flags)
 
     def save(self) -> None:
         """Store the chunks in `unsaved`. This must not happen within a handler."""
         unsaved, self.unsaved = self.unsaved, []
         for terrain, key, tiles in unsaved:
-            oid, record = self._id_of(terrain, key), StandIn(tiles.pack_as_ground(terrain.layers))
+            oid, record = (
+                self._id_of(terrain, key),
+                StandIn(tiles.pack_as_ground(terrain.layers, terrain.ids)),
+            )
             if self._core.objects.get(oid, StandIn) != record:
                 self._core.objects.put(oid, record)
 

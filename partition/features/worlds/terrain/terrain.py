@@ -74,6 +74,7 @@ class Terrain(TileMap):
         self._terrains = terrains
         self.world = world
         self.place = place
+        self.ids = world.declared.tile_ids_of(place)
         self.in_units = in_units(self)
         """The map for the positions of entities. The terrain itself works in tiles, which differ in 3D."""
         self.draft: TileDraft | None = None

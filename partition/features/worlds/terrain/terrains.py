@@ -102,8 +102,10 @@ class Terrains:
         base = former.base if former is not None and former.data.ground == data.ground else None
         try:
             if base is None and data.ground:
-                base = ChunkTiles.of_ground(read_ground(data.ground), terrain.layers, rule)
-            changes = read_changes(data.changes)
+                base = ChunkTiles.of_ground(
+                    terrain.ids.read_ground(read_ground(data.ground)), terrain.layers, rule
+                )
+            changes = terrain.ids.read(read_changes(data.changes))
         except (zlib.error, DecodeError):
             self._dispatcher.report(
                 f"the tiles in object {format_oid(oid)} are damaged, so its chunk appears unchanged; undo "
@@ -118,7 +120,7 @@ class Terrains:
             base = base.extended(grown)
         if changes and former is not None and base is former.base:
             # A chunk whose changes were damaged has shown none.
-            shown = {} if former.tiles is base else read_changes(former.data.changes)
+            shown = {} if former.tiles is base else terrain.ids.read(read_changes(former.data.changes))
             return LoadedChunk(
                 oid, data, base, former.tiles.updated(base, shown, changes, terrain.layers, rule)
             )
