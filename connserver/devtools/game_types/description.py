@@ -134,18 +134,22 @@ class _Reader:
         return World(
             name=world.name,
             class_name=self._world_classes[world.name],
-            entities={kind.kind.name: self._entity(kind, "Entity", kind.public) for kind in world.kinds},
-            avatar=avatar.kind.name,
+            entities={kind.declared.name: self._entity(kind, "Entity", kind.public) for kind in world.kinds},
+            avatar=avatar.declared.name,
             own=self._entity(avatar, "Own", (*avatar.public, *avatar.private)),
             methods=tuple(methods),
-            state=self._shared(class_name(world.state.kind.name), world.state.kind) if world.state else "",
+            state=self._shared(
+                class_name(self._table.renamed_kinds.current(world.state.kind.name)), world.state.kind
+            )
+            if world.state
+            else "",
         )
 
     def _entity(self, kind: EntityKind, suffix: str, fields: tuple[str, ...]) -> str:
         """Register the record of these fields of a kind of entity, and return its name."""
         hints = typing.get_type_hints(kind.cls)
         members = tuple(Member(name, self._shapes.of(hints[name])) for name in dict.fromkeys(fields))
-        return self._shapes.add(class_name(kind.kind.name) + suffix, members).name
+        return self._shapes.add(class_name(kind.declared.name) + suffix, members).name
 
     def _room(self, room: Any) -> RoomKind:
         declared, hints = room.declared, typing.get_type_hints(room.declared.cls)
