@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
+from types import ModuleType
 from typing import Any, Final, NoReturn
 
 from connserver.errors import ClientError
@@ -21,7 +22,7 @@ from connserver.protocol.conversion import to_text
 from connserver.protocol.encodings import Encoding, decode
 from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Message, Value, is_name
-from partition.callbacks.loader import import_module
+from partition.callbacks.loader import import_entry
 from partition.callbacks.manifest import Manifest
 from partition.features.sessions.builtins import BUILTINS
 
@@ -36,7 +37,13 @@ Content = str | Mapping[str, Any]
 
 def load_module(manifest: Manifest) -> Plugin:
     """A plugin that runs the module named by `entry`; PluginLoadError if the module is wrong."""
-    module = import_module(manifest)
+    with import_entry(manifest) as (package, module):
+        plugin = _plugin_of(module, manifest)
+    plugin.package = package
+    return plugin
+
+
+def _plugin_of(module: ModuleType, manifest: Manifest) -> Plugin:
     source = SourceLine(file=str(manifest.folder / manifest.entry), line=1)
     name = _checked_name(getattr(module, "message", None), source)
     process = getattr(module, "process", None)

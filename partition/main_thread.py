@@ -8,8 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
+
+
+@contextmanager
+def running_loop(loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
+    """Let code in the block see this event loop as the running one, or none."""
+    actual = asyncio._get_running_loop()
+    asyncio._set_running_loop(loop)
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(actual)
 
 
 def run_in_main_thread(loop: asyncio.AbstractEventLoop, work: Callable[[], None]) -> None:
@@ -17,14 +29,12 @@ def run_in_main_thread(loop: asyncio.AbstractEventLoop, work: Callable[[], None]
     done: Future[None] = Future()
 
     def run() -> None:
-        asyncio._set_running_loop(None)  # otherwise a plugin could not call `asyncio.run`
         try:
-            work()
+            with running_loop(None):  # otherwise a plugin could not call `asyncio.run`
+                work()
             done.set_result(None)
         except Exception as error:
             done.set_exception(error)
-        finally:
-            asyncio._set_running_loop(loop)
 
     if threading.current_thread() is threading.main_thread():
         work()

@@ -60,7 +60,7 @@ from partition.gossip_link import GrantedLog, WorkerGossipLink
 from partition.half_done import end_after_exceptions, end_after_memory_errors
 from partition.listener import WorkerListener
 from partition.load_guard import LoadGuard
-from partition.main_thread import run_in_main_thread
+from partition.main_thread import run_in_main_thread, running_loop
 from partition.metrics import primary_samples
 from partition.objects.store import Store
 from partition.plugin_commands import PLUGIN_COMMANDS, PluginCommands
@@ -100,6 +100,9 @@ STOP_POLL_INTERVAL_S = 0.01
 LISTEN_RETRY_S = 0.1
 """Until a worker whose port is taken tries again."""
 
+RESET_GLOBALS_DELAY_S = 0.5
+"""A former primary imports its plugins again after this time, so that it does not slow its successor down."""
+
 log = telemetry.get_logger(__name__)
 
 
@@ -127,6 +130,8 @@ class Worker:
         self._services: WorkerServices | None = None
         self._active: ActivePrimary | None = None
         self._lost_grant = 0
+        self._globals_position: tuple[int, int] | None = None
+        """On a former primary, the era and op of the state that the plugins' globals belong to."""
         self._unserved_since = 0.0
         """Since when no worker has been able to load the group's plugins, or 0."""
         self._stopping = self._is_committing = False
@@ -433,6 +438,9 @@ class Worker:
         if self._process_memory is not None and self._memory is not None and self._memory.is_near:
             self._process_memory.free_former_primary()  # two might not fit
         try:
+            if self._globals_position not in (None, (backup.era, backup.applied)):
+                self._reset_globals(backup)  # the group has returned within RESET_GLOBALS_DELAY_S
+            self._globals_position = None
             self._plugins.load_from(backup.store)
             active = self._active = promote(services, backup, archiver, granted, role)
         except PluginLoadError as error:
@@ -471,8 +479,34 @@ class Worker:
         if self._process_memory is not None:
             self._process_memory.on_demoted()
         self._state.demoted(queue.commit, is_split=is_split)
+        assert self._state.backup is not None
+        self._globals_position = self._state.backup.era, queue.commit
+        self._loop.call_later(RESET_GLOBALS_DELAY_S, self._reset_globals_early, active.grant)
         self._attach_when_possible()
         self._gossip.report_now()
+
+    def _reset_globals(self, backup: Backup) -> None:
+        """Discard the plugins' globals, which lack what other primaries do; PluginLoadError."""
+        self._globals_position = None
+        with running_loop(None):
+            is_imported = self._plugins.reset_globals(backup.store)
+        if is_imported:
+            log.info("plugins.globals_reset")
+            backup.store.bind(self._plugins.current.table.kinds)
+            if self._process_memory is not None:
+                self._process_memory.on_demoted()
+
+    def _reset_globals_early(self, grant: int) -> None:
+        """Reset the globals on a backup, so that its next promotion does not wait for an import."""
+        if self._stopping or self._globals_position is None or grant != self._lost_grant:
+            return
+        if self._state.backup is None:
+            self._loop.call_later(RESET_GLOBALS_DELAY_S, self._reset_globals_early, grant)
+            return
+        try:
+            self._reset_globals(self._state.backup)
+        except PluginLoadError as error:
+            self._stop(f"the plugins cannot be imported again in this process: {error}", RESTART_STATUS)
 
     def _stop_primary(self, active: ActivePrimary) -> None:
         self._active = None

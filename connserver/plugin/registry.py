@@ -29,6 +29,7 @@ from connserver.plugin.declarations import (
     checked_callback,
 )
 from connserver.plugin.http import HttpDeclaration, HttpRequest, declare_http
+from connserver.plugin.imports.packages import PluginPackage
 from connserver.plugin.migrations import declare_renames
 from connserver.plugin.providers import Provider
 from connserver.plugin.renames import Renames
@@ -93,6 +94,7 @@ class Plugin:
         self.user_callbacks: list[Callable[..., Any]] = []  # which parts call with (ctx, user object, …)
         self.new_features: list[str] = []  # what its parts do that the previous release cannot
         self.folder = ""  # set by the loader
+        self.package: PluginPackage | None = None  # set by the loader
         self.source = caller()
         if not _is_plugin_name(name) or name in RESERVED_PREFIXES:
             self.source.refuse(

@@ -1,59 +1,69 @@
 """Loads plugins from their folders: `plugin.toml` and the code that it names.
 
 A plugin that cannot be loaded changes nothing, and the error has file, line and reason. Each load imports
-the folder as a package with a new name, so two plugins, or two versions of one, never share a module, and
-`from . import rules` finds the plugin's own file.
+the folder again, so two plugins, or two versions of one, never share a module; see
+`connserver.plugin.imports`.
 """
 
 from __future__ import annotations
 
 import importlib
-import sys
 import traceback
-from collections.abc import Iterable
-from itertools import count
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 from connserver.errors import PluginLoadError
+from connserver.plugin.imports import hooks
+from connserver.plugin.imports.packages import PluginPackage
 from connserver.plugin.registry import Plugin
+from connserver.plugin.source_lines import SourceLine
 from connserver.telemetry.lines import scrub
 from partition.callbacks.assembly import assemble
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.manifest import CLASSIC, NATIVE, PYTHON, Manifest, check_needs, read_manifest
 from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.undeployed_files import warn_about_undeployed_files
 
 __all__ = ["Manifest", "import_plugin", "load_manifest", "load_plugin", "load_plugins", "read_manifest"]
 
-PACKAGE = "connserver_plugin"
+PACKAGE = hooks.PREFIX
+"""What the names of all plugins' modules begin with."""
 HOSTS = {NATIVE: ("partition.native", "load_library"), CLASSIC: ("partition.classic", "load_module")}
 """The loaders for other languages, as (module, function). The function turns a Manifest into a Plugin."""
-
-_numbers = count(1)
 
 
 def load_plugins(folders: Iterable[Path]) -> PluginTable:
     """Load the plugins in these folders into one table; PluginLoadError if one cannot be loaded."""
     manifests = [read_manifest(Path(folder)) for folder in folders]
     check_needs(manifests)
-    before = set(sys.modules)
+    plugins: list[Plugin] = []
     try:
-        return assemble([load_manifest(manifest) for manifest in manifests])
+        plugins.extend(load_plugin(manifest.folder) for manifest in manifests)
+        return assemble(plugins)
     except BaseException:
-        for name in set(sys.modules) - before:
-            if name.startswith(PACKAGE):
-                del sys.modules[name]
+        for package in packages_of(plugins):
+            package.discard()
         raise
 
 
+def packages_of(plugins: Iterable[Plugin]) -> tuple[PluginPackage, ...]:
+    """Return the packages of the plugins that were imported from Python files."""
+    return tuple(plugin.package for plugin in plugins if plugin.package is not None)
+
+
 def load_plugin(folder: Path) -> Plugin:
-    """Load the plugin in this folder, in any language; PluginLoadError."""
-    return load_manifest(read_manifest(Path(folder)))
+    """Load the plugin in this folder, in any language, and make it the active version; PluginLoadError."""
+    plugin = load_manifest(read_manifest(Path(folder)))
+    if plugin.package is not None:
+        plugin.package.activate()
+    return plugin
 
 
 def load_manifest(manifest: Manifest) -> Plugin:
-    """Load the plugin of a manifest that has already been read; PluginLoadError if that fails."""
+    """Load a plugin beside its active version; PluginLoadError if that fails."""
     with log_as(manifest.name, manifest.version):
         return _load(manifest)
 
@@ -74,32 +84,49 @@ def _load(manifest: Manifest) -> Plugin:
 
 def import_plugin(manifest: Manifest) -> Plugin:
     """Import a Python plugin and return its `Plugin` object; PluginLoadError if that fails."""
-    plugin = _plugin_of(import_module(manifest), manifest)
-    plugin.folder = str(manifest.folder)
+    with import_entry(manifest) as (package, module):
+        plugin = _plugin_of(module, manifest)
+    plugin.folder, plugin.package = str(manifest.folder), package
     return plugin
 
 
-def import_module(manifest: Manifest) -> ModuleType:
-    """Import the entry of a plugin, in a package with a new name; PluginLoadError if that fails."""
-    package_name = f"{PACKAGE}_{next(_numbers)}_{manifest.name.replace('-', '_')}"
-    package = ModuleType(package_name)
-    package.__path__ = [str(manifest.folder)]
-    sys.modules[package_name] = package
+@contextmanager
+def import_entry(manifest: Manifest) -> Iterator[tuple[PluginPackage, ModuleType]]:
+    """Import the entry of a plugin into a new package, which is discarded if the block raises."""
+    hooks.install()
     importlib.invalidate_caches()
-    # Bytecode is matched by the source's modification time in seconds, so a file that is saved twice within
-    # a second would be loaded in its earlier form.
-    dont_write_bytecode = sys.dont_write_bytecode
-    sys.dont_write_bytecode = True
     try:
-        return importlib.import_module(f"{package_name}.{Path(manifest.entry).stem}")
+        package, module = _import(manifest, runs_init=True)
     except PluginLoadError as error:
-        raise PluginLoadError(f"plugin {manifest.name}: {error}") from None
+        # Earlier releases never ran this file, and their games must still load.
+        init = manifest.folder / "__init__.py"
+        if not (init.is_file() and init.stat().st_size):
+            raise
+        try:
+            package, module = _import(manifest, runs_init=False)
+        except PluginLoadError:
+            raise error from None
+        SourceLine(file=str(init), line=1).warn(f"this file is skipped until you fix its error: {error}")
+    try:
+        warn_about_undeployed_files(package)
+        yield package, module
+    except BaseException:
+        package.discard()
+        raise
+
+
+def _import(manifest: Manifest, *, runs_init: bool) -> tuple[PluginPackage, ModuleType]:
+    package = PluginPackage(manifest.name, manifest.folder, manifest.code, runs_init=runs_init)
+    name = f"{package.name}.{Path(manifest.entry).stem}"
+    try:
+        return package, package.import_module(name.removesuffix(".__init__") if runs_init else name)
     except BaseException as error:
+        package.discard()
         if isinstance(error, KeyboardInterrupt):
             raise
+        if isinstance(error, PluginLoadError):
+            raise PluginLoadError(f"plugin {manifest.name}: {error}") from None
         raise PluginLoadError(_import_failure(manifest, error)) from None
-    finally:
-        sys.dont_write_bytecode = dont_write_bytecode
 
 
 def _import_failure(manifest: Manifest, error: BaseException) -> str:
@@ -111,13 +138,18 @@ def _import_failure(manifest: Manifest, error: BaseException) -> str:
         for frame in traceback.extract_tb(error.__traceback__):
             if Path(frame.filename).is_relative_to(manifest.folder):
                 file, line = Path(frame.filename), frame.lineno or 0
-    if (
-        isinstance(error, ModuleNotFoundError)
-        and error.name
-        and (manifest.folder / f"{error.name}.py").exists()
-    ):
-        reason += f"; to import a file of the plugin, write `from . import {error.name}`"
+    if isinstance(error, ImportError) and error.name and not error.name.startswith(PACKAGE):
+        reason += _import_advice(manifest, error.name, is_missing=isinstance(error, ModuleNotFoundError))
     return f"plugin {manifest.name}: {file}:{line}: {scrub(reason)}"
+
+
+def _import_advice(manifest: Manifest, module: str, *, is_missing: bool) -> str:
+    top = module.partition(".")[0]
+    if top == manifest.name or any((manifest.folder / name).exists() for name in (top, f"{top}.py")):
+        return f"; `{top}` is an installed module, so import the plugin's own files from `plugin` or `.`"
+    if is_missing and module == top:
+        return "; list libraries in requirements.txt, and run `cs-cluster install-libraries` on every machine"
+    return ""
 
 
 def _plugin_of(module: ModuleType, manifest: Manifest) -> Plugin:

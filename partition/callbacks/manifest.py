@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from pathlib import Path
+from types import CodeType
 from typing import NoReturn
 
 from msgspec import Struct
@@ -44,6 +45,8 @@ class Manifest(Struct, frozen=True):
     language: str
     entry: str
     needs: tuple[str, ...]
+    code: dict[str, CodeType] = {}
+    """The files compiled so far, by path. Importing one manifest twice runs the same code, despite edits."""
 
     def refuse(self, reason: str) -> NoReturn:
         """Raise a PluginLoadError that names this plugin.toml."""

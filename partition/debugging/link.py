@@ -9,15 +9,13 @@ import socket
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from importlib.abc import MetaPathFinder
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from functools import partial
 from pathlib import Path
-from types import CodeType, ModuleType
 
 from connserver.errors import PluginLoadError
+from connserver.plugin.imports.packages import PluginPackage
 from connserver.runtime.breakpoints import IDE, LISTEN, PRIMARY
 from connserver.runtime.process import ProcessOptions
-from partition.callbacks.loader import PACKAGE
 from partition.callbacks.manifest import read_manifest
 from partition.debugging.prompt import Prompt, request_stop
 
@@ -32,7 +30,7 @@ class DebugLink:
         self._connection: socket.socket | None = None
         self._debugpy_port = 0
         self._ignore_breakpoint = pdb.set_trace = sys.breakpointhook
-        sys.meta_path.insert(0, SourcePathFinder([plugin.path for plugin in options.config.plugins]))
+        PluginPackage.source_folder = partial(source_folder, [each.path for each in options.config.plugins])
 
     def start(self) -> None:
         """Announce this worker as its group's primary, and stop at breakpoints until `close`."""
@@ -88,34 +86,13 @@ class DebugLink:
             )
 
 
-class SourcePathFinder(MetaPathFinder):
-    """Compiles a worker's copies of plugins under the names of the developer's files, which are in `folders`.
+def source_folder(folders: Sequence[Path], package: PluginPackage) -> Path:
+    """Return which of the developer's `folders` a worker's copy of a plugin was made from.
 
     Debuggers find breakpoints by file name, and the copies have a new folder after each reload.
     """
-
-    def __init__(self, folders: Sequence[Path]) -> None:
-        self._folders = folders
-
-    def find_spec(
-        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        """Find a module of a plugin as usual, but replace its loader."""
-        spec = PathFinder.find_spec(fullname, path) if path and fullname.startswith(PACKAGE) else None
-        if spec is None or not isinstance(spec.loader, SourceFileLoader):
-            return None
-        copy, file = Path(sys.modules[fullname.partition(".")[0]].__path__[0]), spec.loader.path
-        for folder in self._folders:
-            with suppress(PluginLoadError):  # the developer is editing its plugin.toml
-                if read_manifest(folder).name == read_manifest(copy).name:
-                    spec.loader = _RenamingLoader(fullname, file, folder / Path(file).relative_to(copy))
-        return spec
-
-
-class _RenamingLoader(SourceFileLoader):
-    def __init__(self, fullname: str, path: str, source: Path) -> None:
-        super().__init__(fullname, path)
-        self._source = source
-
-    def get_code(self, fullname: str) -> CodeType:
-        return self.source_to_code(self.get_data(self.path), str(self._source.resolve()))
+    for folder in folders:
+        with suppress(PluginLoadError):  # the developer is editing its plugin.toml
+            if read_manifest(folder).name == package.plugin_name:
+                return folder.resolve()
+    return package.folder

@@ -13,6 +13,7 @@ from typing import Final
 
 from connserver.cluster.messages import Image
 from connserver.limits import PLUGIN_CODE_SLOTS
+from connserver.plugin.imports.packages import preferring
 from connserver.protocol.ids import PartitionId, from_bigint, object_id, partition_of, to_bigint
 from connserver.storage.connection import BoundedConnection
 from connserver.storage.ranges import stored_groups
@@ -64,13 +65,13 @@ class DeclaredKinds:
 
 def views_of(groups: list[LoadedPlugins]) -> list[View]:
     """Define the views for the plugins of these groups."""
-    newest: dict[str, tuple[Kind, str]] = {}
+    newest: dict[str, tuple[Kind, str, LoadedPlugins]] = {}
     for group in groups:
         for kind in group.table.kinds.by_name.values():
             if kind.name not in newest or kind.schema > newest[kind.name][0].schema:
                 plugin = group.plugin_set.find(kind.plugin)
                 digests = " ".join(version.digest for version in plugin.versions) if plugin else ""
-                newest[kind.name] = kind, digests
+                newest[kind.name] = kind, digests, group
     # A user object keeps the kind `user` until a plugin changes it, but is read as the plugins' user kind.
     user_kind = min({group.table.kinds.user for group in groups} - {USER}, default=USER)
     if user_kind != USER:
@@ -82,16 +83,13 @@ def views_of(groups: list[LoadedPlugins]) -> list[View]:
     if len(set(titles.values())) < len(titles):  # groups with different versions use one name for two kinds
         titles = {name: name for name in newest}
     names = sql_names(titles.values(), (SNAPSHOT_VIEW, IN_FLIGHT_VIEW), are_views=True)
-    return [
-        define_view(
-            names[titles[name]],
-            kind,
-            tuple(sorted({name, USER} if name == user_kind else {name})),
-            {field for owner, field in sensitive if owner == name},
-            digests,
-        )
-        for name, (kind, digests) in sorted(newest.items())
-    ]
+    views = []
+    for name, (kind, digests, group) in sorted(newest.items()):
+        stored_as = tuple(sorted({name, USER} if name == user_kind else {name}))
+        hidden = {field for owner, field in sensitive if owner == name}
+        with preferring(group.packages):  # annotations are evaluated in the module of that version
+            views.append(define_view(names[titles[name]], kind, stored_as, hidden, digests))
+    return views
 
 
 def _read(connection: BoundedConnection, kind: str, oids: Iterable[int]) -> list[Image]:

@@ -38,7 +38,7 @@ from connserver.runtime.process import describe_exit
 from partition.callbacks.assembly import assemble
 from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.live_data import LiveSample
-from partition.callbacks.loader import load_plugin
+from partition.callbacks.loader import load_plugin, packages_of
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import Declared, StoredData, examine, find_resets, waiting_warnings
 from partition.versions.staging import StagedPlugin, with_source_paths
@@ -174,6 +174,8 @@ def _load(request: dict[str, Any]) -> PluginTable:
     system.set_memory_limit(used + spare)
     try:
         plugins, newer = ([load(folder) for folder in request[key]] for key in ("plugins", "newer"))
+        for package in packages_of(plugins):
+            package.activate()  # instead of the newer versions
         return assemble(plugins, newer, request["running"])
     finally:
         system.set_memory_limit(ceiling)  # the worker does not decode the samples

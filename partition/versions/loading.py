@@ -1,7 +1,9 @@
 """Loads the plugins of a `PluginSet`: copies their code to this node, imports it and builds the table.
 
-Loading does not affect the running plugins, and either succeeds for all plugins or raises. Each version is
-imported only once, so changing one plugin preserves the classes of all others.
+Loading does not affect the running plugins, and either succeeds for all plugins or raises. Imports are
+cached, so changing one plugin preserves the classes and globals of all others.
+
+Invariant: a version never resumes with globals that it changed before another version or worker took over.
 """
 
 from __future__ import annotations
@@ -13,10 +15,12 @@ from pathlib import Path
 from msgspec import Struct
 
 from connserver.errors import PluginLoadError
+from connserver.plugin.imports.packages import PluginPackage, preferring
+from connserver.plugin.imports.snapshot import GlobalsSnapshot
 from connserver.plugin.registry import Plugin
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import TimeLimits
-from partition.callbacks.loader import PACKAGE, load_manifest
+from partition.callbacks.loader import PACKAGE, load_manifest, packages_of
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
 from partition.versions.plugin_set import AttachedPlugin, PluginSet, Version
@@ -31,6 +35,20 @@ class LoadedPlugins(Struct, frozen=True):
     plugin_set: PluginSet
     table: PluginTable
     time_limits: TimeLimits
+    packages: tuple[PluginPackage, ...] = ()
+
+
+class _Import(Struct):
+    """An imported version. `is_expired`: it has run, and the group's state has changed without it since."""
+
+    copy: StagedPlugin
+    plugin: Plugin
+    snapshot: GlobalsSnapshot | None = None
+    is_active: bool = False
+    is_expired: bool = False
+
+    def is_stale(self) -> bool:
+        return self.is_expired and self.snapshot is not None and self.snapshot.has_changed()
 
 
 def no_plugins() -> LoadedPlugins:
@@ -66,14 +84,30 @@ class PluginLoader:
         self._blocked = blocked
         self._staging_folder = staging_folder
         self._configured_ms = configured_ms
-        self._plugins: dict[str, tuple[StagedPlugin, Plugin]] = {}
+        self._plugins: dict[str, _Import] = {}
         self.libraries: list[str] = []
         """The modules that plugins have imported from outside their folders. They are never unloaded."""
         self.job_folders: Collection[str] = ()
 
     def imported_folders(self) -> list[str]:
         """The folders of the copies that are imported."""
-        return [str(copy.manifest.folder) for copy, _ in self._plugins.values()]
+        return [str(each.copy.manifest.folder) for each in self._plugins.values()]
+
+    def activate(self, loaded: LoadedPlugins) -> None:
+        """Record that these plugins run from now on, and let libraries find them by name."""
+        for each in list(self._plugins.values()):  # a thread may be importing the next version
+            was_active, each.is_active = each.is_active, each.plugin.package in loaded.packages
+            each.is_expired = not each.is_active and (was_active or each.is_expired)
+        for package in loaded.packages:
+            package.activate()
+
+    def expire(self) -> bool:
+        """Record that another worker has taken over. Returns whether a plugin must be loaded again."""
+        active = [each for each in list(self._plugins.values()) if each.is_active]
+        for each in active:
+            each.is_expired = True
+            each.is_expired = each.is_stale()
+        return any(each.is_expired for each in active)
 
     def is_blocked(self, version: Version) -> bool:
         """Whether an operator has forbidden this node to import a version."""
@@ -126,46 +160,43 @@ class PluginLoader:
         """
         copies = self.staged(plugin_set, code)
         check_needs(copy.manifest for copy, _ in copies)
-        plugins = [self._load(copy) for copy, _ in copies]
-        newer = [self._load(newer) for _, newer in copies if newer is not None]
+        chosen = [self._load(copy) for copy, _ in copies]
+        plugins = [each.plugin for each in chosen]
+        newer = [(self._plugins.get(copy.digest) or self._load(copy)).plugin for _, copy in copies if copy]
+        packages = packages_of(plugins)
         try:
-            table = assemble(plugins, newer, [plugin.name for plugin in plugins] if running else ())
+            with preferring(packages):
+                table = assemble(plugins, newer, [plugin.name for plugin in plugins] if running else ())
             if self.needs_login:
                 table.require_login()
         except PluginLoadError as error:
             raise PluginLoadError(with_source_paths(str(error), copies)) from None
         table.kinds.once_sensitive = plugin_set.once_sensitive
-        return LoadedPlugins(plugin_set, table, time_limits_of(plugin_set, self._configured_ms))
+        for each in chosen:  # only now, because `assemble` completes their classes
+            if each.snapshot is None and each.plugin.package is not None:
+                each.snapshot = GlobalsSnapshot(each.plugin.package)
+        return LoadedPlugins(plugin_set, table, time_limits_of(plugin_set, self._configured_ms), packages)
 
-    def _load(self, copy: StagedPlugin) -> Plugin:
+    def _load(self, copy: StagedPlugin) -> _Import:
         loaded = self._plugins.get(copy.digest)
-        if loaded is not None:
-            return loaded[1]
+        if loaded is not None and not loaded.is_stale():
+            return loaded
         before = set(sys.modules)
         try:
             plugin = load_manifest(copy.manifest)
         except PluginLoadError as error:
-            forget_modules(copy.manifest.folder)
             raise PluginLoadError(with_source_path(str(error), copy.manifest.folder, copy.source)) from None
         finally:
             new = (name for name in list(sys.modules) if name not in before)
             self.libraries += [name for name in new if not name.startswith(PACKAGE)]
-        self._plugins[copy.digest] = copy, plugin
-        return plugin
+        self._plugins[copy.digest] = _Import(copy, plugin)
+        return self._plugins[copy.digest]
 
     def drop_unused(self, digests: Set[str]) -> None:
         """Unload and delete all versions except those with these digests, and those in `job_folders`."""
         digests = {*digests, *(Path(folder).name for folder in list(self.job_folders))}
         for digest in set(self._plugins) - digests:
-            copy, _ = self._plugins.pop(digest)
-            forget_modules(copy.manifest.folder)
+            if (package := self._plugins.pop(digest).plugin.package) is not None:
+                package.discard()
+                package.forget_folder()
         self._staging_folder.retain(digests)
-
-
-def forget_modules(folder: Path) -> None:
-    """Remove the modules that were imported from this folder from `sys.modules`."""
-    for name, module in list(sys.modules.items()):
-        if name.startswith(PACKAGE):
-            paths = [*getattr(module, "__path__", ()), getattr(module, "__file__", "") or ""]
-            if any(Path(path).is_relative_to(folder) for path in paths if path):
-                del sys.modules[name]

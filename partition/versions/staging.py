@@ -20,6 +20,8 @@ from partition.callbacks.manifest import Manifest, read_manifest
 
 TEMPORARY_PREFIX = ".new-"
 """Prefix of a folder that is being written; a worker that crashes can leave one behind."""
+PROGRAM_HEADERS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
+"""How scripts and the programs of Linux and macOS begin. A package has no file modes, so content decides."""
 
 
 class StagedPlugin(Struct, frozen=True):
@@ -45,6 +47,8 @@ class StagingFolder:
                 path = temporary / name
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.write_bytes(content)
+                if content.startswith(PROGRAM_HEADERS):
+                    path.chmod(0o755)
             name, digest = self._manifest(temporary, source).name, folder_digest(temporary)
             final = self._root / name / digest
             if not self._is_intact(final, digest):

@@ -131,15 +131,14 @@ class PlannedChange(Struct, frozen=True):
 class VersionManager:
     """The plugins of one worker.
 
-    `current` holds the plugins that run, or would run if the worker were primary. `problem` says why the
-    group's plugin set cannot be loaded, and is "" if it can. `configured` lists the folder and the time limit
-    in milliseconds of each plugin in cluster.toml.
+    `problem` says why the group's plugin set cannot be loaded, and is "" if it can. `configured` lists the
+    folder and the time limit in milliseconds of each plugin in cluster.toml.
     """
 
     def __init__(
         self, group: int, initial_groups: Groups, loader: PluginLoader, configured: Sequence[tuple[Path, int]]
     ) -> None:
-        self.current = self._placeholder = no_plugins()
+        self._current = self._placeholder = no_plugins()
         self.problem = ""
         self._group = group
         self._initial_groups = initial_groups
@@ -156,6 +155,28 @@ class VersionManager:
         self._planned_digests: frozenset[str] = frozenset()
         self._lock = threading.Lock()
         """Held while plugin code is copied, imported or deleted, which several threads do."""
+
+    @property
+    def current(self) -> LoadedPlugins:
+        """The plugins that run, or would run if the worker were primary."""
+        return self._current
+
+    @current.setter
+    def current(self, loaded: LoadedPlugins) -> None:
+        self._current = loaded
+        self._loader.activate(loaded)
+
+    def reset_globals(self, store: Store) -> bool:
+        """Import the plugins again whose globals have changed, and return whether there were any.
+
+        Raises PluginLoadError. Call it on a former primary, in the thread in which handlers run.
+        """
+        if not self._loader.expire():
+            return False
+        with self._lock, system.first_oom_victim():
+            self._loader.expire()  # a thread may have loaded another plugin set before releasing the lock
+            self.current = self._loader.load(self.current.plugin_set, read_code(store))
+        return True
 
     # --- the plugins of cluster.toml ---
 

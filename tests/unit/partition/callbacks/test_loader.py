@@ -306,8 +306,8 @@ def test_an_error_in_another_file_of_the_plugin_names_that_file(tmp_path: Path) 
 
 
 def test_a_failed_import_of_an_own_file_names_the_right_import(tmp_path: Path) -> None:
-    place = folder(tmp_path, "import rules", rules="WORD = 1")
-    assert "from . import rules" in refusal(place)
+    place = folder(tmp_path, "from random import WORD", random="WORD = 1")
+    assert "`random` is an installed module, so import the plugin's own files from" in refusal(place)
 
 
 def test_plugins_that_do_not_fit_together_are_refused(tmp_path: Path) -> None:
