@@ -8,25 +8,37 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic
 
 from connserver.errors import ClientError
 from connserver.limits import CLAIMS_BYTES, LARGEST_INTEGER, SESSION_ROLES
 from connserver.plugin.values import outgoing_fields
 from connserver.protocol.model import Message, Value, is_name, pack
+from connserver.protocol.plain_values import to_plain
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    T = TypeVar("T", covariant=True, default=Any)
+    V = TypeVar("V", covariant=True, default=Value)
+else:  # defaults need Python 3.13
+    from typing import TypeVar
+
+    T, V = TypeVar("T"), TypeVar("V")
 
 
 @dataclass(frozen=True, slots=True)
-class Reply:
+class Reply(Generic[T]):
     """A deferred reply. Return it from a method to answer the client when the pending call completes.
 
     `ctx.call`, `ctx.background` and `Room.join` return one. The `call` attribute is the zero-based index of
-    the call within the handler.
+    the call within the handler. In `Reply[T]`, `T` is what the last handler returns, for generated client
+    types.
 
     Example:
 
         @plugin.method("shop.ask")
-        def ask(ctx: Context, me: Object, seller: Ref[Object]) -> Reply:
+        def ask(ctx: Context, me: Object, seller: Ref[Object]) -> Reply[int]:
             return ctx.call(seller, price)  # the client gets what `price` returns
 
         @plugin.internal
@@ -82,12 +94,12 @@ class Login:
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class Result(Generic[V]):
     """The outcome of a call, passed to its `then` handler: either a value or an error.
 
     * `value`: the dict that the called method returned, `{"result": …}` for any other return value, or None.
       After `ctx.background`, it is the function's return value itself. `result[name]` is short for
-      `result.value[name]`.
+      `result.value[name]`. If the parameter is annotated as `Result[T]`, it is the return value as a `T`.
     * `error`: an error name from the client protocol, such as `refused` or `not_found`; empty on success.
     * `reason`: a human-readable description of the error.
     * `code`: the code of the `Refused` exception that the method raised, if any.
@@ -114,7 +126,7 @@ class Result:
             return {"delivered": result.ok}
     """
 
-    value: Value = None
+    value: V = None  # type: ignore[assignment]
     error: str = ""
     reason: str = ""
     code: str | None = None
@@ -148,13 +160,13 @@ class Result:
     def of(cls, value: Value, error: ClientError | None) -> Result:
         """Build the result of a handler that returned `value` or failed with `error`."""
         if error is None:
-            return cls(value)
-        return cls(None, error.error, error.reason, error.code, error.retry_after_ms, error.incident)
+            return Result(value)
+        return Result(None, error.error, error.reason, error.code, error.retry_after_ms, error.incident)
 
     def to_message(self) -> Message:
         """Return the result as a dict, which can be stored in a field."""
         if not self.error:
-            return {"value": self.value}
+            return {"value": to_plain(self.value)}
         fields: Message = {"error": self.error, "reason": self.reason}
         for name in ("code", "retry_after_ms", "incident"):
             if getattr(self, name) is not None:
@@ -164,4 +176,4 @@ class Result:
     @classmethod
     def from_message(cls, message: Message) -> Result:
         """Rebuild a result from the output of `to_message`. Raises `TypeError` for unknown fields."""
-        return cls(**message)  # type: ignore[arg-type]
+        return Result(**message)  # type: ignore[arg-type]

@@ -7,6 +7,7 @@ canonical model (`connserver/protocol/model.py`), which every encoding supports.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import Enum
 from math import isfinite
 from typing import Any
 
@@ -16,6 +17,7 @@ from connserver.errors import ClientError
 from connserver.limits import LARGEST_INTEGER, OUTGOING_BYTES, OUTGOING_DEPTH, OUTGOING_VALUES, Limits
 from connserver.protocol.model import RESERVED, Message, Value, bad_key, check_value, is_key, is_name
 from connserver.protocol.objects import Object
+from connserver.protocol.plain_values import plain_key, plain_outer
 
 NAME_RULE = (
     "use ASCII letters, digits, '_', '.' and '-', beginning with a letter (maps in a field can have any keys)"
@@ -28,7 +30,7 @@ MAX_PATH_CHARS = 200
 
 
 def outgoing(value: Any) -> Value:
-    """Return a copy of a value in the canonical model: objects become IDs of 16 hex digits, and tuples lists.
+    """Return a copy of a value in the canonical model: its plain form, with objects as IDs of 16 hex digits.
 
     Raises `ValueError`, with the path of the offending part, if a message cannot contain the value.
     """
@@ -86,7 +88,11 @@ class _Copier(Struct, gc=False):
             if not isfinite(value):
                 raise ValueError(f"{_prefix(path)}the float {value} is not finite")
             return value  # type: ignore[no-any-return]
-        if isinstance(value, (list, tuple, dict)):
+        if (
+            kind is dict
+            or kind is list
+            or (isinstance(value, (list, tuple, dict)) and not isinstance(value, Enum))
+        ):
             return self._copy_container(value, levels, path)
         return self._copy_other(value, levels, path)
 
@@ -110,22 +116,19 @@ class _Copier(Struct, gc=False):
             return [self.copy(item, levels - 1, f"{path}[{number}]") for number, item in enumerate(value)]
         result: Message = {}
         for name, item in value.items():
-            key = str.__str__(name) if isinstance(name, str) else name
+            key = name if type(name) is str else plain_key(name)
             if not is_key(key):
                 raise ValueError(f"{_prefix(path)}{bad_key(key)}")
             result[key] = self.copy(item, levels - 1, f"{path}.{key}")
+        if len(result) != len(value):
+            raise ValueError(f"{_prefix(path)}two keys are sent as the same string, such as 1 and '1'")
         return result
 
     def _copy_other(self, value: Any, levels: int, path: str) -> Value:
         if isinstance(value, Object):
             return f"{value.oid:016x}"
-        # subclasses of the model's types, such as references and members of enums
-        if isinstance(value, str):
-            return self.copy(str.__str__(value), levels, path)
-        if isinstance(value, int):
-            return self.copy(int.__int__(value), levels, path)
-        if isinstance(value, float):
-            return self.copy(float.__float__(value), levels, path)
+        if (plain := plain_outer(value)) is not value:
+            return self.copy(plain, levels, path)
         raise ValueError(f"{_prefix(path)}a message cannot contain a {type(value).__name__}")
 
 

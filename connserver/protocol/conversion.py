@@ -23,7 +23,8 @@ import typing
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from decimal import Decimal
 from functools import lru_cache
 from itertools import repeat
 from math import isfinite
@@ -47,6 +48,7 @@ from connserver.protocol.annotations import (
 )
 from connserver.protocol.ids import named_id, parse_oid
 from connserver.protocol.model import Siblings, Value, shown
+from connserver.protocol.plain_values import plain_key, plain_set, scalar_of
 
 Converter: TypeAlias = Callable[[Value], Value]
 
@@ -58,8 +60,8 @@ _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 def convert(value: Value, annotation: Any) -> Value:
     """Convert a value to the type of `annotation`. Raises ValueError if it does not fit.
 
-    Supports all annotations of object fields, ObjectId, and tuple[A, B], which yields a list because the data
-    model has no tuples. Any other annotation raises TypeError.
+    The result is in plain form, so a tuple is a list. Supports ObjectId and all annotations of object fields;
+    any other raises TypeError.
     """
     return _compile_cached(annotation).convert(value)
 
@@ -72,6 +74,37 @@ def converter(annotation: Any) -> Converter:
 def type_name(annotation: Any) -> str:
     """The name of the type in messages to client authors, such as "list of integer"."""
     return _compile(read_annotation(annotation)).name
+
+
+def key_reader(type_: Type, *, is_checked: bool = False) -> Converter:
+    """Compile the type of a map's keys into a function that returns the plain value for a key.
+
+    `is_checked`: it also enforces bounds and constraints.
+    """
+    read = _compile(type_ if is_checked else _unconstrained(type_)).convert
+    return (lambda key: read([*str(key).split(",")])) if isinstance(type_, TupleOf) else read
+
+
+def key_text(plain: Value) -> str:
+    """Return the map key for a result of `key_reader`."""
+    return str(plain_key(tuple(plain) if type(plain) is list else plain))
+
+
+def _unconstrained(type_: Type) -> Type:
+    if isinstance(type_, TupleOf):
+        type_ = replace(type_, items=tuple(map(_unconstrained, type_.items)))
+    return replace(type_, bounds=None, constraints=()) if isinstance(type_, Boundable) else type_
+
+
+def violation(type_: Boundable, plain: Value) -> str:
+    """Describe the first constraint of a type itself that a plain value violates, or return ""."""
+    scalar = type_.cls and scalar_of(type_.cls)
+    value = scalar.read(plain) if scalar else plain
+    for constraint in type_.constraints:
+        if not constraint.allows(value):
+            actual = f", not {value}" if isinstance(value, int | float | Decimal) else ""
+            return f"must {constraint.requirement}{actual}"
+    return ""
 
 
 def to_text(value: Value) -> str:
@@ -232,13 +265,30 @@ def _compile_cached(annotation: Any) -> _Compiled:
 
 def _compile(type_: Type) -> _Compiled:
     kind = _compile_unbounded(type_)
-    bounds = type_.bounds if isinstance(type_, Boundable) else None
-    return kind if bounds is None or type_ == Primitive("reference") else _add_bounds(kind, bounds)
+    if not isinstance(type_, Boundable):
+        return kind
+    if type_.bounds is not None and type_ != Primitive("reference"):
+        kind = _add_bounds(kind, type_.bounds, is_decimal=type_.cls is Decimal)
+    return _add_constraints(kind, type_) if type_.constraints else kind
 
 
-def _add_bounds(kind: _Compiled, bounds: Bounds) -> _Compiled:
+def _add_constraints(kind: _Compiled, type_: Boundable) -> _Compiled:
+    def to_allowed(value: Value) -> Value:
+        value = kind.convert(value)
+        if problem := violation(type_, value):
+            raise ValueError(problem)
+        return value
+
+    return _Compiled(kind.name, to_allowed, kind.native)
+
+
+def _add_bounds(kind: _Compiled, bounds: Bounds, *, is_decimal: bool) -> _Compiled:
     def to_bounded(value: Value) -> Value:
         value = kind.convert(value)  # linear in the size of the value
+        if is_decimal:
+            lowest, highest = (each and Decimal(str(each)) for each in (bounds.min, bounds.max))
+            if limit := _violated_bound(Decimal(str(value)), lowest, highest):
+                raise ValueError(f"must be {limit}, not {value!s}")
         if isinstance(value, str | bytes | list | dict):
             if limit := _violated_bound(len(value), bounds.min_length, bounds.max_length):
                 raise ValueError(f"its length must be {limit}, not {len(value)}")
@@ -249,7 +299,9 @@ def _add_bounds(kind: _Compiled, bounds: Bounds) -> _Compiled:
     return _Compiled(kind.name, to_bounded, kind.native)
 
 
-def _violated_bound(number: float, lowest: float | None, highest: float | None) -> str:
+def _violated_bound(
+    number: float | Decimal, lowest: float | Decimal | None, highest: float | Decimal | None
+) -> str:
     """Describe the bound that a number violates, or return ""."""
     if lowest is not None and number < lowest:
         return f"at least {lowest}"
@@ -261,23 +313,32 @@ def _compile_unbounded(type_: Type) -> _Compiled:
         case Primitive("reference"):
             return _compile_reference()
         case Primitive(name):
-            return _PRIMITIVES[name]
+            return _compile_scalar(type_.cls) if type_.cls else _PRIMITIVES[name]
         case OneOf(options):
             return _compile_union([_compile(option) for option in options])
         case Choice(values):
             return _compile_literal(values)
         case ListOf(item) | TupleOf((item,), repeats=True):
-            return _compile_list(_compile(item))
+            return _compile_list(_compile(item), is_set=type_.cls in (set, frozenset))
         case TupleOf(items):
             return _compile_tuple([_compile(item) for item in items])
-        case MapOf(item):
-            return _compile_map(_compile(item))
+        case MapOf(item, key):
+            return _compile_map(_compile(item), None if key is None else key_reader(key, is_checked=True))
         case Record():
             return _compile_record(type_)
         case Unknown():
             raise TypeError(f"values of the type {type_} cannot be sent in messages; {type_.advice}")
         case _:
             assert_never(type_)
+
+
+def _compile_scalar(cls: type) -> _Compiled:
+    scalar = scalar_of(cls)
+    assert scalar is not None
+    plain = _PRIMITIVES[scalar.primitive]
+    if scalar.primitive == "text":
+        return _Compiled(cls.__name__.lower(), scalar.normalize, plain.native)
+    return _Compiled(plain.name, lambda value: scalar.normalize(plain.convert(value)), plain.native)
 
 
 def _items(value: Value) -> list[Value] | None:
@@ -301,14 +362,15 @@ def _convert_items(kinds: Iterable[_Compiled], items: list[Value]) -> list[Value
     return out
 
 
-def _compile_list(item: _Compiled) -> _Compiled:
+def _compile_list(item: _Compiled, *, is_set: bool) -> _Compiled:
     name = f"list of {item.name}"
 
     def to_list(value: Value) -> Value:
         items = _items(value)
         if items is None:
             raise _mismatch(f"a {name}", value)
-        return _convert_items(repeat(item), items)
+        converted = _convert_items(repeat(item), items)
+        return plain_set(converted) if is_set else converted
 
     return _Compiled(name, to_list, frozenset({list}))
 
@@ -334,19 +396,26 @@ def _members(value: Value, name: str) -> dict[str, Value]:
     raise _mismatch(f"a {name}", value)
 
 
-def _compile_map(item: _Compiled) -> _Compiled:
+def _compile_map(item: _Compiled, read_key: Converter | None) -> _Compiled:
     name = f"map of {item.name}"
 
     def to_map(value: Value) -> Value:
         out: dict[str, Value] = {}
         for key, member_value in _members(value, name).items():
             try:
-                out[key] = item.convert(member_value)
+                out[_convert_key(key, read_key) if read_key else key] = item.convert(member_value)
             except ValueError as error:
                 raise ValueError(f"{key!r}: {error}") from None
         return out
 
     return _Compiled(name, to_map, frozenset({dict}))
+
+
+def _convert_key(key: str, read_key: Converter) -> str:
+    try:
+        return key_text(read_key(key))
+    except ValueError as error:
+        raise ValueError(f"the key {error}") from None
 
 
 def _compile_record(record: Record) -> _Compiled:
@@ -371,7 +440,7 @@ def _compile_record(record: Record) -> _Compiled:
         for key, default in defaults.items():
             if key not in out:
                 out[key] = deepcopy(default)
-        return out
+        return {key: out[key] for key in kinds if key in out} if record.cls else out
 
     return _Compiled(name, to_map, frozenset({dict}))
 

@@ -22,8 +22,8 @@ NO_DEFAULT: Any = object()
 class Object:
     """The base class of persistent objects. Subclass it, annotate the fields, and apply `@plugin.kind`.
 
-    A field with a default is optional. List and dict defaults are copied for each object. Values are
-    validated against the annotations when the handler returns.
+    A field with a default is optional. Each object gets its own copy of the default. Values are validated
+    against the annotations when the handler returns. A `functools.cached_property` holds what is not stored.
 
     A handler receives objects as `me` and from `ctx.objects`. It must not keep them after it returns; keep a
     `Ref` instead.
@@ -42,12 +42,14 @@ class Object:
             tree.notes.append(f"planted by {me.named}")
     """
 
-    __slots__ = ("__dict__", "_baselines", "_draft", "_invisible", "_named", "_oid")
+    __slots__ = ("__dict__", "_baselines", "_cached", "_decoded", "_draft", "_invisible", "_named", "_oid")
 
     _oid: int
     _named: str
     _draft: Any  # its state in the running transaction, see `partition.objects.drafts`; or None
     _baselines: dict[str, Any]  # of the lists and maps that were used, see `partition.objects.baselines`
+    _cached: dict[str, Any]  # its cached properties between transactions; only if its kind has any
+    _decoded: dict[str, Any]  # see `partition.objects.decoded_fields`; only if its kind has codecs
     _invisible: Any  # stored data that the kind does not declare, see `partition.objects.invisible`; or None
 
     def __init__(self) -> None:

@@ -3,6 +3,9 @@
 The signature is inspected once, when the plugin is loaded. A wrong argument is an error of the caller: a
 client receives `bad_argument`, and a plugin that calls another method gets a TypeError at its `ctx.call`.
 
+Arguments are checked in plain form. `Signature.decoded` builds enums, dataclasses and so on just before the
+callback runs, because a constructor is the plugin's code, and needs its time limit.
+
 Invariant: a callback receives only values of the annotated types.
 """
 
@@ -11,23 +14,37 @@ from __future__ import annotations
 import builtins
 import inspect
 import typing
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from copy import deepcopy
 from operator import attrgetter
 from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from connserver.errors import ClientError
-from connserver.limits import NAME_CHARS
+from connserver.errors import ClientError, PluginLoadError
+from connserver.limits import LARGEST_INTEGER, NAME_CHARS
 from connserver.plugin.results import Result
 from connserver.plugin.source_lines import SourceLine
 from connserver.plugin.values import outgoing
+from connserver.protocol.annotations import (
+    MapOf,
+    Primitive,
+    Record,
+    has_constraints,
+    has_typed_keys,
+    options_of,
+    read_annotation,
+    unenforced,
+)
+from connserver.protocol.constraints import is_pydantic_field
 from connserver.protocol.conversion import converter, type_name
 from connserver.protocol.ids import ObjectId, format_oid
 from connserver.protocol.model import RESERVED, Message, Value, is_name
 from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
 from partition.callbacks.borrowing import WHO_BORROWS, as_references
+from partition.objects.codecs import Codec, Origin, codec_of
 
 RESULT = "result"
 """The parameter of a `then` callback that receives the result of the call."""
@@ -54,6 +71,13 @@ class Parameter(Struct, frozen=True):
     keyword: bool
     annotation: Any
     borrowed: builtins.type[Object] | None = None
+    codec: Codec | None = None
+
+    def decoded(self, value: Any) -> Any:
+        """Return a converted value, or the default, as the callback receives it."""
+        if self.codec is None:
+            return value
+        return deepcopy(value) if value is self.default else self.codec.decode(value)
 
     @property
     def required(self) -> bool:
@@ -93,6 +117,9 @@ class Signature(Struct, frozen=True):
     * `leading`: the names of the parameters for `ctx` and `me`.
     * `also`: further arguments that are consumed before the callback runs; only for error messages.
     * `borrows`: the parameters that borrow objects.
+    * `result`: the `T` of a parameter `result: Result[T]`.
+    * `decodes`: whether the arguments need `decoded`.
+    * `wraps_maps`: it returns a map whose keys are not names, which is sent as the field `result`.
     """
 
     label: str
@@ -103,6 +130,41 @@ class Signature(Struct, frozen=True):
     leading: frozenset[str]
     also: tuple[str, ...] = ()
     borrows: tuple[Parameter, ...] = ()
+    result: Callable[[Value], Any] | None = None
+    decodes: bool = False
+    wraps_maps: bool = False
+
+    def decoded(
+        self, positional: Sequence[Any], keywords: Mapping[str, Any]
+    ) -> tuple[list[Any], dict[str, Any]]:
+        """Give bound arguments their classes; ClientError `bad_argument` if a constructor refuses one."""
+        values, named = list(positional), dict(keywords)
+        position = len(values)  # from the end, because a room's `member` comes first
+        for parameter in reversed(self.parameters):
+            try:
+                if parameter.name in named:
+                    named[parameter.name] = parameter.decoded(named[parameter.name])
+                elif (position := position - 1) >= 0:
+                    values[position] = parameter.decoded(values[position])
+            except ValueError as error:
+                raise ClientError("bad_argument", self._wrong(parameter.name, _printable(error))) from None
+        if self.result is not None and (result := named[RESULT]).ok:
+            try:
+                named[RESULT] = Result(self.result(result.value))
+            except ValueError as error:
+                raise TypeError(self._wrong(RESULT, error)) from None
+        return values, named
+
+    def outgoing(self, name: str, value: Any) -> Value:
+        """Like `outgoing_argument`, but a large integer is no ObjectId if its parameter takes numbers."""
+        if type(value) is int and value > LARGEST_INTEGER:
+            for parameter in self.parameters:
+                options = options_of(read_annotation(parameter.annotation)) if parameter.name == name else ()
+                names = {option.name for option in options if isinstance(option, Primitive)}
+                if names & {"integer", "number"} and not names & {"id", "reference"}:
+                    problem = "an integer must be within ±(2^53-1); send larger ones as strings"
+                    raise TypeError(self._wrong(name, problem))
+        return outgoing_argument(name, value)
 
     def bind(self, fields: Mapping[str, Value]) -> tuple[list[Any], dict[str, Any]]:
         """Convert a client's fields to (positional, keyword) arguments; ClientError `bad_argument`."""
@@ -140,7 +202,7 @@ class Signature(Struct, frozen=True):
                 value = parameter.default
                 if value is _MISSING:
                     raise ClientError("bad_argument", self._missing(parameter))
-                if type(value) not in IMMUTABLE_TYPES:
+                if type(value) not in IMMUTABLE_TYPES and parameter.codec is None:
                     value = copied(value)
             else:
                 used += 1
@@ -213,6 +275,10 @@ class Signature(Struct, frozen=True):
         return name in map(_name_of, self.parameters)
 
 
+def _printable(error: ValueError) -> str:
+    return "".join(char if char.isprintable() else " " for char in str(error)[:500])
+
+
 def _copy_of(result: Result) -> Result:
     """Protect a value from an attempt that changes it and then fails."""
     value = copied(result.value)
@@ -264,6 +330,33 @@ def read_job_signature(function: Callable[..., Any], label: str, source: SourceL
     return signature
 
 
+def read_background_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
+    """Inspect a background function that is not durable. It may have any annotations; others are left out."""
+    parameters = []
+    with suppress(PluginLoadError):
+        hints = type_hints(function, label, source, with_bounds=True)
+        for parameter in inspect.signature(function).parameters.values():
+            with suppress(PluginLoadError, NameError):
+                parameters.append(_parameter(parameter, hints, label, source, True, "plugin"))
+    return Signature(label, None, tuple(parameters), True, False, frozenset())
+
+
+def background_arguments(signature: Signature, arguments: Message) -> dict[str, Any]:
+    """Decode the arguments of such a function. Only constraints are enforced, as types never were."""
+    decoded = dict(arguments)
+    for parameter in signature.parameters:
+        if parameter.name in arguments:
+            try:
+                plain = parameter.convert(arguments[parameter.name])
+            except ValueError as error:
+                if has_constraints(read_annotation(parameter.annotation)):
+                    raise TypeError(f"{signature.label}: argument `{parameter.name}`: {error}") from None
+            else:
+                if parameter.codec is not None:
+                    decoded[parameter.name] = parameter.codec.decode(plain)
+    return decoded
+
+
 def read_http_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
     """Inspect an HTTP handler: `(ctx, request)` or `(ctx, me, request)`."""
     hints = type_hints(function, label, source)
@@ -313,12 +406,60 @@ def _signature(
         else:
             _check_name(parameter.name, label, source, internal)
             # `result` is passed by name, so Python requires the same for the parameters after it
-            parameters.append(_parameter(parameter, hints, label, source, takes_result))
+            parameters.append(
+                _parameter(parameter, hints, label, source, takes_result, "plugin" if internal else "client")
+            )
     names = frozenset(parameter.name for parameter in declared[:leading])
     borrows = tuple(parameter for parameter in parameters if parameter.borrowed)
     if borrows and takes_result:
         source.refuse(f"{label}: `{borrows[0].name}` is annotated with a kind, but {WHO_BORROWS}")
-    return Signature(label, cls, tuple(parameters), rest, takes_result, names, borrows=borrows)
+    result = _result_decoder(hints.get(RESULT), label, source) if takes_result else None
+    return Signature(
+        label,
+        cls,
+        tuple(parameters),
+        rest,
+        takes_result,
+        names,
+        borrows=borrows,
+        result=result,
+        decodes=result is not None or any(parameter.codec for parameter in parameters),
+        wraps_maps=_has_typed_keys(hints.get("return")),
+    )
+
+
+def _has_typed_keys(returned: Any) -> bool:
+    with suppress(NameError):  # earlier releases did not evaluate the members of a returned TypedDict
+        return any(map(has_typed_keys, options_of(read_annotation(returned))))
+    return False
+
+
+def _result_decoder(annotation: Any, label: str, source: SourceLine) -> Callable[[Value], Any] | None:
+    """Return the function that turns the fields of a reply back into the `T` of `Result[T]`."""
+    if typing.get_origin(annotation) is not Result:
+        return None
+    (returned,) = typing.get_args(annotation)
+    try:
+        parameter = _typed_argument(RESULT, returned, _MISSING, "plugin")
+    except TypeError as error:
+        source.refuse(f"{label}: argument `{RESULT}`: {error}")
+
+    def decode(value: Value) -> Any:
+        if isinstance(value, dict) and [*value] == [RESULT]:
+            try:
+                return parameter.decoded(parameter.convert(value[RESULT]))
+            except ValueError:
+                if not any(
+                    isinstance(each, MapOf | Record) for each in options_of(read_annotation(returned))
+                ):
+                    raise
+        return parameter.decoded(parameter.convert(value))
+
+    return decode
+
+
+def _typed_argument(name: str, annotation: Any, default: Any, origin: Origin) -> Parameter:
+    return replace(argument(name, annotation, default), codec=codec_of(read_annotation(annotation), origin))
 
 
 def type_hints(
@@ -360,15 +501,27 @@ def _check_name(name: str, label: str, source: SourceLine, internal: bool) -> No
 
 
 def _parameter(
-    parameter: inspect.Parameter, hints: dict[str, Any], label: str, source: SourceLine, after_result: bool
+    parameter: inspect.Parameter,
+    hints: dict[str, Any],
+    label: str,
+    source: SourceLine,
+    after_result: bool,
+    origin: Origin,
 ) -> Parameter:
     keyword = after_result or parameter.kind is parameter.KEYWORD_ONLY
     default = _MISSING if parameter.default is parameter.empty else parameter.default
+    hint, label = hints.get(parameter.name, Any), f"{label}: argument `{parameter.name}`"
+    if is_pydantic_field(default):
+        hint = typing.Annotated[hint, default]
+        default = _MISSING if default.is_required() else default.get_default(call_default_factory=True)
     try:
-        borrowed, annotation = as_references(hints.get(parameter.name, Any))
-        return replace(argument(parameter.name, annotation, default, keyword), borrowed=borrowed)
+        borrowed, annotation = as_references(hint)
+        typed = _typed_argument(parameter.name, annotation, default, origin)
     except TypeError as error:
-        source.refuse(f"{label}: argument `{parameter.name}`: {error}")
+        source.refuse(f"{label}: {error}")
+    for warning in unenforced(read_annotation(annotation)):
+        source.warn(f"{label}: {warning}")
+    return replace(typed, keyword=keyword, borrowed=borrowed)
 
 
 def outgoing_argument(name: str, value: Any) -> Value:

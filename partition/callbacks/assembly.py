@@ -25,7 +25,7 @@ from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, held_warnings, source_of
 from connserver.protocol.objects import Object
 from connserver.world import Entity, WorldState
-from partition.callbacks.arguments import read_job_signature, read_signature
+from partition.callbacks.arguments import read_background_signature, read_job_signature, read_signature
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
@@ -119,7 +119,8 @@ def background_function(declared: BackgroundDeclaration, plugin: Plugin) -> Back
     code = (declared.name, plugin.name, plugin.version, declared.function)
     placement = (declared.queue, declared.threads, declared.process_timeout_s, plugin.folder)
     if declared.durable is None:
-        return BackgroundFunction(*code, *placement)
+        signature = read_background_signature(declared.function, declared.name, declared.source)
+        return BackgroundFunction(*code, *placement, signature)
     signature = read_job_signature(declared.function, declared.name, declared.source)
     return DurableFunction(*code, *placement, policy=declared.durable, signature=signature)
 

@@ -156,7 +156,7 @@ class BackgroundWork:
 
     def _call(self, function: BackgroundFunction, work: Background) -> tuple[Value, ClientError | None]:
         try:
-            return function.function(**work.arguments), None
+            return function.call(work.arguments), None
         except ClientError as refusal:
             return None, refusal
         except BaseException as failure:  # including SystemExit, which would end the thread without a result

@@ -88,7 +88,10 @@ class Batch(Struct, gc=False):
                 context.dt = step.dt
                 step.on_begin()
             function: Any = step.method.unbound
-            if step.keywords:
+            if step.method.signature.decodes:
+                arguments, keywords = step.method.signature.decoded(step.arguments, step.keywords)
+                value = function(room, context, *arguments, **keywords)
+            elif step.keywords:
                 value = function(room, context, *step.arguments, **step.keywords)
             else:
                 value = function(*(head + step.arguments))

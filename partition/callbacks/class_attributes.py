@@ -41,6 +41,7 @@ def check_attribute(
         return
     if isinstance(value, _CONTAINERS) and not is_private:
         default = "..." if value else "{}" if isinstance(value, dict) else "[]"
+        default = "set()" if value == set() else default
         is_refused = not (is_running or is_table)
         problem = (
             f"kind {kind.name}, field {name!r}: its type is missing; write {name}: {type_of_default(value)} "

@@ -71,6 +71,7 @@ from partition.callbacks.environment import CallbackEnvironment, OnLog, People, 
 from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
+from partition.objects.decoded_fields import encode_fields
 from partition.objects.references import oid_of
 from partition.objects.transaction import Transaction
 
@@ -194,7 +195,7 @@ class RunContext(Context):
         packed = {name: outgoing_argument(name, value) for name, value in arguments.items()}
         for guard in self.plugins.guards.get(topic, ()):
             guard.signature.check_call(packed)
-            positional, keywords = guard.signature.bind_internal(packed, None)
+            positional, keywords = guard.signature.decoded(*guard.signature.bind_internal(packed, None))
             finished(guard.function(self, user, *positional, **keywords))
 
     @property
@@ -336,12 +337,19 @@ class RunContext(Context):
         snap: float | None = None,
     ) -> dict[str, Any]:
         room = self._current_room("ctx.rewind")
-        smoothing = checked_smoothing(self.plugins.kinds.of_class(type(room)), field, fields, angles, snap)
+        kind = self.plugins.kinds.of_class(type(room))
+        smoothing = checked_smoothing(kind, field, fields, angles, snap)
         if at is None:
             at = self.render_time
         elif not isinstance(at, (int, float)) or isnan(at):
             raise ValueError(f"ctx.rewind: `at` must be a time such as ctx.render_time, not {at!r}")
-        return self._environment.people.rewind(room, smoothing, at, self.now)
+        encode_fields(kind, room, (field,))
+        past = self._environment.people.rewind(room, smoothing, at, self.now)
+        if (codec := kind.codecs.get(field)) is not None:
+            decoded = codec.decode(past)
+            past.clear()
+            past.update(decoded)
+        return past
 
     def _current_room(self, what: str) -> RoomObject:
         self.require_open()
@@ -484,7 +492,7 @@ class RunContext(Context):
             return self._start_job(declared, continuation, arguments)
         if continuation is not None:
             self._refuse_entity("ctx.background with `then`", f"declare {name} with durable=True, or ")
-        packed = {key: outgoing_argument(key, value) for key, value in (arguments | hidden).items()}
+        packed = {key: declared.signature.outgoing(key, value) for key, value in (arguments | hidden).items()}
         reply = self.next_reply()
         self.add(
             Background(
@@ -570,8 +578,11 @@ class RunContext(Context):
         """Copy the arguments of a call. Raises TypeError unless they fit the method and its `then`."""
         packed = {}
         for name, value in arguments.items():
-            packed[name] = outgoing_argument(name, value)
-            if not (callee.signature.takes(name) or (continuation and continuation.signature.takes(name))):
+            if callee.signature.takes(name):
+                packed[name] = callee.signature.outgoing(name, value)
+            elif continuation and continuation.signature.takes(name):
+                packed[name] = continuation.signature.outgoing(name, value)
+            else:
                 label = f"{callee.name} and {continuation.name}" if continuation else callee.name
                 raise TypeError(f"{label}: unknown argument `{name}`")
         callee.signature.check_call(packed)

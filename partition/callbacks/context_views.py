@@ -13,6 +13,7 @@ from connserver.plugin.rooms import Member, RoomObject
 from connserver.plugin.values import outgoing
 from connserver.protocol.ids import named_id
 from connserver.protocol.objects import Object
+from connserver.protocol.plain_values import plain_key
 from partition.callbacks.context_rooms import checked_place
 from partition.callbacks.effects import Caller, Follow
 from partition.objects.kinds import USER, Kind
@@ -71,6 +72,8 @@ def checked_view(center: tuple[float, float] | None, radius: float) -> tuple[flo
 
 def checked_follow(kind: Kind, field: str, key: str, radius: float) -> Follow:
     """What `ctx.follow` follows in a room of this kind."""
+    if isinstance(field, str) and field in kind.codecs:
+        key = plain_key(key)
     if not isinstance(field, str) or not isinstance(key, str):
         raise TypeError('ctx.follow takes the name of a field and a key: ctx.follow("pawns", member.key, 50)')
     declared = kind.fields.get(field)

@@ -395,6 +395,8 @@ class Dispatcher:
         if interceptor is not None:
             state = interceptor.begin(context, targets, self.world_offset, invocation.input_time)
         self._context = context
+        if method.signature.decodes and invocation.batch is None:
+            positional, keywords = method.signature.decoded(positional, keywords)
         if invocation.policy.is_direct and targets:
             handler = getattr(targets[0], method.attribute)
             value = handler(context, *positional, **keywords) if positional or keywords else handler(context)

@@ -81,6 +81,8 @@ def _unpack(copy: Entity, kind: Kind) -> None:
     if user:
         attributes["user"] = Ref(user)
     for name, value in zip(kind.public, msgpack.unpackb(row)[2:], strict=True):
-        convert = kind.fields[name].type.convert
-        attributes[name] = value if convert is None else convert(value)
+        field = kind.fields[name]
+        if field.type.convert is not None:
+            value = field.type.convert(value)
+        attributes[name] = value if field.codec is None else field.codec.decode(value)
     del attributes["cs.packed"]  # last, because the time limit may interrupt a handler at any step

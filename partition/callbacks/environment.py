@@ -145,7 +145,7 @@ class Nobody:
 
     def rewind(self, room: Object, smoothing: Smoothing, at: float, now: float) -> dict[str, Any]:
         """The current entries, because nothing was published."""
-        return cast("dict[str, Any]", copied(getattr(room, smoothing.field)))
+        return cast("dict[str, Any]", copied(room.__dict__[smoothing.field]))
 
 
 class CallbackEnvironment(Struct, frozen=True):

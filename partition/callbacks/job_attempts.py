@@ -40,10 +40,7 @@ def run_attempt(
     """Call a function in this thread, and return its value or its error in a form that can be packed."""
     try:
         try:
-            if not isinstance(function, DurableFunction):
-                return outgoing(function.function(**arguments)), None
-            positional, keywords = function.signature.bind_internal(arguments, None)
-            return outgoing(function.function(*positional, **keywords)), None
+            return outgoing(function.call(arguments)), None
         except ClientError as error:
             return None, _storable(error, is_durable=isinstance(function, DurableFunction))
     except BaseException as failure:  # including SystemExit, which would end the thread without a result

@@ -8,7 +8,11 @@ from __future__ import annotations
 import dataclasses
 from collections import deque
 from collections.abc import Container
+from decimal import Decimal
+from functools import partial
 from typing import Any, ClassVar, get_origin
+
+from msgspec.structs import replace
 
 from connserver.limits import NAME_CHARS
 from connserver.plugin.declarations import KindDeclaration
@@ -21,8 +25,10 @@ from connserver.protocol.objects import Object, Sensitive, Transient
 from connserver.world import Entity
 from connserver.world.intents import INTENT
 from partition.callbacks.arguments import type_hints
+from partition.callbacks.field_assembly import compile_field
 from partition.callbacks.inherited_markers import MARKERS, assignments, marked_default
 from partition.callbacks.world_kinds import with_world_options
+from partition.objects.decoded_fields import DecodedField
 from partition.objects.drafts import ContainerField
 from partition.objects.fields import field_type
 from partition.objects.kinds import REQUIRED, Field, Kind, Migration
@@ -58,6 +64,11 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
                 f"kind {declared.name}: field {name!r} cannot be indexed, because it is transient or holds a "
                 "list or map"
             )
+        if (codec := fields[name].codec) is not None and codec.cls is Decimal:
+            declared.source.refuse(
+                f"kind {declared.name}: field {name!r} cannot be indexed, because a Decimal is stored as a "
+                "string; index an int, such as cents"
+            )
     for name, value in declared.fixed.items():
         try:
             option_text(value)
@@ -80,7 +91,9 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
         fixed=declared.fixed,
     )
     for field in fields.values():
-        if field.type.container:
+        if field.codec is not None:
+            setattr(cls, field.name, DecodedField(declared.name, field, _default(cls, field.name)))
+        elif field.type.container:
             default = _default(cls, field.name)
             setattr(cls, field.name, ContainerField(field, default))
     kinds[stored_name] = with_world_options(kind), declared.source
@@ -135,6 +148,7 @@ def _fields(cls: type[Object], declared: KindDeclaration, plugin: Plugin) -> dic
                 f"{name}: {type_of_default(marker.default)} = {word}(...)"
             )
     fields: dict[str, Field] = {}
+    annotated = type_hints(cls, f"kind {declared.name}", declared.source, with_bounds=True)
     for name, annotation in hints.items():
         if name in Object.__annotations__ or get_origin(annotation) is ClassVar or annotation is ClassVar:
             continue
@@ -155,20 +169,20 @@ def _fields(cls: type[Object], declared: KindDeclaration, plugin: Plugin) -> dic
         if isinstance(default, dataclasses.Field):
             declared.source.refuse(f"{label}: write [] or {{}} instead of field(…): each object gets a copy")
         try:
-            prepared = field_type(annotation)
+            field = compile_field(name, annotated[name], default, partial(_warn, declared, name))
             if shared is not None:
                 check_shared(shared, annotation, in_room=issubclass(cls, RoomObject))
         except TypeError as error:
             declared.source.refuse(f"{label}: {error}")
-        if default is not REQUIRED:
-            try:
-                prepared.check(default)
-            except ValueError as error:
-                declared.source.refuse(f"{label}: the default does not match the annotation: {error}")
-        fields[name] = Field(name, prepared, default, transient, shared, sensitive)
+        fields[name] = replace(field, transient=transient, shared=shared, sensitive=sensitive)
     if issubclass(cls, Entity) and cls._has_intent:
         fields[INTENT] = Field(INTENT, field_type(str), "", transient=True)
     return fields
+
+
+def _warn(declared: KindDeclaration, name: str, problem: str) -> None:
+    sources = (source_of_attribute(base, name) for base in declared.cls.__mro__)
+    next(filter(None, sources), declared.source).warn(f"kind {declared.name}, field {name!r}: {problem}")
 
 
 def type_of_default(default: Any) -> str:
@@ -176,7 +190,7 @@ def type_of_default(default: Any) -> str:
     if isinstance(default, dict):
         return "dict[str, ...]"
     if isinstance(default, (list, set, deque)):
-        return "list[...]"  # sets cannot be stored
+        return "set[...]" if isinstance(default, set) else "list[...]"
     return (
         "bytes"
         if isinstance(default, bytearray)

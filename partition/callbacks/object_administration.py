@@ -20,6 +20,7 @@ from connserver.world.entity import SERVER_FIELDS, Entity
 from connserver.world.stored_chunk import StoredChunk
 from partition.callbacks.effects import Outcome
 from partition.callbacks.plugin_table import PluginTable
+from partition.objects.decoded_fields import assign_plain
 from partition.objects.kinds import NAME, SYSTEM, Kind
 from partition.objects.masking import MASK, Masking
 from partition.objects.store import Store
@@ -142,7 +143,7 @@ def put(
         if type(target) is not kind.cls:
             raise ValueError(f"object {format_oid(target.oid)} is not of kind {kind_name}")
         for name, value in values.items():
-            setattr(target, name, value)
+            assign_plain(kind, target, name, value)
         return target
 
     return _execute(transaction, change)
@@ -199,7 +200,7 @@ def reverse(
             if present is None or value != present.get(field_name)
         }
         for field_name, value in field_values(kind, changed).items():
-            setattr(target, field_name, value)
+            assign_plain(kind, target, field_name, value)
         return target
 
     return _execute(transaction, change)
@@ -225,7 +226,10 @@ def field_values(kind: Kind, fields: Mapping[str, Any]) -> dict[str, Any]:
         field = kind.fields.get(name)
         if field is None:
             raise ValueError(f"kind {kind.name} has no field {name!r}")
-        values[name] = field.type.from_stored(value)
+        try:
+            values[name] = field.type.from_stored(value)
+        except ValueError as error:
+            raise ValueError(f"kind {kind.name}, field {name!r}: {error}") from None
     return values
 
 

@@ -25,7 +25,7 @@ from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
 from connserver.world import Entity, WorldState
-from partition.callbacks.arguments import Parameter, Signature, describe_arguments
+from partition.callbacks.arguments import Parameter, Signature, background_arguments, describe_arguments
 from partition.callbacks.interceptor import Interceptor
 from partition.callbacks.world_table import EntityKind, WorldKind
 from partition.objects.kinds import USER, Kind, Kinds
@@ -240,13 +240,22 @@ class BackgroundFunction(Struct, frozen=True):
     threads: int = 1
     process_timeout_s: float = 0.0
     folder: str = ""
+    signature: Signature = Signature("", None, (), True, False, frozenset())
+
+    def call(self, arguments: Message) -> Any:
+        """Call the function with plain arguments."""
+        return self.function(**background_arguments(self.signature, arguments))
 
 
 class DurableFunction(BackgroundFunction, frozen=True, kw_only=True):
     """A `@plugin.background(durable=True)` function."""
 
     policy: JobPolicy
-    signature: Signature
+
+    def call(self, arguments: Message) -> Any:
+        """Call the function with those of the arguments that it declares."""
+        positional, keywords = self.signature.decoded(*self.signature.bind_internal(arguments, None))
+        return self.function(*positional, **keywords)
 
 
 class PluginTable(Struct, kw_only=True, eq=False):

@@ -18,6 +18,7 @@ from partition.callbacks.context_objects import with_references
 from partition.callbacks.effects import Launch
 from partition.callbacks.world_table import EntityKind
 from partition.objects.kinds import REQUIRED, Kinds
+from partition.objects.watched_maps import normalized
 
 _pack, _pack_each = reusable_packer(), reusable_item_packer()
 
@@ -62,11 +63,14 @@ def _checked_fields(kind: EntityKind, names: tuple[str, ...], given: dict[str, A
         raise TypeError(f"{label} has no field {min(unknown)!r}; its fields: {', '.join(names) or 'none'}")
     for name in names:
         field = kind.kind.fields[name]
-        value = fields[name] = given.get(name, field.default)
+        value = given.get(name, field.default)
         if value is REQUIRED:
             raise TypeError(f"{label} needs the field {name!r}")
         try:
+            value = fields[name] = normalized(field.codec.encode(value) if field.codec else value)
             field.type.check(value)
+            for problem in field.violations(value) if field.violations and name in given else ():
+                raise ValueError(problem)
         except ValueError as error:
             raise TypeError(f"{label}, field {name!r}: {error}") from None
     return fields

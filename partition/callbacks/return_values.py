@@ -10,6 +10,7 @@ from connserver.plugin.http import HttpResponse
 from connserver.plugin.results import Reply, Result
 from connserver.plugin.values import outgoing, outgoing_fields, unreserved
 from connserver.protocol.model import Message
+from connserver.protocol.plain_values import is_value_class, plain_outer
 from partition.callbacks.context import RunContext
 from partition.callbacks.http_results import http_result
 
@@ -29,15 +30,19 @@ def read_return_value(
         value = value.value
         if value is None:
             return None, None, False
+    if context.method.signature.wraps_maps and value == {} and not is_http:
+        value = {"result": {}}
     return reply_fields_of(value, is_http), None, False
 
 
 def reply_fields_of(value: Any, is_http: bool) -> Message:
     """The fields of the reply for a returned value; ValueError if it cannot be sent."""
+    if type(value) is not dict and is_value_class(type(value)):
+        value = plain_outer(value)
     if is_http:
         return http_result(value)
     if isinstance(value, HttpResponse):
         value = value.to_message()
-    if isinstance(value, Mapping):
+    if isinstance(value, Mapping) and type(next(iter(value), "")) is str:
         return unreserved(outgoing_fields(value, "the returned map"), "the returned map")
     return {"result": outgoing(value)}

@@ -135,7 +135,9 @@ def _criterion(declared: RoomDeclaration, kind: Kind, name: str) -> Parameter:
         )
     if name in ("room", "history"):
         declared.source.refuse(f"room {declared.name}: `by` {name!r}: room.join has an argument of this name")
-    annotation = type_hints(declared.cls, f"room {declared.name}", declared.source)[name]
+    annotation = type_hints(
+        declared.cls, f"room {declared.name}", declared.source, with_bounds=bool(field.violations)
+    )[name]
     if field.default is REQUIRED:
         return argument(name, annotation)
     return argument(name, annotation, field.default)

@@ -44,7 +44,8 @@ def _read_only_class(kind: Kind) -> type[Object]:
 
     def copying(name: str) -> property:
         """All handlers share the object, so each read of a list or map gets its own."""
-        return property(lambda self: copied(self.__dict__[name]))
+        copy = kind.codecs[name].decode if name in kind.codecs else copied
+        return property(lambda self: copy(self.__dict__[name]))
 
     special = {"__setattr__": refuse_change, "__delattr__": refuse_change, "__module__": cls.__module__}
     return type(cls.__name__, (cls,), {**special, **{name: copying(name) for name in kind.containers}})

@@ -18,6 +18,7 @@ from connserver.protocol.packing import reusable_packer
 from connserver.protocol.references import Ref
 from partition.callbacks.context import RunContext
 from partition.callbacks.object_administration import field_values
+from partition.objects.decoded_fields import assign_plain, plain_field
 from partition.objects.kinds import Kind
 
 _LEVELS = ("debug", "info", "warning", "error")
@@ -62,7 +63,17 @@ def get(context: RunContext, oid: int) -> tuple[bytes, bytes, bytes] | None:
     if target is None:
         return None
     kind = context.plugins.kinds.by_class.get(type(target))
-    return kind.name.encode() if kind is not None else b"", target._named.encode(), pack(target.__dict__)
+    return (
+        kind.name.encode() if kind is not None else b"",
+        target._named.encode(),
+        pack(_fields(context, target)),
+    )
+
+
+def _fields(context: RunContext, target: Object) -> dict[str, Any]:
+    """Return the plain fields, without cached properties."""
+    kind = context.plugins.kinds.with_instances.get(type(target))
+    return {name: plain_field(kind, target, name) for name in kind.fields} if kind else target.__dict__
 
 
 def put(context: RunContext, oid: int, fields: bytes) -> None:
@@ -94,7 +105,7 @@ def _put(context: RunContext, oid: int, fields: dict[str, Any]) -> None:
         field = known.get(name)
         if field is None:
             raise ValueError(f"kind {kind.name} has no field {name!r}")
-        setattr(target, name, field.type.from_stored(value))
+        assign_plain(kind, target, name, field.type.from_stored(value))
 
 
 def create(context: RunContext, kind: str, name: str, fields: bytes) -> int:
@@ -117,7 +128,7 @@ def where(context: RunContext, kind: str, match: bytes) -> bytes:
     declared_kind = _kind(_context(context), kind)
     values = field_values(declared_kind, unpack_map(match, "where: `match`"))
     matches = context.objects.where(declared_kind.cls, **values)
-    return pack([[object_._oid, object_._named, object_.__dict__] for object_ in matches])
+    return pack([[object_._oid, object_._named, _fields(context, object_)] for object_ in matches])
 
 
 def named(context: RunContext, kind: str, name: str) -> int:

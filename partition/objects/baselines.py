@@ -21,7 +21,7 @@ from connserver.protocol.packing import reusable_packer
 from partition.objects.exact_form import pack_exact
 from partition.objects.fields import FieldType
 from partition.objects.shared_change import SharedPart
-from partition.objects.watched_maps import without_watched
+from partition.objects.watched_maps import normalized
 
 Attributes: TypeAlias = dict[str, Any]
 
@@ -73,7 +73,7 @@ def checked_copy(type_: FieldType, value: Any, exact: bytes | None, is_transient
         try:
             type_.check(value)
         except ValueError:
-            value = without_watched(value)
+            value = normalized(value)
             type_.check(value)
     elif exact is not None and (is_transient or type_.convert is None):
         return copy, exact

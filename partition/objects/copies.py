@@ -100,7 +100,7 @@ class CopyDraft:
         for name in kind.containers:
             if len(self._stored.get(name, b"")) >= LARGE_MAP_BYTES and name not in kind.public:
                 field = kind.fields[name]
-                if field.type.is_list or field.type.values:
+                if (field.type.is_list or field.type.values) and not field.violations:
                     large[name] = CopiedValue(field, self._stored[name])
         return large
 
@@ -120,7 +120,7 @@ class CopyDraft:
         kind, draft = self.kind, self._draft
         if self.edits is None:
             return True
-        if not draft.used and self.live.__dict__ == draft.before:
+        if not draft.used and self.live.__dict__ == draft.before and not draft.has_retyped(kind):
             return False
         if draft.check(kind, known):
             self.edits = self._edit_whole_fields(known) if known else self._edit_entries()

@@ -18,12 +18,14 @@ from connserver.cluster.messages import Image
 from connserver.protocol.objects import Object
 from partition.objects import storing
 from partition.objects.baselines import Attributes, Baseline, Update
+from partition.objects.edits import unpack
 from partition.objects.exact_form import PACK_ERRORS
 from partition.objects.invisible import Parts
 from partition.objects.kinds import REQUIRED, Field, Kind
 from partition.objects.large_maps import LargeMap
 from partition.objects.small_values import new_baseline
 from partition.objects.storing import Change
+from partition.objects.watched_maps import normalized
 
 
 class ContainerField(property):
@@ -127,7 +129,31 @@ class Draft(Struct, eq=False):
             # The fast checks give no message for users; this one raises the error with its explanation.
             storing.check_fields(kind, live, self._possibly_changed(kind))
             raise
+        for field in kind.constrained:
+            self._check_constraints(kind, field)
         return is_stored_change
+
+    def _check_constraints(self, kind: Kind, field: Field) -> None:
+        name, attributes = field.name, self.live.__dict__
+        baseline, update = self.used.get(name), (self.updates or {}).get(name)
+        if update is not None and baseline is not None:
+            value = attributes[name]
+            assert field.violations is not None
+            if update.keys is not None and not field.limits_whole:
+                value = {key: dict.__getitem__(value, key) for key in update.keys if key in value}
+            if any(field.violations(value)):
+                former = field.type.from_stored(unpack(baseline.stored)) if baseline.stored else REQUIRED
+                field.check_constraints(kind.name, value, former)
+        elif not field.type.container and attributes[name] is not self.before[name]:
+            field.check_constraints(kind.name, attributes[name], REQUIRED)
+
+    def has_retyped(self, kind: Kind | None) -> bool:
+        """Whether a field has changed between a number and the boolean that equals it."""
+        attributes, before = self.live.__dict__, self.before
+        return kind is not None and any(
+            field.mixes_booleans and type(attributes[name]) is not type(before[name])
+            for name, field in kind.fields.items()
+        )
 
     def store(self, kind: Kind, image: Image, known: Parts | None) -> Change | None:
         """After `check`, return the change of the object's image, if there is one."""
@@ -157,7 +183,11 @@ class Draft(Struct, eq=False):
                     self.use(field)
                 continue
             value, former = attributes[name], before[name]
-            field.type.check(value)
+            try:
+                field.type.check(value)
+            except ValueError:
+                value = attributes[name] = normalized(value)
+                field.type.check(value)
             if type(value) is type(former) and value == former:
                 attributes[name] = former
             elif field.transient:

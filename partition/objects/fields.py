@@ -10,8 +10,8 @@ refuse a valid value, but never accepts an invalid one. If it refuses, the ordin
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
-from functools import lru_cache
+from dataclasses import dataclass, replace
+from functools import lru_cache, partial
 from math import isfinite
 from sys import float_info
 from types import GenericAlias
@@ -34,6 +34,7 @@ from connserver.protocol.annotations import (
     Unknown,
     read_annotation,
 )
+from connserver.protocol.conversion import key_reader, key_text
 from connserver.protocol.model import (
     MAX_NESTING_DEPTH,
     bad_key,
@@ -45,6 +46,7 @@ from connserver.protocol.model import (
     shown,
 )
 from connserver.protocol.objects import copied
+from connserver.protocol.plain_values import scalar_of
 from connserver.protocol.references import Ref
 from partition.objects.exact_form import PACK_ERRORS, Decode, pack_exact, typed_decoder
 from partition.objects.invisible import Reading
@@ -79,6 +81,7 @@ class FieldType:
     * `members`: the path and type name of each TypedDict key in a value, such as `*.name` inside a list.
     * `adapt`: like `convert`, for values stored when a TypedDict had other keys; None without TypedDicts.
     * `has_defaults`: some TypedDict key in it has a default.
+    * `check_key`: the check of a map's keys, if they are not arbitrary strings.
     """
 
     name: str
@@ -94,6 +97,15 @@ class FieldType:
     members: tuple[tuple[str, str], ...] = ()
     adapt: Adapt | None = None
     has_defaults: bool = False
+    check_key: Check | None = None
+
+    def accepts(self, value: Any) -> bool:
+        """Whether a value has this type. Unlike `check`, it adds no defaults to the value."""
+        try:
+            self.check(copied(value) if self.has_defaults else value)
+        except ValueError:
+            return False
+        return True
 
     def checked(self, value: Any, exact: bytes) -> Any:
         """Return a copy of a container with this exact form if its schema accepts it, else None."""
@@ -125,27 +137,29 @@ class FieldType:
 
 def field_type(annotation: Any) -> FieldType:
     """Compile an annotation. Raises TypeError, with advice, if such values cannot be stored."""
-    return _prepare(read_annotation(annotation))
+    return compile_type(read_annotation(annotation))
 
 
-def _prepare(type_: Type) -> FieldType:
+def compile_type(type_: Type, *, takes_ids: bool = False) -> FieldType:
+    """Compile a type, for its plain values. `takes_ids` allows ObjectId, as in arguments."""
+    inner = partial(compile_type, takes_ids=takes_ids)
     match type_:
-        case Primitive("id"):
+        case Primitive("id") if not takes_ids:
             raise TypeError("ObjectId cannot be stored; write Ref")
         case Primitive(name):
-            return _PRIMITIVES[name]
+            return _scalar(type_.cls) if type_.cls else _PRIMITIVES[name]
         case OneOf(options):
-            return _union([_prepare(option) for option in options])
+            return _union([inner(option) for option in options])
         case Choice(values):
             return _literal(values)
-        case ListOf(item):
-            return _list_of(_prepare(item))
-        case TupleOf():
-            raise TypeError("a tuple cannot be stored; write list[…]")
-        case MapOf(item):
-            return _map_of(_prepare(item))
+        case ListOf(item) | TupleOf((item,), repeats=True):
+            return _list_of(inner(item))
+        case TupleOf(items):
+            return _tuple_of([inner(item) for item in items])
+        case MapOf(item, key):
+            return _map_of(inner(item), key)
         case Record():
-            return _record(type_)
+            return _record(type_, {member.name: inner(member.type) for member in type_.members})
         case Unknown():
             raise TypeError(f"{type_} cannot be stored; {type_.advice}")
         case _:
@@ -201,6 +215,11 @@ def _check_reference(value: Any) -> None:
         raise _mismatch("a Ref", value)
 
 
+def _check_id(value: Any) -> None:
+    if type(value) is not int:
+        raise _mismatch("an ObjectId", value)
+
+
 def _check_any(value: Any) -> None:
     if type(value) is Ref:
         value = str(value)
@@ -253,6 +272,7 @@ _PRIMITIVES: Final = {
     "bytes": FieldType("bytes", _check_bytes, levels=1),  # no schema, because a bytearray is packed the same
     "null": FieldType("None", _check_null, schema=type(None)),
     "reference": FieldType("Ref", _check_reference, Ref, schema=Ref),
+    "id": FieldType("ObjectId", _check_id),
     "any": FieldType(
         "any value",
         _check_any,
@@ -262,6 +282,55 @@ _PRIMITIVES: Final = {
         members=((ANY_MEMBER, ""),),
     ),
 }
+
+
+def _scalar(cls: type) -> FieldType:
+    scalar = scalar_of(cls)
+    assert scalar is not None
+    check_plain = _PRIMITIVES[scalar.primitive].check
+
+    def check(value: Any) -> None:
+        scalar.read(value)
+        check_plain(value)
+
+    return FieldType(cls.__name__, check, scalar.normalize)
+
+
+def _tuple_of(items: list[FieldType]) -> FieldType:
+    name, length = f"tuple of ({', '.join(item.name for item in items)})", len(items)
+
+    def pairs(value: Any) -> Iterable[tuple[int, FieldType, Any]]:
+        if type(value) is not list:
+            raise _mismatch(f"a {name}", value)
+        if len(value) != length:
+            raise ValueError(f"must have {length} items, not {len(value)}")
+        return zip(range(length), items, value, strict=True)
+
+    def check(value: Any) -> None:
+        for position, item, element in pairs(value):
+            try:
+                item.check(element)
+            except ValueError as error:
+                raise ValueError(f"item {position}: {error}") from None
+
+    def convert(value: Any) -> Any:
+        return [item.from_stored(element) for _, item, element in pairs(value)]
+
+    def adapt(value: Any, reading: Reading) -> Any:
+        return [item.adapted(element, reading.item(at, length)) for at, item, element in pairs(value)]
+
+    any_item, schema = _union(items or [_PRIMITIVES["null"]]), None
+    if any_item.schema and all(item.schema == any_item.schema for item in items):
+        of_items: Any = GenericAlias(list, any_item.schema)
+        schema = Annotated[of_items, Meta(min_length=length, max_length=length)]
+    return FieldType(
+        name,
+        check,
+        convert if any_item.convert else None,
+        schema=schema,
+        decode=typed_decoder(schema),
+        **_container_options(any_item, adapt),
+    )
 
 
 def _list_of(item: FieldType) -> FieldType:
@@ -312,7 +381,8 @@ def _container_options(item: FieldType, adapt: Adapt) -> dict[str, Any]:
     }
 
 
-def _map_of(item: FieldType) -> FieldType:
+def _map_of(item: FieldType, key: Type | None) -> FieldType:
+    check_key = _check_key if key is None else _key_check(key)
     check_item, convert_item = item.check, item.convert
 
     def check(value: Any) -> None:
@@ -321,7 +391,7 @@ def _map_of(item: FieldType) -> FieldType:
         if len(value) > LARGE and prepared.fits_schema(value):
             return
         for name, element in value.items():
-            _check_key(name)
+            check_key(name)
             try:
                 check_item(element)
             except ValueError as error:
@@ -345,18 +415,39 @@ def _map_of(item: FieldType) -> FieldType:
         values=_list_of(item),
         **_container_options(item, adapt),
     )
+    if key is not None:
+        name = f"{prepared.name} by {compile_type(key).name}"
+        prepared = replace(prepared, name=name, schema=None, decode=None, check_key=check_key)
     return prepared
+
+
+def _key_check(type_: Type) -> Check:
+    read = key_reader(type_)
+
+    @lru_cache(4_096, typed=True)
+    def check(key: Any) -> None:
+        if type(key) is not str:
+            raise ValueError(f"the key {key!r} must be of the type {compile_type(type_).name}")
+        _check_key(key)
+        try:
+            if (written := key_text(read(key))) != key:
+                raise ValueError(f"must be written as {written!r}")
+        except ValueError as error:
+            raise ValueError(f"the key {key!r} {error}") from None
+
+    return check
 
 
 def _check_key(key: Any) -> None:
     if type(key) is not str:
-        raise ValueError(f"{key!r} cannot be a map key, because it is not a string: write str(…)")
+        raise ValueError(
+            f"{key!r} cannot be a map key, because it is not a string: write str(…), or annotate the keys"
+        )
     if not _is_known_key(key):
         raise ValueError(bad_key(key))
 
 
-def _record(record: Record) -> FieldType:
-    members = {member.name: _prepare(member.type) for member in record.members}
+def _record(record: Record, members: dict[str, FieldType]) -> FieldType:
     required = {member.name for member in record.members if member.is_required}
     defaults = {member.name: member.default for member in record.members if member.default is not NO_DEFAULT}
     converted = {name: member.convert for name, member in members.items() if member.convert}
@@ -508,7 +599,7 @@ def _union(options: list[FieldType]) -> FieldType:
 
 
 def _literal(choices: tuple[Any, ...]) -> FieldType:
-    if not all(type(choice) in (str, int, bool, bytes, type(None)) for choice in choices):
+    if not all(type(choice) in (str, int, float, bool, bytes, type(None)) for choice in choices):
         raise TypeError(f"Literal{list(choices)} cannot be stored; use strings, integers and booleans")
     name = "one of " + ", ".join(map(repr, choices))
 

@@ -7,8 +7,10 @@ read, which needs one of the plugin's migrations for each step up or down.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import cached_property
 from typing import Any
 from zlib import crc32
 
@@ -24,10 +26,14 @@ from connserver.plugin.rooms import Shared
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import IMMUTABLE_TYPES, NO_DEFAULT, Object, copied
 from connserver.protocol.packing import reusable_packer
+from connserver.protocol.plain_values import to_plain
+from partition.objects.codecs import Codec
+from partition.objects.field_constraints import Violations
 from partition.objects.fields import Check, FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
 from partition.objects.migration_fields import MigrationFields
 from partition.objects.stored_form import read_fields
+from partition.objects.watched_maps import normalized
 
 USER = "user"
 """The kind of user objects unless a plugin declares one."""
@@ -61,7 +67,12 @@ _pack = reusable_packer()
 
 
 class Field(Struct, frozen=True):
-    """One field of a kind, with its `transient`, `shared` and `sensitive` declarations."""
+    """One field of a kind, with its `transient`, `shared` and `sensitive` declarations.
+
+    `type` and `default` are about plain values, which the `codec` converts for handlers. `limits_whole`: a
+    constraint is about the whole value, so checking the changed entries is not enough. `mixes_booleans`: it
+    can hold both 1 and True, which `==` cannot tell apart.
+    """
 
     name: str
     type: FieldType
@@ -69,6 +80,32 @@ class Field(Struct, frozen=True):
     transient: bool
     shared: Shared | None = None
     sensitive: bool = False
+    codec: Codec | None = None
+    violations: Violations | None = None
+    limits_whole: bool = False
+    mixes_booleans: bool = False
+
+    def decoded(self, plain: Any) -> Any:
+        """Return a plain value as handlers see it."""
+        return plain if self.codec is None else self.codec.decode(plain)
+
+    def encoded(self, kind: str, value: Any) -> Any:
+        """Return a checked copy of a handler's value, in plain form. Raises ValueError."""
+        try:
+            plain = normalized(value if self.codec is None else self.codec.encode(value))
+            self.type.check(plain)
+        except ValueError as error:
+            raise ValueError(f"kind {kind}, field {self.name!r}: {error}") from None
+        return plain
+
+    def check_constraints(self, kind: str, value: Any, former: Any) -> None:
+        """Raise ValueError if a value has violations that the former one lacks. The default is allowed."""
+        assert self.violations is not None
+        if (problems := Counter(self.violations(value))) and value != self.default:
+            if self.type.container and former is not REQUIRED:
+                problems -= Counter(self.violations(former))
+            for problem in problems:
+                raise ValueError(f"kind {kind}, field {self.name!r}: {problem}")
 
     def make_default(self) -> Any:
         """A copy of the default."""
@@ -159,6 +196,10 @@ class Kind(Struct, eq=False):
     """A checksum of each field's declaration, by that of its name, with which groups compare versions."""
     scalar_checks: dict[str, Check] = msgspec.field(default_factory=dict)
     """The checks of the fields whose stored values are immutable and need no conversion."""
+    codecs: dict[str, Codec] = msgspec.field(default_factory=dict)
+    constrained: tuple[Field, ...] = ()
+    cached: tuple[str, ...] = ()
+    """The names of the class's cached properties."""
     differs: bool = False
     """Whether the stored form of a shared field can differ from what clients see. It is set once an object
     has invisible keys, or lacks keys that have a default.
@@ -169,7 +210,9 @@ class Kind(Struct, eq=False):
         self.stored = tuple(field.name for field in fields if not field.transient)
         self.transients = tuple(field.name for field in fields if field.transient)
         self.transient_scalars = {
-            field.name: field.type.check for field in fields if field.transient and not field.type.container
+            field.name: field.type.check
+            for field in fields
+            if field.transient and not (field.type.container or field.violations)
         }
         self.always_saved = tuple(name for name in self.transients if name not in self.saved_if_set)
         self.containers = tuple(
@@ -182,6 +225,14 @@ class Kind(Struct, eq=False):
             if not (field.type.container or field.type.convert)
         }
         self._classify_shared()
+        self._find_python_features()
+
+    def _find_python_features(self) -> None:
+        fields, cls = self.fields.values(), self.cls
+        self.codecs = {field.name: field.codec for field in fields if field.codec}
+        self.constrained = tuple(field for field in fields if field.violations)
+        members = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
+        self.cached = tuple(name for name, value in members.items() if isinstance(value, cached_property))
 
     def _classify_shared(self) -> None:
         fields = self.fields.values()
@@ -205,6 +256,8 @@ class Kind(Struct, eq=False):
         instance._draft = None
         instance._baselines = {}
         instance._invisible = None
+        if self.codecs or self.cached:
+            instance._decoded, instance._cached = {}, {}
         return instance
 
     def make(self, oid: int, named: str, values: Mapping[str, Any]) -> Object:
@@ -217,6 +270,8 @@ class Kind(Struct, eq=False):
                 value = field.make_default()
                 if value is REQUIRED:
                     raise TypeError(f"a new {self.name} needs the field {field.name!r}")
+            elif field.codec is not None:
+                value = field.encoded(self.name, value)
             attributes[field.name] = value
         if len(attributes) < len(self.fields) or not self.fields.keys() >= values.keys():
             unknown = min(set(values) - set(self.fields))
@@ -398,7 +453,9 @@ class Kind(Struct, eq=False):
                 ) from error
             if not isinstance(fields, dict):
                 raise PluginLoadError(f"{where} returned a {type(fields).__name__}, not the map of fields")
-            fields = dict(fields)
+            fields = {
+                name: to_plain(value) if name in self.codecs else value for name, value in fields.items()
+            }
             transients.update({name: fields.pop(name) for name in fields.keys() & transients.keys()})
         return {**fields, NAME: named} if named else fields
 
@@ -439,6 +496,9 @@ class Kinds(Struct, eq=False):
     tracked: frozenset[type[Object]] = frozenset()
     """The classes of the kinds with `is_tracked`."""
     has_public: bool = False
+    with_instances: dict[type[Object], Kind] = msgspec.field(default_factory=dict)
+    """The kinds with codecs or cached properties, whose objects hold more than plain values."""
+    mixes_booleans: bool = False
     searched: frozenset[str] = frozenset()
     """The kinds whose indexes periodic tasks search across all partitions."""
     _names: dict[type[Object], tuple[str, ...]] = msgspec.field(default_factory=dict)
@@ -446,6 +506,9 @@ class Kinds(Struct, eq=False):
     def __post_init__(self) -> None:
         self.tracked = frozenset(cls for cls, kind in self.by_class.items() if kind.is_tracked)
         self.has_public = any(kind.public for kind in self.by_class.values())
+        self.with_instances = {cls: kind for cls, kind in self.by_class.items() if kind.codecs or kind.cached}
+        fields = (field for kind in self.by_class.values() for field in kind.fields.values())
+        self.mixes_booleans = any(field.mixes_booleans for field in fields)
         plain = Kind(name=USER, cls=Object, schema=1, plugin="", fields={})
         self.by_name.setdefault(USER, plain)
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from connserver.protocol.model import is_key
 from connserver.protocol.packing import array_header
+from connserver.protocol.plain_values import builtin_scalar
 from partition.objects.baselines import Attributes, Update, checked_copy
 from partition.objects.exact_form import PACK_ERRORS, pack_each_exact, unpack_exact
 from partition.objects.kinds import Field
@@ -56,9 +57,7 @@ class LargeMap:
         removed = exact.keys() & value.removed
         added: list[str] = []
         if count := len(value) - len(exact) + len(removed):
-            added = list(islice(reversed(value), count))[::-1]  # new entries are at the end
-            if not all(map(is_key, added)):
-                raise ValueError("invalid key")
+            added = self._added_keys(value, count)
         if value.is_exposed:
             existing = list(islice(dict.keys(value), len(value) - count))
         else:
@@ -76,6 +75,19 @@ class LargeMap:
         current = [*replaced.values(), *appended.values()]
         part = SharedPart(field.name, join_entries(former), join_entries(current), 0)
         return Update((removed, changed, blocks), keys, join_blocks(blocks, len(value)), part)
+
+    def _added_keys(self, value: WatchedMap, count: int) -> list[str]:
+        added = list(islice(reversed(value), count))[::-1]  # new entries are at the end
+        if not all(map(is_key, added)):
+            added = list(map(builtin_scalar, added))
+            if not all(map(is_key, added)):
+                raise ValueError("invalid key")
+            for key in added:  # such as a Ref, which is replaced by the string that it equals
+                dict.__setitem__(value, key, dict.pop(value, key))
+        if (check_key := self._field.type.check_key) is not None:
+            for key in added:
+                check_key(key)
+        return added
 
     def _adopt(self, value: Any) -> WatchedMap:
         """Copy a map that the plugin has assigned or still holds, and record how it differs."""

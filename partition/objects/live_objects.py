@@ -301,8 +301,10 @@ class LiveObjects:
         return self._kinds.by_class[type(live)].schema
 
     def reset_transients(self, snapshots: Snapshots | None) -> None:
-        """Reset all transient fields to these snapshots, or else to their defaults. Not during a callback."""
-        classes = {cls for cls, kind in self._kinds.by_class.items() if kind.transients}
+        """Reset all transient fields to these snapshots, or else to their defaults, and clear all cached
+        properties. Not during a callback.
+        """
+        classes = {cls for cls, kind in self._kinds.by_class.items() if kind.transients or kind.cached}
         if classes and (former := self._live):
             self._live = {oid: live for oid, live in former.items() if type(live) not in classes}
             self._retired.append(former)
@@ -330,6 +332,7 @@ class LiveObjects:
             return
         if live is not None and (kind := self._kinds.by_class.get(type(live))) is not None:
             self._restore(live, kind, values)
+            live._cached = {}
 
     # --- loading ---
 

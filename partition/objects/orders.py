@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from decimal import Decimal
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
@@ -14,7 +15,7 @@ from connserver.protocol.references import Ref
 Key = tuple[Any, ...]
 """An object's position: (the rank of its value's type, the value, its id). A bound can be a prefix."""
 
-_RANKS: Final = {bool: 0, int: 0, float: 0, str: 1, Ref: 1, bytes: 2}
+_RANKS: Final = {bool: 0, int: 0, float: 0, Decimal: 0, str: 1, Ref: 1, bytes: 2}
 UNORDERED: Final = 3
 """The rank of None, NaN, lists and maps, which all tie."""
 EVERYTHING: Final[tuple[Key, Key]] = ((), (UNORDERED + 1,))

@@ -7,12 +7,15 @@ Only the objects that it returns join the transaction.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from decimal import Decimal
 from heapq import merge
 from itertools import islice
 from math import inf
 from typing import Any, Final
 
 from connserver.protocol.objects import Object
+from connserver.protocol.plain_values import builtin_scalar
+from partition.objects.decoded_fields import encode_fields
 from partition.objects.kinds import REQUIRED, Kind
 from partition.objects.orders import EVERYTHING, UNORDERED, Key, key_of
 from partition.objects.references import oid_of
@@ -40,10 +43,28 @@ class Query:
             if name not in kind.fields:
                 self._add_bound(name, value)
                 continue
-            self._equal[name] = value
+            value = self._equal[name] = self._comparable(name, value)
             if name in kind.index or name in kind.unique:
                 self._lookups[name] = value
         self._store, self._used = transaction.begin_query(kind)
+        if containers := tuple(name for name in kind.codecs if name in self._equal):
+            for live in filter(None, map(transaction.peek, self._used)):
+                encode_fields(kind, live, containers)
+
+    def _comparable(self, name: str, value: Any) -> Any:
+        """Convert a value in a condition to the form in which `_attributes` has the field."""
+        codec = self._kind.codecs.get(name)
+        if codec is None or value is None:
+            return builtin_scalar(value)
+        plain = builtin_scalar(codec.encode(value))
+        return Decimal(plain) if codec.cls is Decimal else plain
+
+    def _attributes(self, live: Object) -> Mapping[str, Any]:
+        """Return the plain fields, except for decimals, whose strings do not compare as their numbers do."""
+        if not self._kind.codecs:
+            return live.__dict__
+        decimals = (name for name, codec in self._kind.codecs.items() if codec.cls is Decimal)
+        return live.__dict__ | {name: getattr(live, name) for name in decimals}
 
     def _add_bound(self, condition: str, value: Any) -> None:
         name = condition.rstrip(" <>=!")
@@ -51,7 +72,7 @@ class Query:
         require_field(self._kind, name)
         if operator not in _BOUND_IDS:
             raise ValueError(f"invalid condition {condition!r}: write {name!r}, alone or with <, <=, > or >=")
-        bound = key_of(value, _BOUND_IDS[operator])
+        bound = key_of(self._comparable(name, value), _BOUND_IDS[operator])
         rank = bound[0]
         if rank == UNORDERED:
             raise ValueError(f"{condition!r} needs a number, a string or bytes; for no bound, leave it out")
@@ -75,7 +96,7 @@ class Query:
         if after is not None:
             if not isinstance(after, (tuple, list)) or len(after) != 2:
                 raise TypeError(f"`after` must be a pair: (last.{name}, last.ref) of the previous page")
-            cursor = key_of(after[0], oid_of(after[1]))
+            cursor = key_of(self._comparable(name, after[0]), oid_of(after[1]))
             low, high = (low, min(high, cursor)) if descending else (max(low, cursor), high)
         unindexed = self._used
         indexed: Iterable[Key] = ()
@@ -89,7 +110,7 @@ class Query:
             key
             for oid in unindexed
             if (live := self._transaction.peek(oid)) is not None
-            and low < (key := key_of(live.__dict__.get(name), oid)) < high
+            and low < (key := key_of(self._attributes(live).get(name), oid)) < high
         ]
         keys = merge(indexed, sorted(current, reverse=descending), reverse=descending)
         return list(islice(self._matching(key[2] for key in keys), limit))
@@ -102,7 +123,7 @@ class Query:
     def _matching(self, oids: Iterable[int]) -> Iterator[Object]:
         for oid in oids:
             live = self._transaction.peek(oid)
-            if live is not None and self._matches(live.__dict__):
+            if live is not None and self._matches(self._attributes(live)):
                 self._transaction.get(oid)
                 yield live
 

@@ -67,7 +67,10 @@ def _check_place(shared: Shared, entry: Type) -> None:
     if type(names) is not tuple or len(names) != 2 or not all(type(name) is str for name in names):
         raise TypeError(f"`at` must have the names of two coordinates, such as ('x', 'y'), not {names!r}")
     if not isinstance(entry, Record):
-        raise TypeError(f"`at` needs entries of a TypedDict with the numbers {names[0]!r} and {names[1]!r}")
+        raise TypeError(
+            f"`at` needs entries of a TypedDict with the numbers {names[0]!r} and {names[1]!r}, "
+            "or of such a dataclass"
+        )
     always = {member.name: member.type for member in entry.members if not member.is_optional}
     for name in names:
         if always.get(name) not in (Primitive("integer"), Primitive("number")):

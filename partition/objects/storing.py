@@ -21,7 +21,7 @@ from partition.objects.invisible import Parts
 from partition.objects.kinds import NAME, Kind
 from partition.objects.shared_change import SharedPart
 from partition.objects.stored_form import DamagedObject, is_whole
-from partition.objects.watched_maps import WatchedMap, without_watched
+from partition.objects.watched_maps import WatchedMap, normalized
 
 JOINED_BYTES = 1_024
 """Smaller objects are packed faster than they are joined."""
@@ -99,6 +99,8 @@ def _shared_parts(
 def store_new(kind: Kind, live: Object, known: Parts | None) -> Change:
     """Check an object that a callback has created, and replace its lists and maps by copies."""
     check_fields(kind, live, kind.fields)
+    for field in kind.constrained:
+        field.check_constraints(kind.name, live.__dict__[field.name], field.default)
     for name in kind.transients:
         live.__dict__[name] = copied(live.__dict__[name])
     data = _pack_whole(kind, live, known)
@@ -111,6 +113,12 @@ def store_whole(
 ) -> Change | None:
     """Check and copy the stored fields among `names`, and return the change, if any."""
     check_fields(kind, live, [name for name in names if name not in kind.transients])
+    if constrained := [
+        each for each in kind.constrained if each.name in names and each.name in kind.containers
+    ]:
+        former = kind.load(image).__dict__
+        for field in constrained:
+            field.check_constraints(kind.name, live.__dict__[field.name], former[field.name])
     data = _pack_whole(kind, live, known)
     _copy_containers(kind, live, [name for name in names if name in kind.containers], data)
     # A migrated object is written only if it was changed: compare with the stored one after its migration.
@@ -153,7 +161,7 @@ def check_fields(kind: Kind, live: Object, names: Iterable[str]) -> None:
         try:
             check(attributes[name])
         except ValueError:
-            attributes[name] = without_watched(attributes[name])  # a nested WatchedMap fails the type check
+            attributes[name] = normalized(attributes[name])
             try:
                 check(attributes[name])
             except ValueError as error:
@@ -162,4 +170,5 @@ def check_fields(kind: Kind, live: Object, names: Iterable[str]) -> None:
         type_ = type(attributes[name]).__name__
         raise ValueError(
             f"kind {kind.name} has no field {name!r}: write it with a type in the class, {name}: {type_} = …"
+            ", or use functools.cached_property for a value that is not stored"
         )

@@ -3,6 +3,9 @@
 A callback is atomic: the store changes only after `finish` has checked everything, and `roll_back` restores
 every object, including its transient fields. Unless they are borrowed, objects of other partitions raise
 WrongPartition even if they are in the same group, so that plugins cannot depend on the grouping.
+
+The values of cached properties are among an object's attributes only during a transaction, and only a commit
+saves them for the next one. A borrowed object has none before or after, as if it were a copy.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from connserver.protocol.ids import format_oid, named_id, object_id
 from connserver.protocol.objects import Object
 from partition.objects import storing
 from partition.objects.copies import Copy, CopyDraft, check_writable
+from partition.objects.decoded_fields import NEW_OBJECT, close_fields, encode_fields, moved_parts
 from partition.objects.drafts import Draft
 from partition.objects.edits import Edit
 from partition.objects.id_ranges import IdRange
@@ -88,7 +92,19 @@ class Transaction(Struct, eq=False):
         live = self._store.live(oid)
         if live is not None:
             self._touched[oid] = live._draft = Draft(live, live.__dict__.copy(), {})
+            if self._kinds.with_instances:
+                live.__dict__.update(self._take_cached(live))
         return live
+
+    def _take_cached(self, live: Object) -> dict[str, Any]:
+        kind = self._kinds.with_instances.get(type(live))
+        if kind is None or not kind.cached:
+            return {}
+        for name in kind.cached:  # one that was read outside a transaction
+            live.__dict__.pop(name, None)
+            live._draft.before.pop(name, None)
+        cached, live._cached = live._cached, {}
+        return cached
 
     def borrow(self, source: int | Copy) -> Object:
         """Add an object of any partition: one that this group stores under an ID, or a copy."""
@@ -99,6 +115,7 @@ class Transaction(Struct, eq=False):
             live = self._store.live(source)
             assert live is not None
             draft = self._touched[source] = live._draft = Draft(live, live.__dict__.copy(), {})
+            self._take_cached(live)
         self.borrowed[draft.live.oid] = draft
         return draft.live
 
@@ -138,6 +155,8 @@ class Transaction(Struct, eq=False):
             raise ClientError("conflict", f"{kind.name} {named or format_oid(oid)} already exists")
         live = kind.make(oid, named, values)
         self._created[oid] = (kind, live)
+        if kind.codecs:
+            live._draft = NEW_OBJECT
         return live
 
     def delete(self, oid: int) -> None:
@@ -200,8 +219,11 @@ class Transaction(Struct, eq=False):
         if self._created or self._deleted or len(self._touched) > 1:
             return True
         for draft in self._touched.values():
-            if draft.uses_stored or draft.live.__dict__ != draft.before:
-                return draft.has_stored_changes(self._kind_of(draft.live))
+            if draft.uses_stored or draft.live.__dict__ != draft.before or self._kinds.mixes_booleans:
+                kind = self._kind_of(draft.live)
+                if kind.codecs:
+                    encode_fields(kind, draft.live, kind.stored)
+                return draft.has_stored_changes(kind)
         return False
 
     def conflict(self) -> ObjectLent | None:
@@ -226,6 +248,7 @@ class Transaction(Struct, eq=False):
         `effects` is what the handler stores besides objects.
         """
         touched = self._touched
+        with_instances = self._make_plain() if self._kinds.with_instances else ()
         if len(touched) == 1 and not (
             effects or self._created or self._deleted or self.borrowed or self._id_images
         ):
@@ -244,11 +267,37 @@ class Transaction(Struct, eq=False):
         for image in self._id_images:
             self.is_applied = True
             self._store.update(image)
+        for live in with_instances:
+            close_fields(live, is_committed=True)
         for oid, draft in touched.items():
             draft.commit()
             if draft.transients:
                 self._report_transients(self._kinds.by_class[type(draft.live)], oid, draft.transients)
         return self._apply(changes) if changes or self._deleted else self._id_images
+
+    def _with_instances(self) -> list[Object]:
+        """Return the objects whose kinds have codecs or cached properties."""
+        objects = [draft.live for draft in self._touched.values()]
+        if self._created or self._deleted or self.borrowed:
+            objects += [live for _, live in self._created.values()]
+            objects += [draft.live for draft in self._deleted.values()]
+            objects += [draft.live for draft in self.borrowed.values() if isinstance(draft, CopyDraft)]
+        return [live for live in objects if type(live) in self._kinds.with_instances]
+
+    def _make_plain(self) -> list[Object]:
+        """Leave only plain values in the attributes of all objects, and return those that had others."""
+        objects = self._with_instances()
+        for live in objects:
+            kind, attributes = self._kinds.with_instances[type(live)], live.__dict__
+            if live._decoded:
+                encode_fields(kind, live)
+            if kind.cached:
+                cached = {name: attributes.pop(name) for name in kind.cached if name in attributes}
+                live._cached = {} if live.oid in self.borrowed else cached
+        return objects
+
+    def _has_retyped(self, draft: Draft) -> bool:
+        return draft.has_retyped(self._kinds.by_class.get(type(draft.live)))
 
     def _collect_changes(self, changes: list[Change]) -> bool:
         """Check each object by itself, and add its new image to `changes`.
@@ -266,7 +315,11 @@ class Transaction(Struct, eq=False):
                     break
         for oid, draft in self._touched.items():
             live = draft.live
-            if not draft.used and live.__dict__ == draft.before:
+            if (
+                not draft.used
+                and live.__dict__ == draft.before
+                and not (self._kinds.mixes_booleans and self._has_retyped(draft))
+            ):
                 live.__dict__ = draft.before  # 5.0 equals 5, but is not an integer
                 continue
             kind = self._kinds.by_class.get(type(live)) or self._kind_of(live)  # saves a call
@@ -305,7 +358,7 @@ class Transaction(Struct, eq=False):
         """
         live, before = draft.live, draft.before
         attributes = live.__dict__
-        if attributes == before:
+        if attributes == before and not (self._kinds.mixes_booleans and self._has_retyped(draft)):
             live.__dict__, live._draft = before, None
             return True
         kind = self._kinds.by_class.get(type(live))
@@ -387,7 +440,8 @@ class Transaction(Struct, eq=False):
     def _invisible_parts(self) -> Parts:
         """Return the invisible parts of all used objects, because maps can move between them."""
         used = (*self._touched.values(), *self._deleted.values(), *self.borrowed.values())
-        return parts_of(draft.live._invisible for draft in used)
+        known = parts_of(draft.live._invisible for draft in used)
+        return {**known, **moved_parts(self._with_instances(), known)} if known else known
 
     def _demand(self, effects: Demand | None, changes: list[Change]) -> Demand:
         demand, size_of = effects or Demand(), self._store.size_of
@@ -429,6 +483,9 @@ class Transaction(Struct, eq=False):
 
     def roll_back(self) -> None:
         """Restore every object and forget what was created and deleted."""
+        for live in self._with_instances() if self._kinds.with_instances else ():
+            close_fields(live, is_committed=False)
+            live._cached = {}
         for drafts in (self._touched, self._deleted):
             for oid, draft in drafts.items():
                 draft.roll_back(self._kinds.by_class.get(type(draft.live)), self._store.image(oid))

@@ -13,6 +13,9 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterator, ValuesView
 from typing import Any, Self
 
+from connserver.protocol.objects import IMMUTABLE_TYPES
+from connserver.protocol.plain_values import ArgumentTuple, builtin_scalar
+
 _get, _get_item = dict.get, dict.__getitem__  # looked up once, for the most frequent calls
 
 
@@ -110,10 +113,13 @@ def watched(value: dict[str, Any], *, nested: bool) -> WatchedMap:
     return (WatchedNestedMap if nested else WatchedMap)(value)
 
 
-def without_watched(value: Any) -> Any:
-    """A copy of a value, with plain maps in place of watched ones that a plugin has put into it."""
-    if isinstance(value, WatchedMap):
-        value = value.plain()
-    if type(value) is dict:
-        return {name: without_watched(item) for name, item in value.items()}
-    return [without_watched(item) for item in value] if type(value) is list else value
+def normalized(value: Any) -> Any:
+    """Return a copy of a value with the exact types that checks require, wherever nothing is lost by that.
+
+    It converts watched maps, numpy scalars, members of a `StrEnum` or `IntEnum`, and a `Ref` that is a key.
+    """
+    if type(value) in IMMUTABLE_TYPES:
+        return value
+    if type(value) is dict or isinstance(value, WatchedMap):
+        return {builtin_scalar(name): normalized(item) for name, item in dict.items(value)}
+    return [*map(normalized, value)] if type(value) in (list, ArgumentTuple) else builtin_scalar(value)

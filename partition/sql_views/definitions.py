@@ -10,8 +10,11 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from collections.abc import Collection
+from datetime import date, datetime
+from decimal import Decimal
 from hashlib import blake2b
 from typing import Final, get_type_hints
+from uuid import UUID
 
 import orjson
 from msgspec import Struct
@@ -39,6 +42,7 @@ SQL_TYPES: Final = {
     "boolean": "boolean",
     "bytes": "bytea",
 }
+CLASS_SQL_TYPES: Final = {datetime: "timestamptz", date: "date", Decimal: "numeric", UUID: "uuid"}
 
 
 class Column(Struct, frozen=True):
@@ -54,6 +58,8 @@ class Column(Struct, frozen=True):
         value = field.adapted(stored)[0] if field.type.adapt else field.from_stored(stored)
         if value is not None and self.sql_type == JSONB:
             return orjson.dumps(value, default=_base64).decode()
+        if value is not None and self.sql_type == "timestamptz":
+            return f"{value.removesuffix('Z')}Z"  # a naive time must not depend on the session's time zone
         return str(value) if isinstance(value, str) else value  # a `Ref` becomes a plain string
 
 
@@ -109,6 +115,7 @@ def define_view(
     defaults = {field: value for field, value in kind.defaults().items() if field in types}
     migrations = code_digests if kind.up or kind.down else ""
     definition = repr((name, stored_kinds, kind.schema, types, defaults, migrations))
+    definition += "".join(f"{each.name} {each.field.type.name}" for each in columns if each.field.codec)
     # The default of a TypedDict member can be a marker, whose repr has an address that differs by process.
     table = f"kind_{blake2b(_ADDRESS.sub('', definition).encode(), digest_size=12).hexdigest()}"
     return View(name, table, kind, stored_kinds, columns)
@@ -126,6 +133,8 @@ def _sql_types(annotation: Type) -> set[str]:
     match annotation:
         case Primitive("null"):
             return set()
+        case Primitive(cls=cls) if cls in CLASS_SQL_TYPES:
+            return {CLASS_SQL_TYPES[cls]}
         case Primitive(name):
             return {SQL_TYPES.get(name, JSONB)}
         case OneOf(options):

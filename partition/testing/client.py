@@ -17,6 +17,7 @@ from connserver.errors import ClientError
 from connserver.plugin import Object
 from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.model import Message, Value, pack, unpack_trusted
+from connserver.protocol.plain_values import to_plain
 from connserver.protocol.shared_changes import apply
 from partition.testing.gateway_checks import check_request
 from partition.testing.world_view import WorldView
@@ -249,4 +250,4 @@ def _as_sent(value: Any) -> Any:
         return value.oid
     if isinstance(value, WorldView):
         return value._state.avatar
-    return str(value) if isinstance(value, str) else value
+    return to_plain(value)

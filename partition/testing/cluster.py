@@ -465,7 +465,7 @@ class Cluster:
                 if function.process_timeout_s:
                     value, error = run_attempt(function, work.arguments, self._report_job)
                 else:
-                    value = function.function(**work.arguments)
+                    value = function.call(work.arguments)
         except ClientError as refusal:
             error = refusal
         except Exception as failure:

@@ -456,10 +456,11 @@ class TestWorld:
         live = self._cluster.store(oid).live(oid)
         if live is None:
             raise KeyError(f"there is no object {oid:016x}")
+        fields = {name: getattr(live, name) for name in live.__dict__}
         if not isinstance(live, Entity):
-            return dict(live.__dict__)
+            return fields
         x, y = read_route(live.route).position(self.now)
-        return {**live.__dict__, "x": x, "y": y, "map": live.map, "instance": live.instance}
+        return {**fields, "x": x, "y": y, "map": live.map, "instance": live.instance}
 
     def _stored_id(self, target: Target | Client | WorldView) -> int:
         return entities.stored_id(self._cluster, _oid(target))

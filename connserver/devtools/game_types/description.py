@@ -8,13 +8,23 @@ import typing
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
+from types import UnionType
 from typing import Any, Final
 
 from connserver.devtools.game_types.shapes import ANY, Shapes, one_of, unique_name
-from connserver.plugin import Reply
+from connserver.plugin import Reply, Result
 from connserver.plugin.room_declarations import declaration_of
 from connserver.plugin.rooms import RoomMethod, RoomObject
-from connserver.protocol.annotations import MapOf, Member, OneOf, Primitive, Record, Type
+from connserver.protocol.annotations import (
+    MapOf,
+    Member,
+    OneOf,
+    Primitive,
+    Record,
+    Type,
+    has_typed_keys,
+    options_of,
+)
 from partition.callbacks.loader import load_plugins
 from partition.callbacks.world_table import EntityKind, WorldKind
 
@@ -208,18 +218,23 @@ class _Reader:
             for parameter in declared
             if parameter.kind is not parameter.VAR_KEYWORD
         )
-        returned = hints.get("return", Any)
-        # A deferred reply has the fields that another handler returns.
-        is_deferred = Reply in (returned, *typing.get_args(returned))
-        result = ANY if is_deferred else self._result(self._shapes.of(returned))
-        return Method(name, arguments, len(arguments) < len(declared), result)
+        return Method(name, arguments, len(arguments) < len(declared), self._reply(hints.get("return", Any)))
+
+    def _reply(self, returned: Any) -> Type:
+        """Return the reply type for a return annotation. A `Reply[T]` has the fields of a returned `T`."""
+        origin, arguments = typing.get_origin(returned), typing.get_args(returned)
+        if returned in (Reply, Result):
+            return ANY
+        if origin in (Reply, Result, typing.Union, UnionType):
+            return one_of(option for each in arguments for option in options_of(self._reply(each)))
+        return self._result(self._shapes.of(returned))
 
     def _result(self, returned: Type) -> Type:
         """Return the reply type for a return type: a map's own fields, or else a single field `result`."""
         match returned:
             case OneOf(options):
                 return one_of(map(self._result, options))
-            case MapOf() | Record() | Primitive("any"):
+            case MapOf() | Record() | Primitive("any") if not has_typed_keys(returned):
                 return returned
             case Primitive("null"):
                 return self._empty_result()

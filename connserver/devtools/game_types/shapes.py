@@ -55,8 +55,8 @@ class Shapes:
                 return ListOf(self._named(item))
             case TupleOf(items):
                 return TupleOf(tuple(map(self._named, items)))
-            case MapOf(item):
-                return MapOf(self._named(item))
+            case MapOf(item, key):
+                return MapOf(self._named(item), key)
             case Unknown(annotation) if isinstance(annotation, type) and issubclass(annotation, Object):
                 return Primitive("reference")  # an object is sent as its id
         return type_

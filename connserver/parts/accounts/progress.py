@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Final
 
 from connserver import Context, Object, Refused
@@ -39,6 +40,8 @@ def may_expire(ctx: Context, me: Object) -> bool:
 
 def _has_default(me: Object, field: str) -> bool:
     declared = getattr(type(me), field, None)
+    if isinstance(declared, cached_property):
+        return True
     while declared is not None and hasattr(declared, "default"):  # a descriptor, or a marker like `shared(…)`
         declared = declared.default
     return bool(getattr(me, field) == declared)

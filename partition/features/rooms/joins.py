@@ -190,7 +190,7 @@ class Joins:
         """Return an error if the join's matchmaking criteria (`by`) do not match the room."""
         live = self._outcomes.dispatcher.store.live(room.object) if join.by else None
         for name, value in join.by.items():
-            if name in join.fields and getattr(live, name, value) != value:
+            if name in join.fields and live is not None and live.__dict__.get(name, value) != value:
                 return ClientError("refused", f"{room.name} has a different {name}", code=DIFFERENT)
         return None
 

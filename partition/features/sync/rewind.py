@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
+from copy import deepcopy
 from math import exp, inf
 from typing import Any, Final
 
@@ -70,7 +71,7 @@ class Rewound(dict[Any, Any]):
 
     def __missing__(self, key: Any) -> Any:
         # The field is looked up now, because the handler or its transaction may have replaced the map.
-        return copied(self.room.__dict__[self.field][key])
+        return deepcopy(getattr(self.room, self.field)[key])
 
 
 class _Cadence:

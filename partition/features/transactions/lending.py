@@ -22,6 +22,7 @@ from partition.features.transactions.recall import Recall
 from partition.messages.operations import Borrow, Loan, Unconverted, WriteBack
 from partition.objects.conversion import TransientValues, convert
 from partition.objects.copies import Copy, pack_transients
+from partition.objects.decoded_fields import assign_plain, plain_field
 from partition.objects.edits import Edit, edited_image, unpack
 from partition.objects.kinds import MISFIT_ERRORS, Kind
 from partition.objects.shared_change import SharedChange
@@ -159,7 +160,7 @@ def _edit(live: Object, kind: Kind, edits: Mapping[str, Edit]) -> None:
         if name not in kind.stored:
             raise AttributeError(name)
         value = kind.fields[name].type.from_stored(unpack(edit.value))
-        setattr(live, name, edit.apply(getattr(live, name), value))
+        assign_plain(kind, live, name, edit.apply(plain_field(kind, live, name), value))
 
 
 def _values_of(unconverted: Unconverted | None, edited: Container[str]) -> TransientValues:

@@ -64,10 +64,10 @@ def test_values_are_copied_into_types_of_the_model_when_they_are_sent() -> None:
 @pytest.mark.parametrize(
     ("value", "words"),
     [
-        ({"a": [1, {"b": {1}}]}, r"\.a\[1\]\.b: a message cannot contain a set"),
+        ({"a": [1, {"b": 1j}]}, r"\.a\[1\]\.b: a message cannot contain a complex"),
         ({"a": float("nan")}, "not finite"),
         ({"a": {"x" * 257: 1}}, "a: the key 'x+...' has 257 characters; at most 256"),
-        ({"a": {5: 1}}, "a: a map key must be a string, not an integer"),
+        ({"a": {0.5: 1}}, "a: a map key must be a string, not a float"),
         ([1 << 60], "2\\^53"),
         ("\ud800", "XML 1.0"),
         ("x" * 5_000_000, "4194304 bytes"),

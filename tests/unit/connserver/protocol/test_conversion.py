@@ -141,7 +141,7 @@ def test_an_error_says_what_the_value_must_be(value: Any, annotation: Any, reaso
         convert(value, annotation)
 
 
-@pytest.mark.parametrize("annotation", [set[int], complex, dict[int, str], "Player", tuple])
+@pytest.mark.parametrize("annotation", [set[list[int]], complex, dict[float, str], "Player"])
 def test_unsupported_annotations_are_refused(annotation: Any) -> None:
     with pytest.raises(TypeError, match="cannot be sent in messages"):
         converter(annotation)

@@ -45,7 +45,7 @@ def think(task: str):
         case "fork and exit": os._exit(3) if os.fork() else threading.Event().wait()
         case "hog": return bytes(3 << 30)[0]
         case "huge": return bytes(5 << 20)
-        case "set": return set()
+        case "complex": return 1j
         case "wait": threading.Event().wait()
         case "engine": return subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()"]).pid
         case "hold the GIL": os.write(2, b"%d\\n" % os.getpid()); sum(range(1 << 60))
@@ -160,7 +160,11 @@ def test_a_process_starts_on_demand_survives_errors_and_exits_when_idle(worker: 
     pid = worker.ask("pid")
     assert psutil.Process(pid).nice() > min(psutil.Process().nice(), 18)
     assert worker.ask("refuse") == "mate" and not worker.report.called
-    for task, text in ("raise", 'main.py", line 12'), ("huge", "has more than"), ("set", "contain a set"):
+    for task, text in (
+        ("raise", 'main.py", line 12'),
+        ("huge", "has more than"),
+        ("complex", "contain a complex"),
+    ):
         worker.start(task)
         assert worker.result() == Result(None, "plugin_error", "game.think failed", incident="n1-1")
         assert text in worker.incident and len(worker.incident) < 10_000
@@ -279,8 +283,8 @@ def test_a_test_world_checks_results_without_a_process(tmp_path: Path, durable: 
     ann = world.login("ann")
     assert ann.call("game.ask", task="pid")["result"] == os.getpid()
     assert ann.call("game.ask", task="refuse")["code"] == "mate"
-    ann.call("game.start", task="set")
-    with pytest.raises(AssertionError, match="contain a set"):
+    ann.call("game.start", task="complex")
+    with pytest.raises(AssertionError, match="contain a complex"):
         world.check()
 
 

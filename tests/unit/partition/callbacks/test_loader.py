@@ -120,7 +120,7 @@ def test_a_file_saved_twice_within_a_second_is_read_again(tmp_path: Path) -> Non
             "two internal methods have this name",
         ),
         ("for _ in 1, 2:\n    @plugin.method('game.x')\n    def x(ctx, me): pass", 6, "already declared"),
-        ("@plugin.kind('a')\nclass A(Object):\n    b: set[int] = set()", 5, "field 'b'.*write list"),
+        ("@plugin.kind('a')\nclass A(Object):\n    b: complex = 1j", 5, "field 'b'.*cannot be stored"),
         (
             "@plugin.kind('a')\nclass A(Object):\n    b: int = 'x'",
             5,
@@ -230,7 +230,7 @@ ROOM_HEAD = HEAD.replace("Refused", "Refused, RoomObject, every, method, shared"
         ),
         ("", "moves: list[str] = field()", 5, r"'moves': write \[\] or {} instead of field\(…\)"),
         ("", "moves = []", 7, r"'moves': its type is missing; write moves: list\[...\] = \[\], or MOVES if"),
-        ("", "x = 1\n    seen = set()", 8, r"write seen: list\[...\] = \[\], or"),
+        ("", "x = 1\n    seen = set()", 8, r"write seen: set\[...\] = set\(\), or"),
         ("", "wins = Counter(a=1)", 7, r"write wins: dict\[str, ...\] = ..., or"),
         ("", "seed: int", 5, "'seed' needs a default"),
         ("members=(1, 2), by='mode'", "seed: int = 1", 5, "`by` names 'mode', which is not a field of Match"),

@@ -13,6 +13,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 from unittest.mock import patch
 
 import msgpack
+import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -179,8 +180,6 @@ def test_an_object_equals_a_plain_model_after_commits_and_rollbacks(size: int) -
 INVALID: list[dict[str, Any]] = [
     {"path": (1,)},
     {"path": {1}},
-    {"path": [FeatureLevel.ONE]},
-    {"name": Colour.RED},
     {"name": "a\0"},
     {"name": "\ud800"},
     {"name": "\uffff"},
@@ -197,7 +196,6 @@ INVALID: list[dict[str, Any]] = [
     {"marks": {1: 1}},
     {"marks": {"a\x01": 1}},
     {"marks": {"k" * 257: 1}},
-    {"marks": {Ref(ANN): 1}},
     {"unknown": 1},
 ]
 
@@ -222,7 +220,7 @@ def test_an_invalid_value_is_refused_with_the_ordinary_message(name: str, size: 
         lambda value, m=members: value[key].update(m) for members in INVALID
     ]
     changes += [lambda value: value[key].pop("hp"), lambda value: value.__setitem__(key, None)]
-    for bad_key in (1, Ref(ANN), Colour.RED, "a\0", "k" * 257) if name in MAPS else ():
+    for bad_key in (1, "a\0", "k" * 257) if name in MAPS else ():
         changes.append(lambda value, bad_key=bad_key: value.__setitem__(bad_key, unit(0)))
     for change in changes:
         plain = copied(table.stage.fields()[name])
@@ -232,6 +230,24 @@ def test_an_invalid_value_is_refused_with_the_ordinary_message(name: str, size: 
             table.run(lambda player, change=change: change(getattr(player, name)))
         assert str(error.value) == f"kind player, field {name!r}: {expected}"
         assert table.state() == state
+
+
+@pytest.mark.parametrize("size", [1, LARGE_LIST_ITEMS])
+@pytest.mark.parametrize("name", [*MAPS, *LISTS])
+def test_subclasses_and_numpy_scalars_become_plain(name: str, size: int) -> None:
+    def stored(number: Any, text: Any, x: Any, ref: Any) -> str:
+        def change(player: Any) -> None:
+            value = getattr(player, name)
+            value["u0" if name in MAPS else 0].update(path=[number], name=text, x=x, marks={ref: 1})
+            if name in MAPS:
+                value.update({ref: unit(1), "last": unit(2)})
+
+        table = Table(size)
+        table.run(change)
+        return repr(table.stage.fields())
+
+    expected = stored(1, Colour.RED.value, 0.5, str(Ref(ANN)))
+    assert stored(FeatureLevel.ONE, Colour.RED, np.float32(0.5), Ref(ANN)) == expected
 
 
 @pytest.mark.parametrize("count", [1, 200])

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import deque
 from math import inf, nan
 from typing import Any, Literal, NewType, TypedDict
+from uuid import UUID
 
 import msgpack
 import pytest
@@ -163,10 +165,10 @@ def test_every_storable_type_is_a_valid_argument_type(annotation: Any, value: An
     ("annotation", "words"),
     [
         (Node, "Node cannot be stored; it contains itself: write Any"),
-        (tuple[int, ...], "write list"),
-        (set[str], "set.*cannot be stored; write list"),
-        (tuple[int, int], "write list"),
-        (dict[int, str], "keys of a map must be str"),
+        (deque[int], "write list"),
+        (set[list[str]], "set.*cannot be stored; a set needs a hashable"),
+        (str | UUID, "stored alike"),
+        (dict[float, str], "a key must be a str, int"),
         (Object, r"write Ref\[Object\]"),
         (complex, "use str, int"),
     ],

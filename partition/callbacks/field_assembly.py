@@ -1,0 +1,80 @@
+"""Compiles the annotation and the default of one field."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+from msgspec.structs import replace
+
+from connserver.protocol.annotations import (
+    Boundable,
+    Choice,
+    Primitive,
+    Record,
+    Type,
+    Unknown,
+    options_of,
+    read_annotation,
+    unenforced,
+    walk,
+)
+from partition.objects.codecs import codec_of
+from partition.objects.field_constraints import violations_of
+from partition.objects.fields import compile_type
+from partition.objects.kinds import REQUIRED, Field
+from partition.objects.watched_maps import normalized
+
+
+def compile_field(name: str, annotation: Any, default: Any, warn: Callable[[str], None]) -> Field:
+    """Return a stored field without markers. Raises TypeError, with advice."""
+    type_ = read_annotation(annotation)
+    if any(isinstance(each, Unknown) for each in walk(type_)):
+        type_ = _without_marks(annotation, warn)
+    field = Field(
+        name,
+        compile_type(type_),
+        REQUIRED,
+        transient=False,
+        codec=codec_of(type_),
+        violations=violations_of(type_),
+        limits_whole=isinstance(type_, Boundable) and bool(type_.constraints),
+        mixes_booleans=_mixes_booleans(type_),
+    )
+    for warning in unenforced(type_):
+        warn(warning)
+    if _has_own_bounds(type_):
+        warn("Bounds has no effect on fields; write msgspec.Meta(ge=…, max_length=…) to enforce limits")
+    if default is REQUIRED:
+        return field
+    try:
+        plain = normalized(field.codec.encode(default) if field.codec else default)
+        field.type.check(plain)
+    except ValueError as error:
+        raise TypeError(f"the default does not match the annotation: {error}") from None
+    return replace(field, default=plain)
+
+
+def _without_marks(annotation: Any, warn: Callable[[str], None]) -> Type:
+    """Earlier releases load a field whose `Bounds` do not fit its type."""
+    type_ = read_annotation(get_type_hints(SimpleNamespace(__annotations__={"": annotation}))[""])
+    compile_type(type_)
+    warn("its Bounds do not fit its type, so nothing in its Annotated is enforced; remove them")
+    return type_
+
+
+def _has_own_bounds(type_: Type) -> bool:
+    """The bounds in a record do not count, because it is often the type of an argument too."""
+    in_records = {id(inner) for each in walk(type_) if isinstance(each, Record) for inner in walk(each)}
+    return any(getattr(each, "bounds", None) and id(each) not in in_records for each in walk(type_))
+
+
+def _mixes_booleans(type_: Type) -> bool:
+    classes: set[type | None] = set()
+    for option in options_of(type_):
+        if isinstance(option, Choice):
+            classes.update(map(type, option.values))
+        elif isinstance(option, Primitive):
+            classes.add({"boolean": bool, "integer": int, "number": int}.get(option.name))
+    return {bool, int} <= classes
