@@ -6,12 +6,15 @@ A delta is a map with up to three members, which are applied in this order:
 * `set`: new values, nested in their maps: `{"pawns": {"ann": {"x": 5}}}` changes one coordinate.
 * `splice`: items of `[path, at, dropped, added]`, each replacing `dropped` items of a list from index `at`.
 
+New keys go to the end of their map, so an entry that has moved is in both `gone` and `set`.
+
 The full state is a delta against the empty state: `{"set": state}`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import dropwhile
 from typing import Any
 
 from connserver.protocol.model import Message, Value
@@ -19,7 +22,7 @@ from connserver.protocol.model import Message, Value
 
 def difference(old: Message, new: Message, *, splice: bool = True) -> Message:
     """Return the delta from `old` to `new`; empty if they are equal. Without `splice`, lists are replaced
-    whole.
+    whole, and the order of keys is ignored.
     """
     gone: list[Value] = []
     splices: list[Value] | None = [] if splice else None
@@ -51,6 +54,9 @@ def _changed(
         elif cls is not type(before):
             changed[name] = value
         elif cls is dict:
+            if splices is not None and (moved := before.keys() & appended_keys(before, value)):
+                gone += [[*path, name, key] for key in before if key in moved]
+                before = {key: item for key, item in before.items() if key not in moved}
             if inner := _changed(before, value, (*path, name), gone, splices):
                 changed[name] = inner
         elif cls is not list:
@@ -62,6 +68,15 @@ def _changed(
         elif splice := _splice(before, value):
             splices.append([[*path, name], *splice])
     return changed
+
+
+def appended_keys(old: Message, new: Message) -> list[str]:
+    """Return the last keys of `new`, from the first that is new or out of the order of `old`."""
+    old_keys, keys = list(old), list(new)
+    if keys[: len(old_keys)] == old_keys:
+        return keys[len(old_keys) :]
+    remaining = iter(old_keys)
+    return list(dropwhile(lambda key: key in remaining, keys))
 
 
 def _splice(old: list[Value], new: list[Value]) -> list[Value]:
@@ -91,7 +106,7 @@ def _same(left: Any, right: Any) -> bool:
     if kind is list:
         return all(map(_same, left, right))
     if kind is dict:
-        return all(_same(value, right[name]) for name, value in left.items())
+        return list(left) == list(right) and all(map(_same, left.values(), right.values()))
     return True
 
 

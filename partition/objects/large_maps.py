@@ -72,9 +72,13 @@ class LargeMap:
         replaced = pack_entries(value, sorted(keys.difference(removed, added)))
         appended = pack_entries(value, added)
         blocks, former = edit(self._blocks, removed, replaced, appended)
-        current = [*replaced.values(), *appended.values()]
-        part = SharedPart(field.name, join_entries(former), join_entries(current), 0)
-        return Update((removed, changed, blocks), keys, join_blocks(blocks, len(value)), part)
+        stored = join_blocks(blocks, len(value))
+        if len(removed) == len(exact):  # rebuilt, and perhaps mostly in the same order
+            part = SharedPart(field.name, self.stored, stored, 0)
+        else:
+            current = [*replaced.values(), *appended.values()]
+            part = SharedPart(field.name, join_entries(former), join_entries(current), 0, added)
+        return Update((removed, changed, blocks), keys, stored, part)
 
     def _added_keys(self, value: WatchedMap, count: int) -> list[str]:
         added = list(islice(reversed(value), count))[::-1]  # new entries are at the end

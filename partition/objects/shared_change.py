@@ -18,13 +18,15 @@ from partition.objects.kinds import Kind
 class SharedPart(Struct, frozen=True):
     """A changed shared field: its packed values, or slices of them that contain all differences.
 
-    `skipped` is the number of list items before the slice.
+    `skipped` is the number of list items before the slice. The slices of a map are unordered; `appended`
+    lists the keys that were added or moved to its end, and is None for a whole value.
     """
 
     name: str
     before: bytes
     after: bytes
     skipped: int
+    appended: Sequence[str] | None = None
 
 
 class SharedChange(Struct, frozen=True, eq=False):
@@ -42,9 +44,14 @@ class SharedChange(Struct, frozen=True, eq=False):
         """Return the difference to send to clients, which is empty if they see no change."""
         before: dict[str, Any] = {}
         after: dict[str, Any] = {}
+        appended: dict[str, list[str]] = {}
         for part in self.parts or ():
             old, new = msgpack.unpackb(part.before), msgpack.unpackb(part.after)
             types = {type(old), type(new), type(before.get(part.name)), type(after.get(part.name))}
+            if part.appended is not None:
+                appended.setdefault(part.name, []).extend(part.appended)
+            elif type(old) is dict is type(new) and len(self.parts or ()) > 1:
+                appended.setdefault(part.name, []).extend(shared_changes.appended_keys(old, new))
             if part.name not in before:
                 before[part.name], after[part.name] = old, new
             elif types == {dict}:
@@ -55,7 +62,7 @@ class SharedChange(Struct, frozen=True, eq=False):
                 break  # slices of a list may cover different ranges, so compare the whole images
         else:
             if self.parts is not None:
-                return self._with_absolute_indexes(shared_changes.difference(before, after))
+                return self._with_absolute_indexes(_ordered_difference(before, after, appended))
         return shared_changes.difference(shared_state(kind, self.former), shared_state(kind, self.image))
 
     def _with_absolute_indexes(self, difference: Message) -> Message:
@@ -67,6 +74,25 @@ class SharedChange(Struct, frozen=True, eq=False):
             if len(path) == 1:
                 splice[1] = at + skipped[path[0]]
         return difference
+
+
+def _ordered_difference(
+    before: dict[str, Any], after: dict[str, Any], appended: dict[str, list[str]]
+) -> Message:
+    """Return the difference of fields, of which those in `appended` hold unordered entries of maps."""
+    moved: list[Any] = []
+    for name, keys in appended.items():
+        old, new = before[name], after[name]
+        last = {key: new.pop(key) for key in reversed(keys) if key in new}
+        for key in last:
+            if key in old:
+                del old[key]
+                moved.append([name, key])
+        after[name] = {key: new[key] for key in old if key in new} | dict(reversed(last.items()))
+    difference: Any = shared_changes.difference(before, after)
+    if moved:
+        difference["gone"] = moved + difference.get("gone", [])
+    return difference  # type: ignore[no-any-return]
 
 
 def _add_entries(before: Message, after: Message, old: Message, new: Message) -> None:

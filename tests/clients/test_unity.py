@@ -118,6 +118,11 @@ def test_netcode_vectors(netcode: list[str]) -> None:
     check_vectors([*netcode, "vectors"])
 
 
+@needs_mono
+def test_new_keys_of_a_shared_map_go_to_its_end(tmp_path: Path) -> None:
+    assert subprocess.check_output(compiled(tmp_path / "order.exe", LIBRARY, HERE / "order")) == b"bcad"
+
+
 def printed(command: list[str], check: str, given: str = "") -> list[Any]:
     """The results of a check in netcode/Program.cs."""
     done = subprocess.run([*command, check], input=given, stdout=subprocess.PIPE, text=True, check=True)

@@ -15,6 +15,22 @@ namespace ConnServer
     {
         const double LargestInteger = 9007199254740991;
         static readonly List<object> NoItems = new List<object>();
+        const int MaxOrderedEntries = 1000;
+
+        /// <summary>Whether entries were removed, whose positions a dictionary gives to the next new keys.</summary>
+        internal bool HasGaps;
+
+        /// <summary>Makes new keys go to the end, as on the server, unless the map is too large to copy.</summary>
+        internal void CloseGaps()
+        {
+            if (Count > MaxOrderedEntries)
+                return;
+            HasGaps = false;
+            var entries = new List<KeyValuePair<string, object>>(this);
+            Clear();
+            foreach (var entry in entries)
+                Add(entry.Key, entry.Value);
+        }
 
         public Map()
         {

@@ -122,7 +122,7 @@ namespace ConnServer
             if (message.GetFlag("all"))
                 Shared.Clear();
             foreach (object path in message.ReadList("gone"))
-                Remove(Shared, (List<object>)path);
+                Remove(Shared, (List<object>)path, keepsOrder: sent == 0 && !isVolatile);
             if (message.Get("set") is Map values)
                 Merge(Shared, values);
             foreach (object splice in message.ReadList("splice"))
@@ -216,10 +216,10 @@ namespace ConnServer
             return from;
         }
 
-        static void Remove(Map from, List<object> path)
+        static void Remove(Map from, List<object> path, bool keepsOrder)
         {
-            if (Follow(from, path, path.Count - 1) is Map holder)
-                holder.Remove((string)path[path.Count - 1]);
+            if (Follow(from, path, path.Count - 1) is Map holder && holder.Remove((string)path[path.Count - 1]))
+                holder.HasGaps |= keepsOrder;
         }
 
         void Splice(List<object> splice)
@@ -237,6 +237,8 @@ namespace ConnServer
         {
             foreach (var field in updated)
             {
+                if (into.HasGaps && !into.ContainsKey(field.Key))
+                    into.CloseGaps();
                 if (!(field.Value is Map values))
                 {
                     into[field.Key] = Map.Copy(field.Value);
