@@ -122,10 +122,13 @@ def parse_note(fields: Mapping[str, Any], sources: Sources) -> Note | None:
         case "process.prints":
             return Note("info", str(fields["text"]))
         case "plugin.says":
-            extras = [f"{key[2:]}={value}" for key, value in fields.items() if key.startswith("x_")]
-            return Note(level, " ".join([str(fields["text"]), *extras]))
+            return Note(level, " ".join([str(fields["text"]), *_extras(fields)]))
         case _:
             return _generic_note(str(event), level, fields, sources)
+
+
+def _extras(fields: Mapping[str, Any]) -> list[str]:
+    return [f"{key[2:]}={value}" for key, value in fields.items() if key.startswith("x_")]
 
 
 def _incident_note(what: str, traceback: str, sources: Sources) -> Note:
@@ -145,7 +148,9 @@ def _generic_note(event: str, level: str, fields: Mapping[str, Any], sources: So
         text = " ".join(
             [event, *[f"{key}={value}" for key, value in fields.items() if key not in _COMMON_FIELDS]]
         )
-    return Note(level, str(text).strip(), sources.frames(str(fields.get("traceback", ""))))
+    else:
+        text = " ".join([str(text).strip(), *_extras(fields)])
+    return Note(level, text, sources.frames(str(fields.get("traceback", ""))))
 
 
 @dataclass(slots=True)

@@ -32,6 +32,10 @@ STDERR: Final = 2
 MAX_LIMITED_EVENTS: Final = 256
 """Events that a RateLimited logger counts separately. Event names are constants, so there are never more
 unless by mistake."""
+_STANDARD: Final = frozenset(
+    {*vars(logging.makeLogRecord({})), "message", "asctime", "connserver_attribution"}
+)
+"""The attributes of a record that do not come from `extra=`."""
 
 
 class MissingLines:
@@ -136,6 +140,7 @@ class LineFormatter(logging.Formatter):
         fields: dict[str, Any] | None = getattr(record, "connserver_fields", None)
         if fields is None:  # a library's record: the event is named after its logger
             fields, event = {"message": _message(record)}, f"library.{record.name}"
+            fields |= {f"x_{name}": value for name, value in vars(record).items() if name not in _STANDARD}
         else:
             event = str(record.args[0]) if isinstance(record.args, tuple) and record.args else ""
         attribution: dict[str, str] = getattr(record, "connserver_attribution", {})

@@ -270,3 +270,11 @@ def test_the_number_of_limits_is_bounded() -> None:
     for number in range(10_000):
         noise.log.info(f"event.{number}")
     assert len(noise.lines()) <= 257
+
+
+def test_the_extra_fields_of_a_standard_logger_are_kept_without_secrets() -> None:
+    stream = configured(format="json")
+    logging.getLogger("game").warning("moved", extra={"room": "a", "token": "hunter2"})
+    extras = {name: value for name, value in only_line(stream).items() if name.startswith("x_")}
+    assert extras.keys() == {"x_room", "x_token"} and extras["x_room"] == "a"
+    assert "hunter2" not in stream.getvalue()
