@@ -12,6 +12,7 @@ from connserver.limits import OBJECT_BYTES
 from connserver.protocol.objects import Object
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import Row, pack_record, replace
+from connserver.world.entity import SERVER_FIELDS
 from partition.objects.copied_values import CopiedValue, split_map
 from partition.objects.drafts import Draft
 from partition.objects.edits import Edit, unpack
@@ -60,6 +61,11 @@ def check_writable(kind: Kind, draft: Draft) -> None:
     """After `Draft.check`, raise ValueError if read-only fields of a borrowed object have changed."""
     unique = [name for name in kind.unique if draft.live.__dict__[name] != draft.before[name]]
     for name in (*unique, *(draft.transients or ())):
+        if kind.is_tracked and name in SERVER_FIELDS:
+            raise ValueError(
+                f"entity {kind.name}: a borrowed entity cannot teleport, walk or change its speed; do that "
+                "in one of its own methods, which you run with ctx.call"
+            )
         what = "unique" if name in unique else "fast or transient"
         raise ValueError(
             f"kind {kind.name}: the field {name!r} is {what}, so it is read-only in a borrowed object; "

@@ -144,6 +144,8 @@ class Client:
 
     def world(self, name: str, /) -> WorldView:
         """Join a world, and advance the clock to its first frame. Raises `ClientError` if it refuses."""
+        if self._cluster.plugins.room_kind(name).name:
+            raise ClientError("not_found", f"{name} is a room, not a world: use `join`, or check the name")
         former, view = self._worlds.get(name), WorldView(self, name)
         self._worlds[name] = view
         try:

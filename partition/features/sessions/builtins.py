@@ -161,6 +161,9 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
     """Join a room, or find one of a kind. The room's group replies, and then sends `history` past events."""
     room = _room(session, fields)
     world = group.plugins.worlds.get(room)
+    if world is None and "chunks" in fields and group.plugins.room_kind(room) is PLAIN:
+        worlds = ", ".join(sorted(group.plugins.worlds)) or "none"
+        raise ClientError("not_found", f"{room} is not a world; the worlds are: {worlds}")
     if world is None and not _is_open(group, room) and room not in session.rooms:
         why = UNDECLARED if group.plugins.room_kind(room) is PLAIN else ""
         raise ClientError("forbidden", f"{room}: only plugins can add users to this room{why}")

@@ -118,7 +118,7 @@ class Memberships:
             fields=fields,
             profile=self._profiles.of(session) if kind.kind is not None else {},
             question=request,
-            create=request is None or ":" not in room or kind.declared.create,
+            create=request is None or is_search or kind.declared.create,
             party=party or [],
             continuation=continuation,
         )

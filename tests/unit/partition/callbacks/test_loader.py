@@ -277,7 +277,7 @@ UNTYPED = """
     class Chess(Rules, Game):
         COLORS = ["white", "black"]
         names: ClassVar = {{}}
-        _cache = {{}}
+        _costs = [1]
         first = ("white", 1)
         title = "Chess"
         squares: list[str] = []
@@ -291,6 +291,7 @@ def test_constants_in_a_class_need_no_type(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.filterwarnings("ignore:.*its type is missing")
 def test_what_runs_already_is_not_refused_for_a_type_that_is_missing(tmp_path: Path) -> None:
     place = folder(tmp_path, UNTYPED.format("bag = []"))
     assert f"{place}/main.py:12: kind chess, field 'bag': its type is missing" in refusal(place)
