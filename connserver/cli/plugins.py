@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver.cli.confirmation import confirm
 from connserver.cli.find import admin
 from connserver.cli.host.deletions import announce, yes_option
 from connserver.cli.output import (
-    ChangingText,
     Column,
     TerminalProgress,
     console,
@@ -25,7 +25,7 @@ from connserver.cli.screen import as_typed
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
-    from connserver.admin.plugins.change import DataLossHandlers, ShorterRetention
+    from connserver.admin.plugins.change import DataLossHandlers
     from connserver.admin.plugins.operations import ChangeReport
     from connserver.cluster.admin_api.plugins import WorkerPlugin
     from connserver.config import ClusterConfig
@@ -146,10 +146,11 @@ def list_command(context: click.Context, as_json: bool) -> None:
 @click.argument("path", metavar="PATH|NAME")
 @groups_option
 @timeout_option
+@yes_option
 @json_option
 @click.pass_context
 def attach_command(
-    context: click.Context, path: str, groups: str, timeout_ms: int | None, as_json: bool
+    context: click.Context, path: str, groups: str, timeout_ms: int | None, yes: bool, as_json: bool
 ) -> None:
     """Attach a plugin to the running cluster.
 
@@ -165,9 +166,16 @@ def attach_command(
 
     warnings: list[str] = []
     with admin(context) as cluster, _rollout_progress() as show:
-        handlers = _announcing_losses(cluster.config, yes=True)  # `attach` has no --yes, so it never asks
+        handlers = _announcing_losses(yes=yes)
         report = attach_plugin(
-            cluster, path, groups, timeout_ms=timeout_ms, handlers=handlers, warn=warnings.append, show=show
+            cluster,
+            path,
+            groups,
+            yes,
+            timeout_ms=timeout_ms,
+            handlers=handlers,
+            warn=warnings.append,
+            show=show,
         )
     _print_report(report, as_json, warnings)
 
@@ -189,7 +197,7 @@ def detach_command(context: click.Context, name: str, groups: str, as_json: bool
     from connserver.admin.plugins.operations import detach_plugin
 
     with admin(context) as cluster, _rollout_progress() as show:
-        handlers = _announcing_losses(cluster.config, yes=False)
+        handlers = _announcing_losses(yes=False)
         report = detach_plugin(cluster, name, groups, handlers=handlers, show=show)
     _print_report(report, as_json)
 
@@ -224,9 +232,9 @@ def reload_command(
     from connserver.admin.plugins.operations import reload_plugin
 
     with admin(context) as cluster, _rollout_progress() as show:
-        handlers = _announcing_losses(cluster.config, yes=yes)
+        handlers = _announcing_losses(yes=yes)
         report = reload_plugin(
-            cluster, name, path, groups, timeout_ms=timeout_ms, handlers=handlers, show=show
+            cluster, name, path, groups, yes, timeout_ms=timeout_ms, handlers=handlers, show=show
         )
     _print_report(report, as_json)
 
@@ -240,8 +248,8 @@ def reload_command(
 def check_command(context: click.Context, name: str, path: str | None, groups: str, as_json: bool) -> None:
     """Show what `plugin reload` would do (a dry run).
 
-    Every node and group tests the files against its stored objects. The exit status is 1 if any of them would
-    reject the plugin.
+    Every node and group tests the files against its stored objects, and counts what they would delete, hide
+    or leave without a handler. The exit status is 1 if any of them would reject the plugin.
 
     \b
     Examples:
@@ -255,7 +263,8 @@ def check_command(context: click.Context, name: str, path: str | None, groups: s
     if as_json:
         print_json(report)
         return
-    echo(f"{_describe_versions(report)} is possible")
+    verdict = "deletes stored data, and needs confirmation or --yes" if report.deletes else "is possible"
+    echo(f"{_describe_versions(report)} {verdict}")
     for field in report.invisible:
         echo(field.text)
     for line in (*(reset.text for reset in report.resets), *report.deletes, *report.warnings):
@@ -281,8 +290,8 @@ def rollback_command(context: click.Context, name: str, groups: str, yes: bool, 
     from connserver.admin.plugins.operations import roll_back_plugin
 
     with admin(context) as cluster, _rollout_progress() as show:
-        handlers = _announcing_losses(cluster.config, yes=yes)
-        report = roll_back_plugin(cluster, name, groups, handlers=handlers, show=show)
+        handlers = _announcing_losses(yes=yes)
+        report = roll_back_plugin(cluster, name, groups, yes, handlers=handlers, show=show)
     _print_report(report, as_json)
 
 
@@ -356,19 +365,19 @@ def _rollout_progress() -> Iterator[Callable[[str], None]]:
         raise
 
 
-def _announcing_losses(config: ClusterConfig, *, yes: bool) -> DataLossHandlers:
-    """Return handlers that print which data a change loses, and ask for confirmation at a terminal."""
-    from connserver.admin.host.deletions import room_deletions
+def _announcing_losses(*, yes: bool) -> DataLossHandlers:
+    """Return handlers that print which data a change loses. A script needs --yes to delete stored data."""
     from connserver.admin.plugins.change import DataLossHandlers
 
-    def on_shorter_retention(kinds: list[ShorterRetention]) -> None:
-        deletions = room_deletions(config, kinds, ChangingText().show)
-        announce(deletions, "Change the plugin and delete this data?", yes=yes)
+    def on_deletions(sentences: list[str]) -> None:
+        for sentence in sentences:
+            echo(sentence, err=True)
+        confirm("Change the plugin and delete this data?", yes=yes)
 
     def on_resets(resets: list[ResetField]) -> None:
         announce([reset.text for reset in resets], "Change the plugin and lose these values?", yes=yes)
 
-    return DataLossHandlers(on_shorter_retention=on_shorter_retention, on_resets=on_resets)
+    return DataLossHandlers(on_deletions=on_deletions, on_resets=on_resets)
 
 
 def _print_report(report: ChangeReport, as_json: bool, warnings: Sequence[str] = ()) -> None:

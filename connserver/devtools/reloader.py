@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
@@ -18,6 +19,7 @@ from connserver.admin.plugins.change import (
     UNCHANGED,
     Change,
     DataLossHandlers,
+    Rollout,
     all_groups,
     roll_out,
     running_plugins,
@@ -63,6 +65,7 @@ class Synced:
     invisible: Mapping[str, Sequence[InvisibleField]] = field(default_factory=dict)
     parked: int = 0
     """How many timers, calls and hooks were parked before."""
+    impacts: Sequence[str] = ()
 
 
 class ReloadReporter(Protocol):
@@ -196,6 +199,8 @@ class Reloader:
     def _report_reload(self, text: str, synced: Synced) -> None:
         self._output.end_version()
         self._reporter.reload(text)
+        for impact in synced.impacts:
+            self._reporter.reload(impact)
         if synced.changed and synced.parked:
             self._reporter.reload(f"failed timers and calls that now run again: {synced.parked}")
         self._rollback_candidates = tuple(synced.invisible)
@@ -208,13 +213,14 @@ class Reloader:
     def _switch_to_previous(self, names: Iterable[str]) -> None:
         with self._connect() as admin:
             for name in names:
-                roll_out(admin, Change(action="rollback", name=name), all_groups(admin))
+                handlers = DataLossHandlers(on_deletions=partial(_reject_deletions, "rollback", name))
+                roll_out(admin, Change(action="rollback", name=name), all_groups(admin), handlers)
 
     def _sync(self) -> Synced:
         with self._connect() as admin:
             parked = sum(not call.job for call in list_parked_calls(admin).calls)
             synced = sync_plugins(admin, self._folders)
-        return Synced(synced.changed, synced.invisible, parked)
+        return replace(synced, parked=parked)
 
     @contextmanager
     def _connect(self) -> Iterator[Admin]:
@@ -234,7 +240,7 @@ def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Sync
     """Make every group run exactly the plugins in these folders, with these handler time limits.
 
     A plugin that was loaded from another folder is reloaded from its current one. Raises ClusterError at the
-    first rejection, and instead of a reload that would reset fast or transient fields.
+    first rejection, and instead of a reload that would delete data, or reset fast or transient fields.
     """
     groups = all_groups(admin)
     running = running_plugins(admin, groups)
@@ -242,7 +248,7 @@ def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Sync
     # Pack everything first, so that nothing is detached while a folder is unreadable.
     packages = {name: pack_folder(folder) for name, folder in folders.items()}
     changed: list[str] = []
-    invisible: dict[str, Sequence[InvisibleField]] = {}
+    rollouts: dict[str, Rollout] = {}
     for name in dict.fromkeys(plugin.name for plugin in running if plugin.name not in folders):
         changed.append(roll_out(admin, Change(action="detach", name=name), groups).name)
     for name, folder in folders.items():
@@ -251,15 +257,23 @@ def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Sync
         copies = [plugin for plugin in running if plugin.name == name]
         outdated = [plugin for plugin in copies if (plugin.digest, plugin.folder) != (package.digest, source)]
         if not copies:
-            invisible[name] = roll_out(admin, replace(change, action="attach", name=""), groups).invisible
+            handlers = DataLossHandlers(on_deletions=partial(_reject_deletions, "attach", source))
+            rollouts[name] = roll_out(admin, replace(change, action="attach", name=""), groups, handlers)
         elif outdated:
-            handlers = DataLossHandlers(on_resets=partial(_reject_resets, name))
-            invisible[name] = roll_out(
-                admin, change, [plugin.group for plugin in outdated], handlers
-            ).invisible
+            handlers = DataLossHandlers(
+                on_deletions=partial(_reject_deletions, "reload", name),
+                on_resets=partial(_reject_resets, name),
+            )
+            rollouts[name] = roll_out(admin, change, [plugin.group for plugin in outdated], handlers)
         if not copies or any(plugin.digest != package.digest for plugin in outdated):
             changed.append(name)
-    return Synced(changed, {name: fields for name, fields in invisible.items() if fields})
+    invisible = {name: rollout.invisible for name, rollout in rollouts.items() if rollout.invisible}
+    return Synced(changed, invisible, impacts=[text for each in rollouts.values() for text in each.impacts])
+
+
+def _reject_deletions(action: str, argument: str, sentences: list[str]) -> None:
+    command = f"cs-cluster plugin {action} {shlex.quote(argument)} --yes"
+    raise ClusterError(f"{' '.join(sentences)} To accept the loss, run `{command}`")
 
 
 def _reject_resets(name: str, resets: list[ResetField]) -> None:

@@ -17,6 +17,7 @@ from connserver.parts.mentions import Holder
 from connserver.parts.moderation import MAX_LINE_CHARS, Moderation
 from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
+from connserver.plugin.retention import Retention
 from connserver.plugin.unfinished import finished
 from connserver.protocol.names import composed
 
@@ -133,6 +134,10 @@ class Chat(Moderation):
         self._private_kept_s = private_kept_s
         super().__init__(plugin, name, role=role, newcomers_wait_s=newcomers_wait_s)
         self._mentions.track(self.PublicChannel, self.PrivateChannel)
+        plugin.retentions += [
+            Retention(f"lines of the chat {name}", lines, "entries", f"{kind}.lines", "message", "deletes {}")
+            for kind in (name, f"{name}-private")
+        ]
 
     @part.room("", kept_s=PUBLIC_RETENTION_S, undo="skip")
     class PublicChannel(Channel):

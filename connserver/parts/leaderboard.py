@@ -41,6 +41,7 @@ from connserver.parts.ordering import (
     retain,
 )
 from connserver.parts.part import Part
+from connserver.plugin.retention import Retention
 
 FILTERS: Final = 16
 MAX_PLACES: Final = 3000
@@ -99,6 +100,8 @@ class Leaderboard(Part):
         self._lowest = lowest
         super().__init__(plugin, name)
         self._stamps = Stamps(plugin, name)
+        option, rows = f"places of the leaderboard {name}", f"{name}-board.players"
+        plugin.retentions.append(Retention(option, places, "entries", rows, "score", "deletes {}"))
 
     # --- for the game ---
 

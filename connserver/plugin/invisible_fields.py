@@ -15,7 +15,8 @@ class InvisibleField(Struct, frozen=True):
     * `field`: its path, such as "ships" or "merchants.*.wins"; empty if the whole kind is no longer declared.
     * `objects`: the number of objects that have it, or None if unknown.
     * `schema`: the kind's current schema version.
-    * `successor`: a new field that may be this one renamed; empty if there is no candidate.
+    * `successor`: a new field that may be this one renamed; empty if there is no candidate. For a whole
+      kind, it is the kind that a migration has renamed to this name.
     """
 
     kind: str
@@ -36,10 +37,17 @@ class InvisibleField(Struct, frozen=True):
     def __str__(self) -> str:
         """Return a warning that tells the game's author how to rename or delete the field."""
         where = {None: "", 1: " in 1 object"}.get(self.objects, f" in {self.objects} objects")
+        if not self.field and self.successor:
+            return (
+                f"kind {self.kind} now has the objects of {self.successor}. What was stored as {self.kind} "
+                f"before that migration is now invisible. It stays stored{where}; to reach it, rename it to "
+                "another kind in the same call"
+            )
         if not self.field:
             return (
                 f"kind {self.kind} is no longer declared, and is now invisible. It stays stored{where}, and "
-                "reappears when you declare it again"
+                "reappears when you declare it again. If you renamed it, add "
+                f'plugin.migrate(kinds={{"{self.kind}": "NEW NAME"}})'
             )
         to, successor = self.schema + 1, self.successor or "NEW NAME"
         return (

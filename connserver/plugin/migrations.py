@@ -7,6 +7,7 @@ entry in the field `merchants`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from connserver.plugin.declarations import MigrationDeclaration
@@ -14,6 +15,19 @@ from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.objects import Object
 
 Fields = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class DeclaredMigration:
+    """A migration that says which paths it has `moved` and `dropped`, for `plugin check`."""
+
+    function: Callable[[Fields], Fields]
+    moved: frozenset[str]
+    dropped: tuple[str, ...] = ()
+
+    def __call__(self, fields: Fields) -> Fields:
+        """Migrate the fields of one object."""
+        return self.function(fields)
 
 
 def declare_renames(
@@ -25,9 +39,11 @@ def declare_renames(
 ) -> list[MigrationDeclaration]:
     """Return the migrations to schema `to` and back. Raises `PluginLoadError` if the paths are invalid."""
     _check_paths(renamed, dropped, source)
+    up = DeclaredMigration(_up(renamed, dropped), frozenset(renamed), dropped)
+    down = DeclaredMigration(_down(renamed), frozenset(renamed.values()))
     return [
-        MigrationDeclaration(kind=kind, to=to, down=False, function=_up(renamed, dropped), source=source),
-        MigrationDeclaration(kind=kind, to=to - 1, down=True, function=_down(renamed), source=source),
+        MigrationDeclaration(kind=kind, to=to, down=False, function=up, source=source),
+        MigrationDeclaration(kind=kind, to=to - 1, down=True, function=down, source=source),
     ]
 
 

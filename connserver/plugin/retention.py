@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 from msgspec import Struct
+
+from connserver.plugin.impacts import Impact
+
+TEMPORARY_S: Final = 600.0
+"""Rooms and instances that were kept no longer than this default can be deleted sooner without consent."""
 
 
 class Retention(Struct, frozen=True):
@@ -29,3 +34,15 @@ class Retention(Struct, frozen=True):
     def key(self) -> str:
         """Identifies the option across versions."""
         return f"{self.limits} {self.subject}"
+
+    def lowered_from(self, old: float, count: int, *, is_partial: bool = False) -> Impact:
+        """Describe the change from a higher value."""
+        is_temporary = self.limits in ("rooms", "instances") and old <= TEMPORARY_S
+        text = f"Changing {self.option} from {old:.12g} to {self.value:.12g} {self.effect}."
+        return Impact(text, self.noun, count, deletes=not is_temporary, is_partial=is_partial)
+
+
+def room_retention(kind: str, kept_s: float) -> Retention:
+    """Return the `kept_s` of a room kind."""
+    effect = "deletes {} and the state stored there, after that long without a member"
+    return Retention(f"kept_s of the room kind {kind}", kept_s, "rooms", kind, "room", effect)

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import TypedDict
+from typing import Final, TypedDict
 
 from connserver.errors import PluginLoadError
 from connserver.plugin.fixed_options import NEEDED_BY, ChangeableOption, option_text
 from connserver.world.declarations import AVATAR_OF
 from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.retentions import retentions_of
 from partition.objects.kinds import Kind
 
 
@@ -27,10 +28,18 @@ class KindOptions(TypedDict):
 FixedOptions = Mapping[str, KindOptions]
 """By the name of the kind."""
 
+RETENTIONS: Final = "cs.retentions"
+"""The entry with the last value of every `Retention`. It outlasts the plugin, room kind or map."""
+
 
 def remember_options(remembered: FixedOptions, plugins: PluginTable) -> FixedOptions:
     """Return the options of these plugins' kinds, and the remembered ones of all other kinds."""
     kinds = plugins.kinds.by_name
+    if values := remembered_retentions(remembered) | {
+        each.key: each.value for each in retentions_of(plugins)
+    }:
+        texts = {key: option_text(float(value)) for key, value in values.items()}
+        remembered = {**remembered, RETENTIONS: KindOptions(schema=1, options=texts)}
     return {name: options for name, options in remembered.items() if name not in kinds} | {
         kind.name: KindOptions(
             schema=kind.schema, options={name: option_text(value) for name, value in kind.fixed.items()}
@@ -38,6 +47,12 @@ def remember_options(remembered: FixedOptions, plugins: PluginTable) -> FixedOpt
         for kind in kinds.values()
         if kind.fixed
     }
+
+
+def remembered_retentions(remembered: FixedOptions) -> dict[str, float]:
+    """Return the value with which a group last ran each retention, by its key."""
+    options = remembered[RETENTIONS]["options"] if RETENTIONS in remembered else {}
+    return {key: float(text) for key, text in options.items()}
 
 
 def refuse_changed_options(

@@ -354,6 +354,10 @@ class PluginTable(Struct, kw_only=True, eq=False):
         """Return the method with this `call_name`."""
         return self.internals.get(name) or self._called.get(name)
 
+    def all_called(self) -> dict[str, Method]:
+        """Return all that `called` finds."""
+        return self._called | self.internals
+
     def internal_of(self, callback: Callable[..., Any] | str) -> Method:
         """The internal method with this function or full name; TypeError if there is none."""
         owner = getattr(callback, "__self__", None)

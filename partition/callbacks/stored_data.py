@@ -10,10 +10,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from connserver.cluster.messages import Image
+from connserver.plugin.impacts import Impact
 from connserver.plugin.invisible_fields import InvisibleField
+from connserver.plugin.migrations import DeclaredMigration
 from connserver.plugin.reset_fields import ResetField, distinct
 from partition.callbacks.fixed_options import FixedOptions, refuse_changed_options, remember_options
 from partition.callbacks.kept_speeds import kept_speeds
@@ -21,8 +23,10 @@ from partition.callbacks.key_scopes import key_scopes_in_use, refuse_moved_route
 from partition.callbacks.live_data import LiveSample, live_samples, resets_of_image, resets_of_sample
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.fields import ANY_MEMBER
+from partition.objects.image_tables import ImageSnapshot
 from partition.objects.kinds import USER, Kind
 from partition.objects.store import Store
+from partition.objects.stored_form import readable
 
 Paths = Mapping[str, str]
 """What a kind declares: the path of each stored field and member → the name of its type."""
@@ -48,7 +52,7 @@ class StoredData(Struct, frozen=True):
     * `key_scopes`: the scopes under which responses to idempotency keys may be stored.
     * `live`: objects with their transient fields.
     * `speeds`: see `kept_speeds`.
-    * `waiting`: the call names of the methods that hold or await loans.
+    * `snapshot`: all objects, including those of the server. It stays in the worker.
     """
 
     images: Sequence[Image]
@@ -59,7 +63,7 @@ class StoredData(Struct, frozen=True):
     key_scopes: Sequence[str]
     live: Sequence[LiveSample] = ()
     speeds: Mapping[str, float] = {}
-    waiting: Sequence[str] = ()
+    snapshot: ImageSnapshot = field(default_factory=ImageSnapshot)
 
 
 def stored_data(
@@ -97,6 +101,7 @@ def stored_data(
         key_scopes_in_use(store, plugins),
         live_samples(store, transients, inf if most is None else max_bytes),
         kept_speeds(transients, plugins),
+        store.snapshot(),
     )
 
 
@@ -129,7 +134,8 @@ def examine(new: PluginTable, stored: StoredData) -> list[InvisibleField]:
         if kind is not None and objects:
             rows += _fields(kind, old, invisible[name], all_seen=looked[name] >= objects)
         elif kind is None and old is not None and objects and old.plugin in new.plugins:
-            rows.append(InvisibleField(name, "", objects, old.schema))
+            first = new.renamed_kinds.stored(name)
+            rows.append(InvisibleField(name, "", objects, old.schema, "" if first == name else first))
     return rows
 
 
@@ -149,14 +155,22 @@ def find_resets(new: PluginTable, stored: StoredData) -> list[ResetField]:
     return distinct(resets)
 
 
-def waiting_warnings(new: PluginTable, waiting: Iterable[str]) -> list[str]:
-    """Return a warning for each method that these plugins lack, although calls of it are waiting."""
-    return [
-        f"calls of {name.rpartition('/')[2]} are waiting for objects, and fail with unknown_method after "
-        "this change; to let them run, keep the method until `cs-cluster status` lists no waits"
-        for name in waiting
-        if new.called(name) is None
-    ]
+def find_dropped(new: PluginTable, stored: StoredData) -> Iterable[Impact]:
+    """Yield the fields that new migrations remove. Writing the migration is the consent to that."""
+    for old in stored.declared:
+        kind, objects = new.kinds.by_name.get(old.kind), sum(stored.counts.get(old.kind, {}).values())
+        if kind is None or kind.schema == old.schema or not objects:
+            continue
+        dropped: set[str] = set()
+        for image, fields in readable(image for image in stored.images if image.kind == old.kind):
+            dropped |= (fields.keys() & old.paths.keys()) - kind.read(image).keys() - set(kind.transients)
+        steps = [kind.up.get(to) for to in range(old.schema + 1, kind.schema + 1)]
+        for step in steps or [kind.down.get(to) for to in range(kind.schema, old.schema)]:
+            if isinstance(step, DeclaredMigration):
+                dropped = dropped - step.moved | set(step.dropped)
+        for path in sorted(dropped):
+            text = f"Migrating the kind {kind.name} to schema {kind.schema} removes {path} from up to {{}}."
+            yield Impact(text, "object", objects)
 
 
 def _fields(

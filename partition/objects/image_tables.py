@@ -48,6 +48,10 @@ class ImageSnapshot:
     def __iter__(self) -> Iterator[Image]:
         return chain.from_iterable(map(Column.images, self._columns))
 
+    def of_kind(self, kind: str) -> ImageSnapshot:
+        """Return only the images of one kind."""
+        return ImageSnapshot(column for column in self._columns if column.kind == kind)
+
     def __add__(self, other: ImageSnapshot) -> ImageSnapshot:
         return ImageSnapshot(self._columns + other._columns)
 

@@ -25,9 +25,10 @@ import msgpack
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image, OutputBatch, OutputKind, RequestKind
 from connserver.cluster.messages.updates import message_for
-from connserver.errors import ClientError
+from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import Limits
 from connserver.plugin import Result
+from connserver.plugin.impacts import deletions, totals
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.protocol.ids import Groups, even_groups, named_id, parse_oid
 from connserver.protocol.model import Message, Value, pack, unpack
@@ -50,6 +51,8 @@ from partition.testing.invariants import TrackingStore
 from partition.testing.network import ACKS, Network, Stream
 from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, PluginEnvironment, RecordingDispatcher, Step
+from partition.versions.impact.assess import assess
+from partition.versions.impact.outline import outline_of
 
 MAX_TURNS = 10_000
 """The limit on turns after one event. Exceeding it means that plugins call each other endlessly."""
@@ -329,7 +332,7 @@ class Cluster:
             group.tick(self.now)
         self._run_turns()
 
-    def use(self, plugins: PluginTable) -> list[InvisibleField]:
+    def use(self, plugins: PluginTable, *, delete_data: bool = False) -> list[InvisibleField]:
         """Use other plugins; PluginLoadError, and nothing has changed, if they cannot read a stored object.
 
         Returns the stored fields that they do not show any more.
@@ -339,6 +342,13 @@ class Cluster:
             for group in self.groups
         ]
         invisible_fields = [examine(plugins, data) for data in stored]
+        outline = outline_of(plugins, chain.from_iterable(data.images for data in stored))
+        impacts = totals(impact for data in stored for impact in assess(self.plugins, outline, data))
+        if not delete_data and (deleted := deletions(impacts)):
+            raise PluginLoadError(f"{' '.join(deleted)} To accept that, pass delete_data=True")
+        for impact in impacts:
+            if not impact.deletes:
+                warnings.warn(str(impact), stacklevel=3)
         for text in sorted({text for data in stored for text in speed_warnings(plugins, data.speeds)}):
             warnings.warn(text, stacklevel=3)
         self._fixed = remember_options(self._fixed, self.plugins)

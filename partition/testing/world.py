@@ -569,14 +569,17 @@ class TestWorld:
         name = self._kind(kind)
         return {image.schema for group in self._cluster.groups for image in group.store.images(name)}
 
-    def use(self, plugins: Iterable[Source]) -> None:
+    def use(self, plugins: Iterable[Source], *, delete_data: bool = False) -> None:
         """Replace the plugins, as a reload would. Pass all of them, including the unchanged ones.
 
         Raises `PluginLoadError`, and changes nothing, if the plugins are incompatible, cannot read a stored
         object, or move an HTTP route without its idempotency keys. For each stored field that they no longer
         declare, a warning explains how to rename or drop it.
+
+        A change that [deletes data](plugins.md#what-a-change-does-to-stored-data) is refused too, unless
+        `delete_data` is true. Timers without a method, removed maps and changed tiles get a warning.
         """
-        for invisible in self._cluster.use(_table(plugins)):
+        for invisible in self._cluster.use(_table(plugins), delete_data=delete_data):
             warnings.warn(str(invisible), stacklevel=2)
 
     def check(self) -> None:

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
-from msgspec import Struct
+from msgspec import Struct, convert, to_builtins
 from msgspec.structs import asdict
 
 from connserver import system
@@ -30,6 +30,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S
+from connserver.plugin.impacts import Impact
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField
 from connserver.plugin.source_lines import plugin_warnings
@@ -40,7 +41,8 @@ from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.live_data import LiveSample
 from partition.callbacks.loader import load_plugin, packages_of
 from partition.callbacks.plugin_table import PluginTable
-from partition.callbacks.stored_data import Declared, StoredData, examine, find_resets, waiting_warnings
+from partition.callbacks.stored_data import Declared, StoredData, examine, find_dropped, find_resets
+from partition.versions.impact.outline import Outline, outline_of
 from partition.versions.staging import StagedPlugin, with_source_paths
 
 MAX_STDERR_CHARS = 600
@@ -53,12 +55,13 @@ class DryRunResult(Struct, frozen=True):
     """What the plugins would do to the group's data.
 
     `invisible` lists the stored fields that they do not declare, and `resets` the fields that would lose
-    their values. `kept_s` says how long they keep the empty rooms of each kind. `new_features` says, by
+    their values. `dropped` has the fields that their migrations remove. `new_features` says, by
     plugin, what it does that earlier releases cannot, and `levels` which feature level that needs.
     """
 
     invisible: tuple[InvisibleField, ...]
-    kept_s: dict[str, float]
+    outline: Outline
+    dropped: list[Impact]
     resets: tuple[ResetField, ...]
     warnings: tuple[str, ...] = ()
     new_features: dict[str, str] = {}
@@ -95,7 +98,6 @@ def dry_load(
         "declared": [asdict(kind) for kind in stored.declared],
         "fixed": stored.fixed,
         "speeds": stored.speeds,
-        "waiting": stored.waiting,
         "now": stored.now,
         "key_scopes": stored.key_scopes,
         "needs_login": needs_login,
@@ -127,7 +129,8 @@ def dry_load(
         raise PluginLoadError(reason)
     return DryRunResult(
         tuple(map(InvisibleField.of, result.get("invisible", []))),
-        result.get("kept_s", {}),
+        convert(result.get("outline", {}), Outline, str_keys=True),
+        convert(result.get("dropped", []), list[Impact]),
         tuple(ResetField(**row) for row in result.get("resets", [])),
         tuple(with_source_paths(text, copies) for text in result.get("warnings", [])),
         result.get("new_features", {}),
@@ -201,7 +204,6 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
         resets = [asdict(reset) for reset in find_resets(table, stored)]
     except PluginLoadError as error:
         return {"error": str(error)}
-    kept_s = {name: kind.declared.kept_s for name, kind in table.rooms.items()}
     handlers = *table.declared_internals, *table.client_methods()
     new_features = table.new_features | {
         each.plugin: f"{each.name} borrows objects" for each in handlers if each.signature.borrows
@@ -222,12 +224,12 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
         "levels": levels,
         "new_features": new_features,
         "invisible": [field.row() for field in invisible],
-        "kept_s": kept_s,
+        "outline": to_builtins(outline_of(table, stored.images)),
+        "dropped": to_builtins(list(find_dropped(table, stored))),
         "resets": resets,
         "warnings": [
             *warnings,
             *speed_warnings(table, request.get("speeds", {})),
-            *waiting_warnings(table, request.get("waiting", ())),
         ],
     }
 

@@ -24,6 +24,7 @@ from connserver.cluster.admin_api.plugins import (
     ChangePlugin,
     CheckPluginChange,
     GroupPlugins,
+    ImpactRow,
     InvisibleFieldRow,
     PluginChanged,
     PluginPlan,
@@ -34,7 +35,8 @@ from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
-from connserver.limits import PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
+from connserver.limits import PLUGIN_COUNT_S, PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
+from connserver.plugin.impacts import Impact, deletions
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.package import pack
 from connserver.plugin.reset_fields import ResetField
@@ -44,11 +46,12 @@ from partition.callbacks.fixed_options import refuse_changed_options, remember_o
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import StoredData, stored_data
-from partition.features.transactions.waits import waiting_methods
 from partition.kernel.system_objects import SystemObjects
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.versions.dry_load import MemoryBudget, dry_load
+from partition.versions.impact.assess import assess
+from partition.versions.impact.outline import outline_of
 from partition.versions.loading import (
     DEFAULT_HANDLER_TIMEOUT_MS,
     LoadedPlugins,
@@ -109,6 +112,7 @@ class PlannedChange(Struct, frozen=True):
     shorter_kept_s: tuple[tuple[str, float, float], ...] = ()
     resets: tuple[ResetField, ...] = ()
     warnings: tuple[str, ...] = ()
+    impacts: tuple[Impact, ...] = ()
 
     def describe(self) -> PluginPlan:
         """The result of the operator's command."""
@@ -120,6 +124,7 @@ class PlannedChange(Struct, frozen=True):
             now=after.chosen.version if after else "",
             digest=after.chosen.digest if after else "",
             invisible=[convert(field.row(), InvisibleFieldRow) for field in self.invisible],
+            impacts=[ImpactRow(**asdict(impact)) for impact in self.impacts],
             shorter_kept_s=list(self.shorter_kept_s),
             warnings=list(self.warnings),
             resets=[
@@ -261,11 +266,17 @@ class VersionManager:
             self._unloadable = plugin_set
 
     def _check_repaired(self, repaired: PluginSet, code: Mapping[str, bytes], store: Store) -> None:
-        """Refuse edited files that change a fixed option, because no reload has checked them."""
+        """Refuse edited files that change a fixed option or delete data: no reload has checked them."""
         with self._lock:
             try:
                 table = self._loader.load(repaired, code).table
                 refuse_changed_options(table, repaired.fixed, store.counts(), time.time())
+                stored = StoredData([], {}, [], repaired.fixed, time.time(), (), snapshot=store.snapshot())
+                if deleted := deletions(assess(PluginTable(), outline_of(table), stored, PLUGIN_COUNT_S)):
+                    raise PluginLoadError(
+                        f"{' '.join(deleted)} Revert that in the plugin's directory, and deploy it with "
+                        "`cs-cluster plugin reload`"
+                    )
             except PluginLoadError as error:
                 self.problem = str(error)
                 raise
@@ -342,7 +353,6 @@ class VersionManager:
             remembered=plugin_set.fixed if plugin_set else {},
             now=time.time(),
         )
-        stored = replace(stored, waiting=sorted(filter(self.current.table.called, waiting_methods(store))))
         if plugin_set is None:
             return self.current.plugin_set, dict(self._configured_code), stored
         return plugin_set, read_code(store), stored
@@ -380,13 +390,16 @@ class VersionManager:
             )
         kept_s = {kind: room.declared.kept_s for kind, room in self.current.table.rooms.items()}
         shorter = [
-            (kind, kept_s[kind], new) for kind, new in dry_run.kept_s.items() if new < kept_s.get(kind, 0)
+            (kind, kept_s[kind], new)
+            for kind, new in dry_run.outline.kept_s.items()
+            if new < kept_s.get(kind, 0)
         ]
         return replace(
             plan,
             invisible=dry_run.invisible,
             shorter_kept_s=tuple(shorter),
             resets=dry_run.resets,
+            impacts=(*assess(self.current.table, dry_run.outline, stored, PLUGIN_COUNT_S), *dry_run.dropped),
             warnings=dry_run.warnings,
         )
 

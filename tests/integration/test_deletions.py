@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import time
 from dataclasses import replace
-from math import inf
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -18,7 +17,7 @@ from click.testing import CliRunner, Result
 
 from connserver.admin.host.check import examine
 from connserver.admin.host.deletions import deletions_at_start
-from connserver.cli import dev, group, plugins
+from connserver.cli import dev, group
 from connserver.cli.host import deletions, service, up
 from connserver.cli.recover import describe_deletion
 from connserver.cluster.messages import Image
@@ -31,7 +30,6 @@ from connserver.supervisor.node_settings import write_settings
 from partition.objects.store import Store
 from partition.worker_state import WorkerState
 from tests.support.cluster import new_cluster, wait_for
-from tests.support.plugin_cluster import PluginCluster
 
 pytestmark = pytest.mark.integration
 ADD_HISTORY = """
@@ -174,17 +172,3 @@ def test_apply_reports_how_much_history_it_deletes_before_prompting(postgres: st
             cluster.ask("user", "role", "alice", "--add", "smith")
             count = "SELECT count(*) FROM history WHERE oid = 7"
             wait_for("the announced deletion", lambda: connection.execute(count).fetchone() == (20,))
-
-
-def test_shorter_room_retention_is_announced_before_the_plugin_runs(
-    host: Host, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    cluster = PluginCluster(game="new")
-    cluster.config, cluster.plan_extras = host.last_run, {"shorter_kept_s": [["match", inf, 600.0]]}
-    monkeypatch.setattr(plugins, "admin", lambda context: cluster)
-    monkeypatch.setattr(deletions, "is_attended", lambda: True)
-    monkeypatch.setattr(click, "confirm", Mock(side_effect=click.Abort))
-    declined = host.run("plugin", "rollback", "game")
-    assert "kept_s of the room kind match from inf to 600 deletes 1 empty room " in declined.stderr
-    assert not cluster.switched_groups
-    assert host.run("plugin", "rollback", "game", "--yes").exit_code == 0 and cluster.switched_groups

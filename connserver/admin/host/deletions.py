@@ -1,17 +1,15 @@
 """Tells operators which data a change of settings deletes, and how much, before the change takes effect.
 
 A setting that limits how long something is kept must have an entry in RETENTIONS. `apply`, `up`, `dev`,
-`upgrade`, `service install` and `check` then report it. `kept_s` of a room kind is reported in the same way
-when a plugin changes.
+`upgrade`, `service install` and `check` then report it. For plugins, see `partition.versions.impact`.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -78,10 +76,10 @@ def _count_dependent_views(connection: BoundedConnection, _: float) -> int:
     return len(ViewSchemas.of(connection).dependent_views(connection))
 
 
-def _count_idle_rooms(connection: BoundedConnection, idle_s: float, kind: str = "") -> int:
+def _count_idle_rooms(connection: BoundedConnection, idle_s: float) -> int:
     cutoff = time.time() - idle_s
     rooms = _stored_fields(connection, "cs.room")
-    return sum(room.get("kind", "") == kind and 0 < room.get("empty_since", 0) <= cutoff for room in rooms)
+    return sum(not room.get("kind") and 0 < room.get("empty_since", 0) <= cutoff for room in rooms)
 
 
 def _count_old_sessions(connection: BoundedConnection, max_age_s: float) -> int:
@@ -149,24 +147,6 @@ def deletions(old: ClusterConfig, new: ClusterConfig, show: Callable[[str], None
     """
     changes = [RetentionChange(each, *map(attrgetter(each.setting), (old, new))) for each in RETENTIONS]
     return _describe([change for change in changes if change.is_shorter], new, show)
-
-
-def room_deletions(
-    config: ClusterConfig, kinds: Iterable[tuple[str, float, float]], show: Callable[[str], None] = ignore
-) -> list[str]:
-    """Describe the rooms that a plugin deletes by lowering `kept_s`. `kinds` has each name, old and new
-    value.
-    """
-
-    def retention(kind: str) -> Retention:
-        return Retention(
-            setting=f"kept_s of the room kind {kind}",
-            noun="empty room",
-            effect="deletes {} and the state stored there",
-            count=partial(_count_idle_rooms, kind=kind),
-        )
-
-    return _describe([RetentionChange(retention(kind), old, new) for kind, old, new in kinds], config, show)
 
 
 def _describe(

@@ -18,9 +18,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Literal, TypeAlias, TypeVar
+from typing import Final, Literal, TypeVar
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from connserver.admin.client import Admin
 from connserver.admin.operations import ignore
@@ -41,21 +41,23 @@ from connserver.cluster.admin_api.status import GetStatus, ProcessStatus, Route
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import OUTCOME_UNKNOWN, ClusterError, OutcomeUnknown, Retryable
 from connserver.limits import EARLIER_PLUGIN_BYTES
+from connserver.plugin.impacts import Impact, deletions, totals
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.plugin.package import Package
 from connserver.plugin.reset_fields import ResetField, distinct
+from connserver.plugin.retention import room_retention
 from connserver.protocol.ids import Groups, object_id
 
 UNCHANGED: Final = "; nothing was changed"
 """The end of the message of an error that left all groups as they were."""
 
+NEEDS_CONSENT: Final = "This deletion needs your consent"
+"""The console recognizes this part of an error, and then offers to confirm."""
+
 MAX_CRASHES: Final = 1
 """How many worker crashes a request is retried after, if it runs no new code in the worker."""
 FAILOVER_TIMEOUT_S: Final = 10.0
 RETRY_INTERVAL_S: Final = 0.05
-
-ShorterRetention: TypeAlias = tuple[str, float, float]
-"""A room kind whose empty rooms will be deleted sooner, with its old and new `kept_s`."""
 
 T = TypeVar("T")
 
@@ -84,11 +86,16 @@ class Change:
         )
 
 
+def _refuse_deletions(sentences: list[str]) -> None:
+    raise ClusterError(f"{' '.join(sentences)} {NEEDS_CONSENT}{UNCHANGED}")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DataLossHandlers:
     """Callbacks that run before the first group switches, if the change loses data. Raising cancels it."""
 
-    on_shorter_retention: Callable[[list[ShorterRetention]], None] = lambda kinds: None
+    on_deletions: Callable[[list[str]], None] = _refuse_deletions
+    """Gets sentences about the stored data that will be deleted. Returning is the consent to that."""
     on_resets: Callable[[list[ResetField]], None] = lambda fields: None
     """Gets the fast and transient fields that will lose their values."""
 
@@ -111,6 +118,9 @@ class Rollout:
     took_ms: int
     invisible: list[InvisibleField]
     resets: list[ResetField]
+    deletes: list[str]
+    impacts: list[str]
+    """What else it does to stored data, which needs no consent."""
     warnings: list[str]
     unreachable_routes: list[str]
     """The HTTP routes of a plugin that was attached to only some of the groups."""
@@ -174,8 +184,9 @@ def roll_out(
             plans[group] = _check(admin, change, group, checked_nodes)
     show("")
     _refuse_diverging_rollback(change, plans)
-    if shorter := {kind for plan in plans.values() for kind in plan.shorter_kept_s}:
-        handlers.on_shorter_retention(sorted(shorter))
+    impacts = _impacts(plans.values())
+    if (deletes := deletions(impacts)) and not dry_run:
+        handlers.on_deletions(deletes)
     resets = distinct(ResetField(**asdict(reset)) for plan in plans.values() for reset in plan.resets)
     if resets:
         handlers.on_resets(resets)
@@ -192,13 +203,15 @@ def roll_out(
         took_ms=round((admin.clock.monotonic() - started_at) * 1000),
         invisible=_invisible_fields(results),
         resets=resets,
+        deletes=deletes,
+        impacts=[str(impact) for impact in impacts if not impact.deletes],
         warnings=sorted({text for plan in plans.values() for text in plan.warnings}),
         unreachable_routes=switched[-1].paths if switched and is_partial_attach else [],
     )
 
 
-def preview(admin: Admin, change: Change, groups: Sequence[int]) -> list[InvisibleField]:
-    """Return the fields that a change would make invisible in the first of these groups.
+def preview(admin: Admin, change: Change, groups: Sequence[int]) -> list[str]:
+    """Describe what a change would do to the stored data of the first of these groups.
 
     Raises ClusterError if the change would be rejected. This is cheaper than a dry run: it asks only the
     first group's primary, and one primary for each kind with fixed options that has objects elsewhere.
@@ -209,7 +222,22 @@ def preview(admin: Admin, change: Change, groups: Sequence[int]) -> list[Invisib
     group_by_kind = {kind: group for group in others for kind in _read_plugin_set(admin, group).fixed_kinds}
     for group in set(group_by_kind.values()):
         _check(admin, change, group, all_nodes)
-    return _invisible_fields([plan])
+    invisible, impacts = _invisible_fields([plan]), _impacts([plan])
+    if others:
+        invisible = [replace(field, objects=None) for field in invisible]
+        impacts = [replace(impact, is_partial=True) for impact in impacts]
+    return [*(f"then {field}" for field in invisible), *map(str, impacts)]
+
+
+def _impacts(plans: Iterable[PluginPlan]) -> list[Impact]:
+    impacts: list[Impact] = []
+    for plan in plans:
+        if plan.impacts is not None:
+            impacts += [Impact(**asdict(row)) for row in plan.impacts]
+            continue
+        for kind, old, new in plan.shorter_kept_s:
+            impacts.append(room_retention(kind, new).lowered_from(old, 0, is_partial=True))
+    return totals(impacts)
 
 
 def _invisible_fields(plans: Iterable[PluginPlan]) -> list[InvisibleField]:

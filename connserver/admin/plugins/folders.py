@@ -10,8 +10,6 @@ import shlex
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from connserver.admin.client import Admin
 from connserver.admin.plugins.change import (
     UNCHANGED,
@@ -56,36 +54,45 @@ def find_folder(path: str, config: ClusterConfig) -> Path:
 
 
 def plan_reload(
-    admin: Admin, name: str, path: str | None, groups: str, timeout_ms: int | None = None
+    admin: Admin,
+    name: str,
+    path: str | None,
+    groups: str,
+    timeout_ms: int | None = None,
+    *,
+    verb: str = "reload",
 ) -> Change:
-    """Return the change that reloads a plugin from `path`, or else from the folder it was loaded from."""
-    folder = _source_folder(admin, name, groups) if path is None else find_folder(path, admin.config)
+    """Return the change that reloads a plugin from `path`, or else from the folder it was loaded from.
+
+    `verb` is the running command, which errors repeat: the advice for a check must not deploy.
+    """
+    folder = _source_folder(admin, name, groups, verb) if path is None else find_folder(path, admin.config)
     package = pack_folder(folder)
     return Change(
         action="reload", name=name, package=package, folder=str(folder.resolve()), timeout_ms=timeout_ms
     )
 
 
-def _source_folder(admin: Admin, name: str, groups: str) -> Path:
+def _source_folder(admin: Admin, name: str, groups: str, verb: str) -> Path:
     plugins = running_plugins(admin, parse_groups(admin, groups))
     folders = sorted({plugin.folder for plugin in plugins if plugin.name == name})
     if not folders:
-        _reject_folder_as_name(name, plugins)
+        _reject_folder_as_name(name, plugins, verb)
         raise ClusterError(f"plugin {name} is not attached in these groups; see `cs-cluster plugin list`")
     if len(folders) > 1:
         raise ClusterError(
             f"plugin {name} was loaded from {' and '.join(folders)}; name one: "
-            f"`cs-cluster plugin reload {name} PATH`"
+            f"`cs-cluster plugin {verb} {name} PATH`"
         )
     if not Path(folders[0]).is_dir():
         raise ClusterError(
             f"plugin {name} was loaded from {folders[0]}, which is not on this machine; name a directory: "
-            f"`cs-cluster plugin reload {name} PATH`"
+            f"`cs-cluster plugin {verb} {name} PATH`"
         )
     return Path(folders[0])
 
 
-def _reject_folder_as_name(name: str, plugins: Sequence[PluginRow]) -> None:
+def _reject_folder_as_name(name: str, plugins: Sequence[PluginRow], verb: str) -> None:
     """Raise ClusterError with the correct command if `name` is a folder that contains a plugin."""
     folder = Path(name)
     if not (folder / "plugin.toml").is_file():
@@ -95,7 +102,7 @@ def _reject_folder_as_name(name: str, plugins: Sequence[PluginRow]) -> None:
     names = ", ".join(sorted({plugin.name for plugin in plugins})) or "none"
     raise ClusterError(
         f"{name} is a directory, not the name of an attached plugin ({names}); run "
-        f"`cs-cluster plugin reload {arguments}`"
+        f"`cs-cluster plugin {verb} {arguments}`"
     )
 
 
@@ -144,10 +151,8 @@ def describe_pending_reloads(admin: Admin, folders: Iterable[Path], reload_comma
 
 
 def _describe_effects(admin: Admin, change: Change, groups: Sequence[int]) -> list[str]:
-    """Describe why a reload would be rejected, or else which fields it would make invisible."""
+    """Describe why a reload would be rejected, or else what it would do to stored data."""
     try:
-        invisible = preview(admin, change, groups)
+        return [f"  {line}" for line in preview(admin, change, groups)]
     except ClusterError as error:
         return [f"  but that would fail: {str(error).removesuffix(UNCHANGED)}"]
-    # The preview counts the objects of only one group.
-    return [f"  then {replace(field, objects=None) if len(groups) > 1 else field}" for field in invisible]

@@ -1,6 +1,7 @@
 """Lists, attaches, reloads, rolls back and detaches plugins, and ends quarantines.
 
-`groups` is "all", or comma-separated numbers such as "0,2".
+`groups` is "all", or comma-separated numbers such as "0,2". A change that deletes stored data is refused,
+unless `yes` is true or `handlers` obtain the consent.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 
 from connserver.admin.client import Admin
-from connserver.admin.host.deletions import room_deletions
 from connserver.admin.operations import Effect, Name, ignore, operation
 from connserver.admin.plugins.change import (
     NO_HANDLERS,
@@ -57,7 +57,7 @@ class ChangeReport(AdminRecord, kw_only=True, omit_defaults=True):
     resets: list[ResetField] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     deletes: list[str] = field(default_factory=list)
-    """Sentences about the empty rooms that a shorter `kept_s` deletes."""
+    """Sentences about the stored data that the change deletes."""
 
 
 @operation("plugin.list", VIEWER, Effect.READS)
@@ -72,9 +72,10 @@ def attach_plugin(
     admin: Admin,
     path: Name,
     groups: Name = "all",
+    yes: bool = False,
     *,
     timeout_ms: int | None = None,
-    handlers: DataLossHandlers = NO_HANDLERS,
+    handlers: DataLossHandlers | None = None,
     warn: Callable[[str], None] = ignore,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
@@ -83,7 +84,7 @@ def attach_plugin(
     change = Change(
         action="attach", package=pack_folder(folder), folder=str(folder.resolve()), timeout_ms=timeout_ms
     )
-    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers, show=show)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers or _unattended(yes), show=show)
     if routes := rollout.unreachable_routes:
         warn(f"{', '.join(routes)}: served only when the plugin is attached to all groups")
     return _report("attach", rollout)
@@ -95,20 +96,16 @@ def reload_plugin(
     name: Name,
     path: Name | None = None,
     groups: Name = "all",
+    yes: bool = False,
     *,
     timeout_ms: int | None = None,
     handlers: DataLossHandlers | None = None,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
-    """Reload a plugin from `path`, or from its source directory.
-
-    Without `handlers` to announce them beforehand, deletions are listed in the report.
-    """
-    deletes: list[str] = []
-    handlers = handlers or _collecting_deletions(admin, deletes, ignore)
+    """Reload a plugin from `path`, or from its source directory."""
     change = plan_reload(admin, name, path, groups, timeout_ms)
-    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers, show=show)
-    return replace(_report("reload", rollout), deletes=deletes)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers or _unattended(yes), show=show)
+    return _report("reload", rollout)
 
 
 @operation("plugin.check", OPERATOR, Effect.READS)  # not for viewers, because it runs the code in `path`
@@ -121,11 +118,9 @@ def check_reload(
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Report what `reload_plugin` would do, without changing anything."""
-    deletes: list[str] = []
-    handlers = _collecting_deletions(admin, deletes, show)
-    change = plan_reload(admin, name, path, groups)
-    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers, dry_run=True, show=show)
-    return replace(_report("check", rollout), way_back=UNSET, deletes=deletes)
+    change = plan_reload(admin, name, path, groups, verb="check")
+    rollout = roll_out(admin, change, parse_groups(admin, groups), dry_run=True, show=show)
+    return replace(_report("check", rollout), way_back=UNSET)
 
 
 @operation("plugin.rollback", OPERATOR, Effect.DISRUPTS)
@@ -133,13 +128,17 @@ def roll_back_plugin(
     admin: Admin,
     name: Name,
     groups: Name = "all",
+    yes: bool = False,
     *,
-    handlers: DataLossHandlers = NO_HANDLERS,
+    handlers: DataLossHandlers | None = None,
     show: Callable[[str], None] = ignore,
 ) -> ChangeReport:
     """Switch a plugin to the version that ran before its last reload or rollback."""
     change = Change(action="rollback", name=name)
-    return _report("rollback", roll_out(admin, change, parse_groups(admin, groups), handlers, show=show))
+    return _report(
+        "rollback",
+        roll_out(admin, change, parse_groups(admin, groups), handlers or _unattended(yes), show=show),
+    )
 
 
 @operation("plugin.detach", OPERATOR, Effect.DISRUPTS)
@@ -169,12 +168,8 @@ def release_quarantine(admin: Admin, incident: Name) -> QuarantineReleased:
     return QuarantineReleased(released)
 
 
-def _collecting_deletions(
-    admin: Admin, sentences: list[str], show: Callable[[str], None]
-) -> DataLossHandlers:
-    return DataLossHandlers(
-        on_shorter_retention=lambda kinds: sentences.extend(room_deletions(admin.config, kinds, show))
-    )
+def _unattended(yes: bool) -> DataLossHandlers:
+    return DataLossHandlers(on_deletions=ignore) if yes else NO_HANDLERS
 
 
 def _report(action: str, rollout: Rollout) -> ChangeReport:
@@ -188,6 +183,7 @@ def _report(action: str, rollout: Rollout) -> ChangeReport:
         way_back=rollout.rollback_problem,
         took_ms=rollout.took_ms,
         invisible=[InvisibleFieldRow(**invisible.row()) for invisible in rollout.invisible],
+        deletes=rollout.deletes,
         resets=rollout.resets,
-        warnings=rollout.warnings,
+        warnings=[*rollout.impacts, *rollout.warnings],
     )

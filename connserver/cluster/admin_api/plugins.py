@@ -115,6 +115,16 @@ class ResetFieldRow(AdminRecord):
     is_removed: bool = fallback(False)
 
 
+class ImpactRow(AdminRecord):
+    """An `Impact`: stored data that a change deletes, orphans or leaves without a handler."""
+
+    text: str
+    noun: str
+    count: int
+    deletes: bool
+    is_partial: bool
+
+
 class PluginPlan(AdminRecord):
     """A change that passed its check. It replaces the version `was` with `now`; "" means not attached."""
 
@@ -130,6 +140,8 @@ class PluginPlan(AdminRecord):
     resets: list[ResetFieldRow] = fallback([])
     warnings: list[str] = fallback([])
     """What will probably not work as the author meant, although nothing is lost."""
+    impacts: list[ImpactRow] | None = fallback(None)
+    """They include `shorter_kept_s`, which is all that an earlier release reports or reads."""
 
 
 class CheckPluginChange(Request[PluginPlan]):

@@ -7,6 +7,7 @@ import { ActionButton } from "./question.js";
 import { count, duration, listed } from "./words.js";
 
 const MAX_NAMED_WORKERS = 24;
+const consent = { after: "This deletion needs your consent", title: "Delete this data" };
 
 /** Groups the rows of `plugin.list` by plugin, and then by version with the workers that run it. */
 export const groupByPlugin = (rows) => {
@@ -39,12 +40,12 @@ const done = (result) => `${describeChange(result)} Took ${duration(result.took_
 
 const Buttons = ({ plugin: { name, previous }, refresh }) => {
   const reload = {
-    title: `Reload ${name}?`, button: `Reload ${name}`,
+    title: `Reload ${name}?`, button: `Reload ${name}`, consent,
     text: "Clients stay connected. If the new version cannot be loaded, the old one keeps running.",
     prepare: may("plugin.check") ? async () => describeChange(await call("plugin.check", { name })) : undefined,
   };
   const rollback = {
-    title: `Roll ${name} back to ${previous}?`, button: `Roll back to ${previous}`,
+    title: `Roll ${name} back to ${previous}?`, button: `Roll back to ${previous}`, consent,
     text: "This restores the version from before the last reload. A second rollback switches forward again.",
   };
   const detach = {
@@ -61,7 +62,7 @@ const Buttons = ({ plugin: { name, previous }, refresh }) => {
 
 const Attach = ({ refresh }) => {
   const ask = {
-    title: "Attach a plugin", button: "Attach",
+    title: "Attach a plugin", button: "Attach", consent,
     text: "Every node validates the plugin first. If any node rejects it, nothing changes.",
     fields: [{ name: "path", title: "Directory", hint: "A path on the machine that runs the console." }],
   };

@@ -12,7 +12,8 @@ const NOTICE_MS = 10_000;
  *   `title`, `text`, `button`: its wording, which should name the affected thing;
  *   `fields`: [{name, title, value, kind: "text" | "long" | "number" or a list of [value, title], hint}];
  *   `read(typed)`: converts the fields to arguments, and throws an Error if they are invalid;
- *   `prepare()`: returns a preview of the effect, as a string.
+ *   `prepare()`: returns a preview of the effect, as a string;
+ *   `consent`: {after, title}: if the action fails with the text `after`, a checkbox offers to repeat it with `yes`.
  * `done(result)` returns the notice to show, as a string or [text, [link text, URL]]. `then(result)` is called last. */
 export const ActionButton = ({ operation, with: args = {}, ask, done, then, variant = "", label, children }) => {
   if (!may(operation)) return null;
@@ -48,7 +49,7 @@ const Field = ({ name, title, kind = "text", value, hint, change }) => {
 export class ConfirmDialog extends Component {
   state = {
     typed: Object.fromEntries((this.props.fields ?? []).map(({ name, value }) => [name, value ?? ""])),
-    isReady: !this.props.prepare, isBusy: false, preview: "", problem: "",
+    isReady: !this.props.prepare, isBusy: false, preview: "", problem: "", needsConsent: false, yes: false,
   };
 
   componentDidMount() {
@@ -64,18 +65,19 @@ export class ConfirmDialog extends Component {
 
   submit = async (event) => {
     event.preventDefault();
-    const { read = (typed) => typed } = this.props;
+    const { read = (typed) => typed, consent } = this.props;
     this.setState({ isBusy: true, problem: "" });
     try {
-      await runAction(this.props, read(this.state.typed));
+      await runAction(this.props, { ...read(this.state.typed), ...(this.state.yes && { yes: true }) });
       this.close();
     } catch (failure) {
-      this.setState({ isBusy: false, problem: failure.message });
+      const needsConsent = Boolean(consent && failure.message.includes(consent.after));
+      this.setState({ isBusy: false, problem: failure.message, needsConsent, yes: false });
     }
   };
 
-  render({ title, text, button, fields = [], prepare }, { typed, isReady, isBusy, preview, problem }) {
-    const change = (event) => this.setState({ typed: { ...typed, [event.target.name]: event.target.value } });
+  render({ title, text, button, fields = [], prepare, consent }, { typed, isReady, isBusy, preview, problem, needsConsent, yes }) {
+    const change = (event) => this.setState({ typed: { ...typed, [event.target.name]: event.target.value }, needsConsent: false, yes: false });
     return html`
       <dialog ref=${(dialog) => { this.dialog = dialog ?? this.dialog; }} aria-labelledby="question"
         onClose=${() => question.set(null)} onCancel=${(event) => isBusy && event.preventDefault()}>
@@ -86,6 +88,8 @@ export class ConfirmDialog extends Component {
           ${preview && html`<p class="found"><${Message} text=${preview} /></p>`}
           ${fields.map((field) => html`<${Field} key=${field.name} ...${field} value=${typed[field.name]} change=${change} />`)}
           ${problem && html`<${ErrorMessage} text=${problem} />`}
+          ${needsConsent && html`
+            <label><input type="checkbox" checked=${yes} onChange=${() => this.setState({ yes: !yes })} /> ${consent.title}</label>`}
           <div class="buttons">
             <button type="submit" class="main" disabled=${!isReady || isBusy}>${isBusy ? "Working…" : button}</button>
             <button type="button" data-cancel disabled=${isBusy} onClick=${this.close}>Cancel</button>

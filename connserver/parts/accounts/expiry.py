@@ -10,6 +10,7 @@ from connserver.parts.accounts.progress import may_expire
 from connserver.parts.accounts.records import Records
 from connserver.parts.accounts.throttle import DAY_S
 from connserver.parts.part import Part
+from connserver.plugin.retention import Retention
 
 HTTP_RECORDING_FRACTION: Final = 0.01
 """HTTP activity is recorded once per this fraction of `guest_days`, to save writes."""
@@ -22,6 +23,12 @@ class GuestExpiry(Part):
         self._records = records
         self._guest_days = guest_days
         super().__init__(plugin, name)
+        effect = "deletes {} with all their data, if they stay away that long after their next visit"
+        plugin.retentions.append(
+            Retention(
+                f"guest_days of {name}", guest_days, "timers", f"{name}.unused", "offline guest", effect
+            )
+        )
 
     def _is_permanent(self, ctx: Context, me: Object) -> bool:
         record = self._records.find(ctx, me.named)

@@ -4,27 +4,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
-from itertools import islice
 from typing import Final
 
 from connserver.cluster.messages.nodes import WaitRecord
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import format_oid
 from partition.group import Group
-from partition.kernel.loans import StoredLoan
 from partition.kernel.postponed import Delay
-from partition.kernel.system_objects import SystemObjects
-from partition.kernel.turn import TurnBuilder
-from partition.kernel.work import Waiter
-from partition.messages.decoding import read_operation
-from partition.messages.operations import Borrow, CallObject
-from partition.messages.world_operations import CallEntity
-from partition.objects.store import Store
 
 SHOWN_WAITS: Final = 8
 """A group reports this many of its oldest loans, and as many rows of postponed transactions."""
-
-SAMPLED_RECORDS: Final = 2_000
 
 
 def describe_waits(group: Group) -> list[WaitRecord]:
@@ -65,14 +54,3 @@ def _postponed(group: Group) -> Iterator[WaitRecord]:
         oldest = min(calls, key=lambda each: each.since)
         seconds = int(group.now - oldest.since)
         yield WaitRecord("postponed", format_oid(oldest.obstacle), "", method, number, seconds, len(calls))
-
-
-def waiting_methods(store: Store) -> set[str]:
-    """Return the call names in a sample of the loans and waiters. It also works on a backup."""
-    objects = SystemObjects(store, TurnBuilder())
-    names = {stored.loan.method for _, stored in islice(objects.scan(StoredLoan), SAMPLED_RECORDS)}
-    for _, waiter in islice(objects.scan(Waiter), SAMPLED_RECORDS):
-        match read_operation(waiter.operation):
-            case (CallObject() as call) | CallEntity(call=call) | Borrow(call=call):
-                names.add(call.method)
-    return names

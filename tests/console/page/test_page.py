@@ -13,6 +13,7 @@ from unittest.mock import patch
 
 import pytest
 
+from connserver.admin.plugins.change import NEEDS_CONSENT
 from tests.console.page import answers
 from tests.console.page.answers import PLAN, alert, change, drilled, status, thing
 from tests.console.page.canned import CannedConsole
@@ -282,6 +283,20 @@ def test_a_refused_action_shows_the_remedy(tab: Tab, console: CannedConsole) -> 
         "document.querySelector('dialog [role=alert]')?.innerText.includes('cannot read the stored objects')"
     )
     tab.press("Cancel")
+
+
+def test_a_change_that_deletes_data_asks_again(tab: Tab, console: CannedConsole) -> None:
+    console.refusals["plugin.reload"] = (409, f"It deletes 3 instances. {NEEDS_CONSENT}")
+    go(tab, "#/plugins")
+    tab.press("Reload gems…")
+    tab.sees("gems: 1.0 → 1.1 in 4 groups.")
+    tab.press("Reload gems")
+    tab.sees("Delete this data")
+    del console.refusals["plugin.reload"]
+    tab.run("document.querySelector('dialog [type=checkbox]').click()")
+    tab.press("Reload gems")
+    tab.sees("Took")
+    assert [sent.get("yes") for name, sent in console.calls if name == "plugin.reload"] == [None, True]
 
 
 def test_the_overview_shows_problems_and_moving_groups(tab: Tab, console: CannedConsole) -> None:

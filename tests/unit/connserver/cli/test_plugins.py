@@ -8,8 +8,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from connserver.cli import plugins
+from connserver.admin.plugins.operations import roll_back_plugin
+from connserver.cli import confirmation, plugins
 from connserver.cli.host import deletions
+from connserver.devtools.reloader import sync_plugins
+from connserver.errors import ClusterError
 from tests.support.plugin_cluster import RESET, PluginCluster
 from tests.support.plugin_folders import plugin_folder
 
@@ -38,7 +41,7 @@ def run_resetting_command(
         ("reload toys PATH", None, False, 0),
         ("rollback toys", None, False, 0),
         ("reload toys PATH --yes", "n", False, 0),
-        ("attach PATH", "n", False, 0),
+        ("attach PATH", None, False, 0),
         ("reload toys PATH", "y", True, 0),
         ("reload toys PATH", "n", True, 1),
         ("rollback toys", "n", True, 1),
@@ -58,6 +61,57 @@ def test_check_reports_a_reset_without_failing(monkeypatch: pytest.MonkeyPatch, 
     assert RESET["text"] in result.stdout and result.exit_code == 0 and not switched
     result, _ = run_resetting_command(monkeypatch, tmp_path, "check toys PATH --json", None)
     assert json.loads(result.stdout)["resets"] == [RESET]
+
+
+@pytest.fixture
+def deleting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> PluginCluster:
+    """A cluster in which every change deletes two farms per group. The plugin is in ./next."""
+    cluster = PluginCluster(toys="old")
+    impact = {"text": "It deletes {}.", "noun": "farm", "count": 2, "deletes": True, "is_partial": False}
+    cluster.plan_extras = {"impacts": [impact]}
+    monkeypatch.setattr(plugins, "admin", lambda context: cluster)
+    monkeypatch.chdir(plugin_folder(tmp_path / "next", "toys", "").parent)
+    return cluster
+
+
+@pytest.mark.parametrize("line", ["reload toys next", "rollback toys", "attach next"])
+@pytest.mark.parametrize(
+    ("flag", "answer", "switches"),
+    [("", None, False), ("--yes", None, True), ("", "n", False), ("", "y", True)],
+)
+def test_a_deletion_needs_consent(
+    deleting: PluginCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    line: str,
+    flag: str,
+    answer: str | None,
+    switches: bool,
+) -> None:
+    monkeypatch.setattr(confirmation, "at_terminal", lambda: answer is not None)
+    result = CliRunner().invoke(plugins.plugin_command, f"{line} {flag}", input=answer)
+    assert "It deletes 4 farms." in result.stderr
+    assert bool(deleting.switched_groups) == switches == (result.exit_code == 0)
+
+
+def test_the_console_and_dev_need_consent_too(deleting: PluginCluster) -> None:
+    with pytest.raises(ClusterError, match=r"4 farms.*plugin reload toys --yes"):
+        sync_plugins(deleting, {Path("next"): 250})
+    with pytest.raises(ClusterError, match=r"4 farms.*needs your consent"):
+        roll_back_plugin(deleting, "toys")
+    assert not deleting.switched_groups
+    assert roll_back_plugin(deleting, "toys", yes=True).deletes == ["It deletes 4 farms."]
+
+
+def test_workers_of_the_previous_release_cannot_count_rooms(deleting: PluginCluster) -> None:
+    deleting.plan_extras = {"shorter_kept_s": [["match", 86400.0, 600.0]]}
+    with pytest.raises(ClusterError, match="match from 86400 to 600 deletes an unknown number of rooms"):
+        roll_back_plugin(deleting, "toys")
+
+
+def test_check_neither_approves_a_deletion_nor_advises_a_reload(deleting: PluginCluster) -> None:
+    verdict, deletion = CliRunner().invoke(plugins.plugin_command, "check toys next").stdout.splitlines()
+    assert "deletes stored data" in verdict and deletion == "It deletes 4 farms."
+    assert "plugin check NAME next" in str(CliRunner().invoke(plugins.plugin_command, "check next").exception)
 
 
 def test_attach_prints_the_versions_and_then_the_unreachable_routes(

@@ -69,7 +69,7 @@ def test_an_option_changes_in_a_reload(cls: type[Scenario], options: dict[str, A
         scenario.world.use([scenario.plugin()])
         assert_outcome(scenario, "undisturbed")
     else:
-        scenario.world.use([scenario.plugin(**options)])
+        scenario.world.use([scenario.plugin(**options)], delete_data=True)
         assert scenario.finish() == outcome
         scenario.world.check()
 

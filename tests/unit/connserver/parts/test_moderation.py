@@ -355,7 +355,7 @@ def test_blocked_words_are_masked_but_moderators_see_them(world: TestWorld, clie
 def reloaded(world: TestWorld, **options: Any) -> None:
     town = Plugin("town", "1.0")
     Chat(town, "chat", **options)
-    world.use([town])
+    world.use([town], delete_data=True)
 
 
 def test_a_reload_can_change_lines_and_channels() -> None:

@@ -16,7 +16,7 @@ from partition.versions.loading import LoadedPlugins, no_plugins
 from tests.support.farms import Farms, go_home
 from tests.support.operator import operator
 
-pytestmark = pytest.mark.filterwarnings("error::UserWarning")
+pytestmark = pytest.mark.filterwarnings("error::UserWarning", "ignore:.*the ID [0-9]+ becomes [0-9]+ in")
 
 KINDS = {"crop": "plant", "well": "pond", "farmer": "rancher", "calendar": "almanac", "market": "bazaar"}
 EDITS = {f'"{old}"': f'"{new}"' for old, new in KINDS.items()} | {

@@ -410,6 +410,29 @@ def test_repaired_files_cannot_change_a_fixed_option(world: World, tmp_path: Pat
     assert worker.problem == ""
 
 
+def test_repaired_files_cannot_delete_data(world: World, tmp_path: Path) -> None:
+    needed, folder = tmp_path / "needed", tmp_path / "pets"
+    needed.touch()
+    board = "\nfrom connserver.parts import Leaderboard\nLeaderboard(plugin, 'top', places={})\n"
+    world.change(
+        "reload", "pets", plugin_folder(folder, "pets", f"{pets(1)}{board.format(3)}open({str(needed)!r})")
+    )
+    world.store.put(Image(OID, "top-board", 1, msgpack.packb({"players": ["a", "b", "c"]})))
+    needed.unlink()
+    plugin_folder(folder, "pets", pets(1) + board.format(1))
+    with pytest.raises(PluginLoadError, match="from 3 to 1 deletes 2 scores"):
+        new_version_manager(world.config, tmp_path / "n2", 0).load_from(world.store, last_resort=True)
+    (impact,) = world.change("reload", "pets", folder)["impacts"]
+    assert impact["deletes"] and impact["count"] == 2
+
+
+def test_renames_wait_for_the_end_of_an_upgrade(world: World, tmp_path: Path) -> None:
+    folder = plugin_folder(tmp_path / "pets", "pets", pets(1) + "\nplugin.migrate(kinds={'dog': 'pet'})")
+    change = parse_change({"action": "reload", "name": "pets", "code": pack(folder).data})
+    with pytest.raises(PluginLoadError, match=r"renames .* upgrade --finish"):
+        world.manager.plan(change, world.manager.plan_input(world.store), level=lambda: 7)
+
+
 def test_a_change_checked_against_an_older_revision_is_refused(world: World, tmp_path: Path) -> None:
     newer = plugin_folder(tmp_path / "pets", "pets", pets(1), version="1.1")
     assert "were changed by another command" in world.refused("reload", "pets", newer, revision=0)

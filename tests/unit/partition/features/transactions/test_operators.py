@@ -9,10 +9,12 @@ from connserver.errors import ClusterError, OutcomeUnknown, Retryable
 from connserver.limits import STALLED_LOAN_S
 from connserver.protocol.ids import format_oid, named_id
 from partition.callbacks.assembly import assemble
-from partition.callbacks.stored_data import waiting_warnings
-from partition.features.transactions.waits import describe_waits, waiting_methods
+from partition.callbacks.stored_data import stored_data
+from partition.features.transactions.waits import describe_waits
 from partition.serving.operator_requests import operate
 from partition.serving.waiting_commands import WaitingCommand
+from partition.versions.impact.assess import assess
+from partition.versions.impact.outline import outline_of
 from tests.support.operator import operator
 from tests.unit.partition.features.transactions import market
 from tests.unit.partition.features.transactions.market import check, lent, login_in, name_in, start
@@ -126,10 +128,10 @@ def test_status_and_reload_checks_know_what_waits():
         assert describe_waits(group) == []
         world.advance(3.5)
         assert describe_waits(group) == [WaitRecord("lent", bob.oid, "player", "market.run", ann.group, 3, 1)]
-        waiting = sorted(waiting_methods(group.store))
-        assert not waiting_warnings(group.plugins, waiting)
-        warned = [text.split()[2] for text in waiting_warnings(assemble([]), waiting)]
-        assert warned == ["market.run", "market.note"]
+        stored = stored_data(group.store, group.plugins, remembered={}, now=0)
+        assert not assess(group.plugins, outline_of(group.plugins), stored)
+        impacts = assess(group.plugins, outline_of(assemble([])), stored)
+        assert [str(impact).split()[1] for impact in impacts] == ["market.note", "market.run"]
     assert describe_waits(group) == []
 
 

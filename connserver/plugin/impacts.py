@@ -1,0 +1,45 @@
+"""Describes what a plugin change deletes, orphans or leaves without a handler."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from connserver.util.quantities import counted
+
+
+class Impact(Struct, frozen=True):
+    """A sentence, in which `{}` stands for the `count` and its `noun`.
+
+    With `deletes`, the change needs consent. With `is_partial`, the count is only a lower bound.
+    """
+
+    text: str
+    noun: str
+    count: int
+    deletes: bool = False
+    is_partial: bool = False
+
+    def __str__(self) -> str:
+        amount = counted(self.count, self.noun)
+        if self.is_partial:
+            amount = f"at least {amount}" if self.count else f"an unknown number of {self.noun}s"
+        return self.text.replace("{}", amount, 1)
+
+
+def totals(impacts: Iterable[Impact]) -> list[Impact]:
+    """Add up the counts of equal sentences, and leave out those that affect nothing."""
+    by_text: dict[tuple[str, str], Impact] = {}
+    for impact in impacts:
+        if other := by_text.get((impact.text, impact.noun)):
+            is_partial = impact.is_partial or other.is_partial
+            impact = replace(impact, count=impact.count + other.count, is_partial=is_partial)
+        by_text[impact.text, impact.noun] = impact
+    return [impact for _, impact in sorted(by_text.items()) if impact.count or impact.is_partial]
+
+
+def deletions(impacts: Iterable[Impact]) -> list[str]:
+    """Return the sentences that need consent."""
+    return [str(impact) for impact in impacts if impact.deletes]

@@ -1,0 +1,41 @@
+"""Reads a snapshot of a group's objects in a thread, without holding up the primary."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from math import inf
+from typing import Any, Final
+
+from connserver.cluster.messages import Image
+from partition.objects.image_tables import ImageSnapshot
+from partition.objects.stored_form import readable
+
+SLICE_S: Final = 0.0005
+PAUSE_S: Final = 0.0001
+"""The thread releases the GIL after each slice. Otherwise each I/O of the primary would wait for it."""
+
+
+class Census:
+    """Reads for at most `limit_s` in all. After that, it finds nothing more and `is_partial`."""
+
+    def __init__(self, snapshot: ImageSnapshot, limit_s: float = inf) -> None:
+        self.is_partial = False
+        self._snapshot = snapshot
+        self._deadline = time.monotonic() + limit_s
+
+    def read(self, kind: str, containing: str = "") -> Iterator[dict[str, Any]]:
+        """Yield the stored fields of a kind's objects. Those that lack a string are not even decoded."""
+        return (fields for _, fields in readable(self._images(kind, containing.encode())))
+
+    def _images(self, kind: str, containing: bytes) -> Iterator[Image]:
+        pause_at = time.monotonic() + SLICE_S
+        for image in self._snapshot.of_kind(kind):
+            if (now := time.monotonic()) >= self._deadline:
+                self.is_partial = True
+                return
+            if now > pause_at:
+                time.sleep(PAUSE_S)
+                pause_at = time.monotonic() + SLICE_S
+            if containing in (image.data or b""):
+                yield image

@@ -1,0 +1,182 @@
+"""Counts the entities and stored tiles that new maps remove, leave behind or read differently."""
+
+from __future__ import annotations
+
+import zlib
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+
+from msgspec import DecodeError
+
+from connserver.plugin.impacts import Impact
+from connserver.world.maps.chunks import CHUNK_TILES, read_changes, read_ground
+from connserver.world.places import split_place
+from connserver.world.stored_chunk import chunk_kind
+from partition.callbacks.spawn_points import chunk_of_point
+from partition.callbacks.world_table import WorldKind
+from partition.features.worlds.layout import place_of
+from partition.versions.impact.census import Census
+from partition.versions.impact.outline import (
+    MapOutline,
+    Outline,
+    TilesOutline,
+    WorldOutline,
+    chunk_name,
+    has_changed,
+    lasting_fields,
+)
+
+
+class MapChanges:
+    """Compares the maps of the world `name`. `running` is None if it is not attached now."""
+
+    def __init__(
+        self, name: str, running: WorldKind | None, old: Outline, new: Outline, census: Census
+    ) -> None:
+        self._name = name
+        self._running = running
+        self._old = old.worlds.get(name, WorldOutline({}, []))
+        self._new = new.worlds[name]
+        self._regenerated = new.regenerated
+        self._census = census
+
+    def _label(self, stored: str) -> str:
+        outline = self._new.maps.get(stored) or self._old.maps.get(stored)
+        return f"the map {outline.name if outline else stored} in world {self._name}"
+
+    # --- spawn points ---
+
+    def removed_entities(self) -> Iterator[Impact]:
+        """Count the entities whose spawn points are gone. Those that the game has changed need consent."""
+        for stored, new in self._new.maps.items():
+            for kind in self._kinds_at_risk(stored, new):
+                counts = Counter(self._without_point(stored, kind))
+                text = f"Removing or moving spawn points of {self._label(stored)} deletes {{}}"
+                is_partial = self._census.is_partial or (new.spawn_points is None and bool(counts[True]))
+                yield Impact(f"{text}.", f"{kind} object", counts[False])
+                yield Impact(
+                    f"{text} and the data stored there.", f"{kind} object", counts[True], True, is_partial
+                )
+
+    def _kinds_at_risk(self, stored: str, new: MapOutline) -> list[str]:
+        old = self._old.maps.get(stored)
+        if new.spawn_points is None:
+            prefixes = f"{self._name}:{stored}/", f"{self._name}:{stored}:"
+            return self._new.kinds if any(name.startswith(prefixes) for name in self._regenerated) else []
+        if old is None or old.spawn_points is None:
+            return self._new.kinds
+        at_risk = {point.partition("@")[0] for point in old.spawn_points - new.spawn_points}
+        return [kind for kind in self._new.kinds if kind in at_risk or kind not in self._old.kinds]
+
+    def _without_point(self, stored: str, kind: str) -> Iterator[bool]:
+        """Yield, for each entity that loses its spawn point, whether it holds data."""
+        running, points = self._running, self._new.maps[stored].spawn_points
+        declared = next((each for each in running.kinds if each.kind.name == kind), None) if running else None
+        defaults = lasting_fields(declared) if declared else {}
+        given = {each.name: each.fields for each in running.spawn_points.get(stored, ())} if running else {}
+        regenerated = self._unstored_chunks if points is None else {}
+        for fields in self._census.read(kind, f"#{kind}@"):
+            zone, _, point = fields.get("spawn_point", "").rpartition("#")
+            if _map_of(zone) != stored:
+                continue
+            known = regenerated.get(chunk_name(self._name, place_of(zone), *chunk_of_point(point)), points)
+            if known is not None and point not in known:
+                initial = {name: given.get(point, {}).get(name, value) for name, value in defaults.items()}
+                yield declared is None or has_changed(fields, initial)
+
+    @cached_property
+    def _unstored_chunks(self) -> dict[str, frozenset[str]]:
+        """The regenerated chunks, without those that are stored and therefore keep their points."""
+        chunks = dict(self._regenerated)
+        for chunk in self._census.read(chunk_kind(self._name)):
+            if chunk.get("ground"):
+                chunks.pop(chunk_name(self._name, chunk["place"], chunk["x"], chunk["y"]), None)
+        return chunks
+
+    # --- removed maps ---
+
+    def orphans(self) -> Iterator[Impact]:
+        """Count the entities and chunks of the maps that are removed."""
+        removed = self._old.maps.keys() - self._new.maps.keys()
+        if self._running is not None and not removed:
+            return
+        read = self._census.read
+        counts = Counter(_map_of(each.get("zone", "")) for kind in self._new.kinds for each in read(kind))
+        counts.update(split_place(chunk["place"])[0] for chunk in read(chunk_kind(self._name)))
+        for stored in removed or counts.keys() - {"", *self._new.maps}:
+            text = (
+                f"Removing {self._label(stored)} hides {{}} (entities and chunks of tiles) until it returns. "
+                f'If you renamed it, add world.migrate(maps={{"{stored}": "NEW NAME"}}).'
+            )
+            yield Impact(text, "object", counts[stored], is_partial=self._census.is_partial)
+
+    # --- tiles ---
+
+    def changed_tiles(self) -> Iterator[Impact]:
+        """Count the stored tiles that are hidden, get another ID, or begin or cease to be solid."""
+        for stored in self._old.maps.keys() & self._new.maps.keys():
+            old, new = self._old.maps[stored].tiles, self._new.maps[stored].tiles
+            if old == new:
+                continue
+            counts: Counter[tuple[str, int]] = Counter()
+            outside = 0
+            for chunk in self._census.read(chunk_kind(self._name), stored):
+                if split_place(chunk["place"])[0] == stored:
+                    counts.update(_count_tiles(chunk))
+                    outside += _is_cut_off(chunk, old, new)
+            yield Impact(f"Shrinking {self._label(stored)} hides tiles of {{}}.", "stored chunk", outside)
+            for (layer, tile), count in counts.items():
+                if change := _describe_tile(layer, tile, old, new):
+                    text = f"On {self._label(stored)}, {change}."
+                    yield Impact(text, "stored tile", count, is_partial=self._census.is_partial)
+
+
+def _map_of(zone: str) -> str:
+    return split_place(place_of(zone))[0]
+
+
+def _is_cut_off(chunk: dict[str, Any], old: TilesOutline, new: TilesOutline) -> bool:
+    right, bottom = (chunk["x"] + 1) * CHUNK_TILES, (chunk["y"] + 1) * CHUNK_TILES
+    return bool(new.width < min(right, old.width) or new.height < min(bottom, old.height))
+
+
+def _count_tiles(chunk: dict[str, Any]) -> dict[tuple[str, int], int]:
+    """Count a chunk's stored tiles by layer and ID."""
+    layers: dict[str, Any] = {}
+    with suppress(zlib.error, DecodeError):  # players do not see the tiles of a damaged chunk either
+        if chunk.get("ground"):
+            layers = read_ground(chunk["ground"]).layers
+        for name, ids in read_changes(chunk.get("changes", b"")).items():
+            layers[name] = [
+                old if new is None else new for old, new in zip(layers.get(name, ids), ids, strict=False)
+            ]
+    return {
+        (name, tile): count for name, ids in layers.items() for tile, count in Counter(ids).items() if tile
+    }
+
+
+def _describe_tile(layer: str, stored: int, old: TilesOutline, new: TilesOutline) -> str:
+    if layer not in old.layers:
+        return ""
+    if layer not in new.layers:
+        return f"removing the layer {layer} hides {{}} until it returns"
+    (old_id, was_solid), (new_id, is_solid) = _read_tile(layer, stored, old), _read_tile(layer, stored, new)
+    state = "solid" if is_solid else "walkable"
+    if old_id != new_id:
+        remark = "" if was_solid == is_solid else f", which is {state},"
+        return f"the ID {old_id} becomes {new_id}{remark} in {{}}"
+    if was_solid != is_solid:
+        return (
+            f"the ID {old_id} becomes {state} in {{}}. If you renumbered it, add "
+            f"world.migrate(tiles={{{old_id}: NEW ID}})"
+        )
+    return ""
+
+
+def _read_tile(layer: str, stored: int, tiles: TilesOutline) -> tuple[int, bool]:
+    """Return the ID that a map gives to a stored tile, and whether it is solid."""
+    tile = tiles.renumbered.get(stored & tiles.id_mask, stored & tiles.id_mask)
+    return tile, tiles.layers[layer].is_solid != (tile in tiles.layers[layer].exceptions)

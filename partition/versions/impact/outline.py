@@ -1,0 +1,154 @@
+"""`Outline`: what stored data depends on in a version of the plugins, as plain values."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from msgspec import Struct
+
+from connserver.cluster.messages import Image
+from connserver.plugin.retention import Retention
+from connserver.world.entity import SERVER_FIELDS
+from connserver.world.maps.chunks import SOLID
+from connserver.world.places import split_place
+from partition.callbacks.arguments import Signature
+from partition.callbacks.plugin_table import DurableFunction, PluginTable
+from partition.callbacks.retentions import retentions_of
+from partition.callbacks.spawn_points import check_generated, chunk_of_point, generated_points
+from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.features.worlds.layout import place_of
+from partition.objects.stored_form import readable
+
+GENERATING_S: Final = 0.5
+"""How long a check generates chunks, to see whether they still have their spawn points."""
+
+
+class LayerOutline(Struct, frozen=True):
+    """Whether a layer's tiles are solid, and the IDs for which the opposite holds."""
+
+    is_solid: bool
+    exceptions: frozenset[int]
+
+
+class TilesOutline(Struct, frozen=True):
+    """How a map reads stored tiles. `renumbered` leads from stored to current IDs."""
+
+    width: int
+    height: int
+    layers: dict[str, LayerOutline]
+    renumbered: dict[int, int]
+    id_mask: int
+
+
+class MapOutline(Struct, frozen=True):
+    """A map with its current `name`. `spawn_points` is None if it is generated."""
+
+    name: str
+    tiles: TilesOutline
+    spawn_points: frozenset[str] | None
+
+
+class WorldOutline(Struct, frozen=True):
+    """A world's maps, and its kinds other than the avatar, by their stored names."""
+
+    maps: dict[str, MapOutline]
+    kinds: list[str]
+
+
+class Outline(Struct, frozen=True):
+    """`handlers` has the required arguments of all that stored work can name.
+
+    `regenerated` has the spawn points of generated chunks that have lost one, by `chunk_name`.
+    """
+
+    plugins: list[str] = []
+    retentions: list[Retention] = []
+    handlers: dict[str, list[str]] = {}
+    worlds: dict[str, WorldOutline] = {}
+    regenerated: dict[str, frozenset[str]] = {}
+
+    @property
+    def kept_s(self) -> dict[str, float]:
+        """That option of each room kind."""
+        return {each.subject: each.value for each in self.retentions if each.limits == "rooms"}
+
+
+def outline_of(table: PluginTable, samples: Iterable[Image] = ()) -> Outline:
+    """Describe these plugins. With `samples`, it runs their map generators, which a worker must not do."""
+    handlers = {name: _required(method.signature) for name, method in table.all_called().items()}
+    for name, function in table.backgrounds.items():
+        if isinstance(function, DurableFunction):
+            handlers[name] = _required(function.signature)
+    worlds = {
+        name: WorldOutline(
+            {stored: _outline_map(world, stored) for stored in world.declared.maps},
+            [kind.kind.name for kind in world.kinds if not kind.is_avatar],
+        )
+        for name, world in table.worlds.items()
+    }
+    return Outline(list(table.plugins), retentions_of(table), handlers, worlds, _regenerate(table, samples))
+
+
+def _required(signature: Signature) -> list[str]:
+    return [parameter.name for parameter in signature.parameters if parameter.required]
+
+
+def _outline_map(world: WorldKind, stored: str) -> MapOutline:
+    declared, layers = world.declared, {}
+    contents = declared.maps[stored].contents
+    special = set(contents.special_ids if declared.editable else ())
+    ordinary = next(tile for tile in range(1, len(special) + 2) if tile not in special)
+    for number, layer in enumerate(contents.layers):
+        usual = contents.tile_flags(number, ordinary) & SOLID
+        exceptions = (int(tile) for tile in special if contents.tile_flags(number, tile) & SOLID != usual)
+        layers[str(layer.name)] = LayerOutline(bool(usual), frozenset(exceptions))
+    renumbered = declared.tile_ids_of(stored).current
+    return MapOutline(
+        declared.renamed_maps.current(stored),
+        TilesOutline(contents.width, contents.height, layers, renumbered, contents.id_mask),
+        None if contents.generate else frozenset(point.name for point in world.spawn_points[stored]),
+    )
+
+
+def chunk_name(world: str, place: str, x: int, y: int) -> str:
+    """Identify a chunk."""
+    return f"{world}:{place}:{x},{y}"
+
+
+def lasting_fields(kind: EntityKind) -> dict[str, Any]:
+    """Return the game's stored fields with their defaults, or none if the kind's entities come and go."""
+    if kind.declared.respawn_s is not None or kind.declared.lasts_s is not None:
+        return {}
+    defaults = kind.kind.defaults()
+    return {name: defaults.get(name) for name in kind.kind.stored if name not in SERVER_FIELDS}
+
+
+def has_changed(fields: dict[str, Any], initial: dict[str, Any]) -> bool:
+    """Whether one of an entity's stored fields differs from its initial value."""
+    return any(fields.get(name, value) != value for name, value in initial.items())
+
+
+def _regenerate(table: PluginTable, samples: Iterable[Image]) -> dict[str, frozenset[str]]:
+    """Generate the chunks that have spawned samples with data, and return those that no longer do."""
+    kinds = {kind.kind.name: (kind, lasting_fields(kind)) for kind in table.entities.values()}
+    points: dict[str, frozenset[str]] = {}
+    with_losses = set()
+    deadline = time.monotonic() + GENERATING_S
+    for image, fields in readable(image for image in samples if image.kind in kinds):
+        kind, initial = kinds[image.kind]
+        zone, _, point = fields.get("spawn_point", "").rpartition("#")
+        world, (map_name, instance) = table.worlds[kind.declared.world.name], split_place(place_of(zone))
+        tiles = world.declared.maps.get(map_name)
+        if tiles is None or tiles.contents.generate is None or not has_changed(fields, initial):
+            continue
+        name = chunk_name(world.name, place_of(zone), *(key := chunk_of_point(point)))
+        if name not in points and time.monotonic() < deadline:
+            with suppress(Exception):  # a chunk that cannot be generated keeps its entities
+                spawns = check_generated(world, tiles.contents.generate(instance, key).spawns)
+                points[name] = frozenset(each.name for each in generated_points(world, spawns))
+        if name in points and point not in points[name]:
+            with_losses.add(name)
+    return {name: points[name] for name in with_losses}

@@ -1,0 +1,171 @@
+"""A plugin change says what it does to stored data, and deletes none without consent."""
+
+from __future__ import annotations
+
+import warnings
+from pathlib import Path
+
+import pytest
+
+from connserver.errors import PluginLoadError
+from connserver.plugin.impacts import deletions
+from partition.callbacks.assembly import assemble
+from partition.callbacks.loader import load_plugin
+from partition.callbacks.stored_data import find_dropped, stored_data
+from partition.testing import TestWorld
+from partition.versions.impact.assess import assess
+from partition.versions.impact.census import Census
+from partition.versions.impact.outline import outline_of
+from tests.support.farms import FORGETFUL, Farms, go_home
+
+
+@pytest.fixture
+def farms(tmp_path: Path) -> Farms:
+    return Farms(tmp_path)
+
+
+def warned(world: TestWorld, *plugins: Path) -> str:
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        world.use(plugins)
+    return "\n".join(str(warning.message) for warning in caught)
+
+
+def test_kept_instances_are_deleted_only_with_consent(farms: Farms) -> None:
+    world = farms.settled()
+    with pytest.raises(PluginLoadError, match="farm in world land from inf to 600 deletes 3 instances"):
+        world.use([farms.version(FORGETFUL)])
+    world.advance(700)
+    assert len(world.all("crop")) == 3
+    world.use([farms.version(FORGETFUL)], delete_data=True)
+    world.advance(700)
+    assert not world.all("crop")
+
+
+def test_retention_is_remembered_while_its_plugin_is_detached(farms: Farms) -> None:
+    world, weekly = farms.settled(), {'"farm": inf': '"farm": 604800'}
+    world.use([farms.version(weekly)], delete_data=True)
+    assert "3 timers without a handler" in warned(world)
+    with pytest.raises(PluginLoadError, match="from 604800 to 600"):
+        world.use([farms.version(FORGETFUL)])
+    assert not warned(world, farms.version(weekly))
+
+
+def test_occupied_rooms_count_but_temporary_ones_need_no_consent(farms: Farms) -> None:
+    world, default = TestWorld([farms.version()]), farms.version({", kept_s=inf": ""})
+    world.login("ann").join("guild")
+    with pytest.raises(PluginLoadError, match="guild from inf to 600 deletes 1 room "):
+        world.use([default])
+    world.use([default], delete_data=True)
+    assert "from 600 to 5 deletes 1 room " in warned(world, farms.version({"kept_s=inf": "kept_s=5"}))
+
+
+def test_lower_retention_without_data_is_silent(farms: Farms) -> None:
+    assert not warned(TestWorld([farms.version()]), farms.version(FORGETFUL | {", kept_s=inf": ""}))
+
+
+def test_fewer_chat_lines_need_consent(farms: Farms) -> None:
+    chat = "from connserver.parts import Chat\nChat(plugin, 'chat', lines={})"
+    world = TestWorld([farms.version(added=chat.format(5))])
+    for name in ("ann", "bob", "cy"):
+        world.login(name).join("chat").call("chat.say", text="hello")
+    with pytest.raises(PluginLoadError, match="from 5 to 1 deletes 2 messages"):
+        world.use([farms.version(added=chat.format(1))])
+
+
+def test_lower_guest_days_need_consent(farms: Farms) -> None:
+    accounts = "from connserver.parts import Accounts\nAccounts(plugin, 'account', guest_days={})"
+    world = TestWorld([farms.version(added=accounts.format(60))])
+    world.drop(world.guest("phone"))
+    world.advance(60)
+    with pytest.raises(PluginLoadError, match="from 60 to 6 deletes 1 offline guest "):
+        world.use([farms.version(added=accounts.format(6))])
+
+
+@pytest.mark.parametrize(
+    ("edits", "expected"),
+    [
+        (
+            {"grow": "ripen"},
+            'leaves 3 timers without a handler. If you renamed it, add plugin.migrate(methods={"crop.grow"',
+        ),
+        ({"grow(self, ctx: Context": "grow(self, ctx: Context, by: int"}, "by, which is missing in 3 timers"),
+        ({"def ship": "def sail"}, "acres.ship leaves 1 job "),
+        ({"arrived": "landed"}, "acres.arrived leaves 1 pending call "),
+        ({'"crop"': '"plant"'}, 'plugin.migrate(kinds={"crop"'),
+        ({'"farm"': '"ranch"'}, "the map farm in world land hides 9 objects"),
+        ({"11, 12": "15, 12"}, "the ID 11 becomes walkable in 3 stored tiles"),
+        ({'"props"': '"things"'}, "the layer props hides 6 stored tiles"),
+        ({"16, 16": "16, 12"}, "hides tiles of 3 stored chunks"),
+        ({'"w.': '".w'}, "town in world land deletes 1 well object."),
+        ({'"guild"': '"pub"'}, "replaces 1 plain room "),
+    ],
+)
+def test_orphans_are_counted(farms: Farms, edits: dict[str, str], expected: str) -> None:
+    world = farms.settled()
+    world.login("dee").call("acres.order", ships=True)
+    world.login("eve").join("pub")
+    assert expected in warned(world, farms.version(edits))
+
+
+def test_losing_a_tile_migration_is_reported(farms: Farms) -> None:
+    world = farms.settled("land.migrate(tiles={5: 11})")
+    assert "the ID 11 becomes 5, which is walkable, in 3 stored tiles" in warned(world, farms.version())
+
+
+@pytest.mark.parametrize("edits", [{'"w.': '".w'}, {'"well", 3': '"well", 4'}])
+def test_moving_the_spawn_point_of_an_entity_with_data_needs_consent(
+    farms: Farms, edits: dict[str, str]
+) -> None:
+    world = farms.settled()
+    go_home(world, "newcomer")  # the only farm whose chunk is not stored
+    for well in (wells := world.all("well")):
+        world.put(well, coins=5)
+    assert not warned(world, farms.version())
+    with pytest.raises(PluginLoadError, match=r"deletes (at least )?1 well object and the data"):
+        world.use([farms.version(edits)])
+    world.use([farms.version(edits)], delete_data=True)
+    for name in ("ann", "visitor"):
+        go_home(world, name)
+    assert len(wells.keys() - world.all("well").keys()) == 1
+
+
+def test_rename_reports_objects_that_already_have_the_new_name(farms: Farms) -> None:
+    with pytest.warns(UserWarning, match="stored as crop before that migration .* in 3 objects"):
+        farms.settled().use([farms.version(added='plugin.migrate(kinds={"weed": "crop"})')])
+
+
+@pytest.mark.parametrize(
+    ("migration", "is_dropped"),
+    [
+        (", dropped=['orders'])", True),
+        (")(lambda fields: {'shipped': 0})", True),
+        (", renamed={'orders': 'sales'})", False),
+    ],
+)
+def test_fields_that_a_migration_removes_are_listed(farms: Farms, migration: str, is_dropped: bool) -> None:
+    world = TestWorld([farms.version()], partitions=1)
+    world.create("market")
+    version = farms.version(
+        {'"market"': '"market", schema=2', "orders": "sales"}, f"plugin.migrate(Market, to=2{migration}"
+    )
+    group = world._cluster.groups[0]
+    stored = stored_data(group.store, group.plugins, remembered={}, now=0)
+    dropped = [str(each) for each in find_dropped(assemble([load_plugin(version)]), stored)]
+    assert (
+        dropped == ["Migrating the kind market to schema 2 removes orders from up to 1 object."] * is_dropped
+    )
+
+
+def test_deletion_that_cannot_be_counted_in_time_needs_consent(farms: Farms) -> None:
+    group = max(farms.settled()._cluster.groups, key=lambda group: group.store.count("crop"))
+    stored = stored_data(group.store, group.plugins, remembered={}, now=0)
+    outline = outline_of(assemble([load_plugin(farms.version(FORGETFUL))]))
+    (sentence,) = deletions(assess(group.plugins, outline, stored, limit_s=0))
+    assert "an unknown number of instances" in sentence
+
+
+def test_ordinary_reload_reads_no_objects(farms: Farms, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = farms.settled()
+    monkeypatch.delattr(Census, "read")
+    assert not warned(world, farms.version({"days += 1": "days += 2"}))
