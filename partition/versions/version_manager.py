@@ -36,7 +36,7 @@ from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
 from connserver.limits import PLUGIN_COUNT_S, PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
-from connserver.plugin.impacts import Impact, deletions
+from connserver.plugin.impacts import Impact
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.package import pack
 from connserver.plugin.reset_fields import ResetField
@@ -51,7 +51,8 @@ from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.versions.dry_load import MemoryBudget, dry_load
 from partition.versions.impact.assess import assess
-from partition.versions.impact.outline import outline_of
+from partition.versions.impact.census import Census
+from partition.versions.impact.retentions import refuse_lowered_retentions
 from partition.versions.loading import (
     DEFAULT_HANDLER_TIMEOUT_MS,
     LoadedPlugins,
@@ -271,12 +272,7 @@ class VersionManager:
             try:
                 table = self._loader.load(repaired, code).table
                 refuse_changed_options(table, repaired.fixed, store.counts(), time.time())
-                stored = StoredData([], {}, [], repaired.fixed, time.time(), (), snapshot=store.snapshot())
-                if deleted := deletions(assess(PluginTable(), outline_of(table), stored, PLUGIN_COUNT_S)):
-                    raise PluginLoadError(
-                        f"{' '.join(deleted)} Revert that in the plugin's directory, and deploy it with "
-                        "`cs-cluster plugin reload`"
-                    )
+                refuse_lowered_retentions(table, repaired.fixed, Census(store.snapshot(), PLUGIN_COUNT_S))
             except PluginLoadError as error:
                 self.problem = str(error)
                 raise

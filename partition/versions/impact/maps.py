@@ -6,7 +6,7 @@ import zlib
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any
 
 from msgspec import DecodeError
@@ -25,6 +25,7 @@ from partition.versions.impact.outline import (
     TilesOutline,
     WorldOutline,
     chunk_name,
+    generate_points,
     has_changed,
     lasting_fields,
 )
@@ -42,6 +43,7 @@ class MapChanges:
         self._new = new.worlds[name]
         self._regenerated = new.regenerated
         self._census = census
+        self._generate = cache(generate_points)
 
     def _label(self, stored: str) -> str:
         outline = self._new.maps.get(stored) or self._old.maps.get(stored)
@@ -76,16 +78,23 @@ class MapChanges:
         running, points = self._running, self._new.maps[stored].spawn_points
         declared = next((each for each in running.kinds if each.kind.name == kind), None) if running else None
         defaults = lasting_fields(declared) if declared else {}
-        given = {each.name: each.fields for each in running.spawn_points.get(stored, ())} if running else {}
+        fixed_points = {each.name: each for each in running.spawn_points.get(stored, ())} if running else {}
         regenerated = self._unstored_chunks if points is None else {}
         for fields in self._census.read(kind, f"#{kind}@"):
             zone, _, point = fields.get("spawn_point", "").rpartition("#")
             if _map_of(zone) != stored:
                 continue
-            known = regenerated.get(chunk_name(self._name, place_of(zone), *chunk_of_point(point)), points)
-            if known is not None and point not in known:
-                initial = {name: given.get(point, {}).get(name, value) for name, value in defaults.items()}
-                yield declared is None or has_changed(fields, initial)
+            place, key = place_of(zone), chunk_of_point(point)
+            kept = regenerated.get(chunk_name(self._name, place, *key), points)
+            if kept is None or point in kept:
+                continue
+            if running is None or declared is None or stored not in self._old.maps:
+                yield True
+            # Without a point in the running version, an earlier change has already doomed the entity.
+            elif former := (self._generate(running, place, key) or fixed_points).get(point):
+                yield has_changed(
+                    fields, {name: former.fields.get(name, value) for name, value in defaults.items()}
+                )
 
     @cached_property
     def _unstored_chunks(self) -> dict[str, frozenset[str]]:

@@ -12,13 +12,13 @@ from msgspec import Struct
 from connserver.cluster.messages import Image
 from connserver.plugin.retention import Retention
 from connserver.world.entity import SERVER_FIELDS
-from connserver.world.maps.chunks import SOLID
+from connserver.world.maps.chunks import SOLID, ChunkKey
 from connserver.world.places import split_place
 from partition.callbacks.arguments import Signature
 from partition.callbacks.plugin_table import DurableFunction, PluginTable
 from partition.callbacks.retentions import retentions_of
 from partition.callbacks.spawn_points import check_generated, chunk_of_point, generated_points
-from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.callbacks.world_table import EntityKind, SpawnPoint, WorldKind
 from partition.features.worlds.layout import place_of
 from partition.objects.stored_form import readable
 
@@ -77,7 +77,7 @@ class Outline(Struct, frozen=True):
 
 
 def outline_of(table: PluginTable, samples: Iterable[Image] = ()) -> Outline:
-    """Describe these plugins. With `samples`, it runs their map generators, which a worker must not do."""
+    """Describe these plugins. With `samples`, it runs their map generators."""
     handlers = {name: _required(method.signature) for name, method in table.all_called().items()}
     for name, function in table.backgrounds.items():
         if isinstance(function, DurableFunction):
@@ -131,6 +131,17 @@ def has_changed(fields: dict[str, Any], initial: dict[str, Any]) -> bool:
     return any(fields.get(name, value) != value for name, value in initial.items())
 
 
+def generate_points(world: WorldKind, place: str, key: ChunkKey) -> dict[str, SpawnPoint] | None:
+    """Return the spawn points of a generated chunk by name, or None if there is no such chunk."""
+    map_name, instance = split_place(place)
+    tiles = world.declared.maps.get(map_name)
+    if tiles is not None and tiles.contents.generate is not None:
+        with suppress(Exception, SystemExit):  # a chunk that cannot be generated keeps its entities
+            spawns = check_generated(world, tiles.contents.generate(instance, key).spawns)
+            return {point.name: point for point in generated_points(world, spawns)}
+    return None
+
+
 def _regenerate(table: PluginTable, samples: Iterable[Image]) -> dict[str, frozenset[str]]:
     """Generate the chunks that have spawned samples with data, and return those that no longer do."""
     kinds = {kind.kind.name: (kind, lasting_fields(kind)) for kind in table.entities.values()}
@@ -140,15 +151,13 @@ def _regenerate(table: PluginTable, samples: Iterable[Image]) -> dict[str, froze
     for image, fields in readable(image for image in samples if image.kind in kinds):
         kind, initial = kinds[image.kind]
         zone, _, point = fields.get("spawn_point", "").rpartition("#")
-        world, (map_name, instance) = table.worlds[kind.declared.world.name], split_place(place_of(zone))
-        tiles = world.declared.maps.get(map_name)
-        if tiles is None or tiles.contents.generate is None or not has_changed(fields, initial):
+        if not point or not has_changed(fields, initial):
             continue
-        name = chunk_name(world.name, place_of(zone), *(key := chunk_of_point(point)))
-        if name not in points and time.monotonic() < deadline:
-            with suppress(Exception):  # a chunk that cannot be generated keeps its entities
-                spawns = check_generated(world, tiles.contents.generate(instance, key).spawns)
-                points[name] = frozenset(each.name for each in generated_points(world, spawns))
+        world, place, key = table.worlds[kind.declared.world.name], place_of(zone), chunk_of_point(point)
+        name = chunk_name(world.name, place, *key)
+        is_wanted = name not in points and time.monotonic() < deadline
+        if is_wanted and (generated := generate_points(world, place, key)) is not None:
+            points[name] = frozenset(generated)
         if name in points and point not in points[name]:
             with_losses.add(name)
     return {name: points[name] for name in with_losses}

@@ -5,8 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from math import inf
 
-from connserver.plugin.impacts import Impact
+from connserver.errors import PluginLoadError
+from connserver.plugin.impacts import Impact, deletions, totals
 from connserver.plugin.retention import Retention
+from partition.callbacks.fixed_options import FixedOptions, remembered_retentions
+from partition.callbacks.plugin_table import PluginTable
+from partition.callbacks.retentions import retentions_of
 from partition.features.rooms.stored_form import StoredRoom
 from partition.features.worlds.records import StoredInstance
 from partition.objects.kinds import TIMER
@@ -21,6 +25,20 @@ def lowered_retentions(
         if retention.value < (former := old.get(retention.key, inf)):
             count = sum(_affected(retention, census))
             yield retention.lowered_from(former, count, is_partial=census.is_partial)
+
+
+def refuse_lowered_retentions(repaired: PluginTable, remembered: FixedOptions, census: Census) -> None:
+    """Raise PluginLoadError if plugins that a group loads as its last resort would delete data.
+
+    Nobody can consent then, so a value that an earlier release has not remembered must not block the repair.
+    """
+    old = remembered_retentions(remembered)
+    known = (retention for retention in retentions_of(repaired) if retention.key in old)
+    if deleted := deletions(totals(lowered_retentions(old, known, census))):
+        raise PluginLoadError(
+            f"{' '.join(deleted)} Revert that in the plugin's directory, and deploy it later with "
+            "`cs-cluster plugin reload`"
+        )
 
 
 def _affected(retention: Retention, census: Census) -> Iterator[int]:

@@ -68,7 +68,8 @@ def test_fewer_chat_lines_need_consent(farms: Farms) -> None:
     chat = "from connserver.parts import Chat\nChat(plugin, 'chat', lines={})"
     world = TestWorld([farms.version(added=chat.format(5))])
     for name in ("ann", "bob", "cy"):
-        world.login(name).join("chat").call("chat.say", text="hello")
+        client = world.login(name)
+        client.call("chat.say", room=client.join("chat"), text="hello")
     with pytest.raises(PluginLoadError, match="from 5 to 1 deletes 2 messages"):
         world.use([farms.version(added=chat.format(1))])
 
@@ -125,6 +126,7 @@ def test_moving_the_spawn_point_of_an_entity_with_data_needs_consent(
     with pytest.raises(PluginLoadError, match=r"deletes (at least )?1 well object and the data"):
         world.use([farms.version(edits)])
     world.use([farms.version(edits)], delete_data=True)
+    assert not warned(world, farms.version(edits))  # although the entity has not been removed yet
     for name in ("ann", "visitor"):
         go_home(world, name)
     assert len(wells.keys() - world.all("well").keys()) == 1
