@@ -189,7 +189,7 @@ def _accepting_lists(name: str) -> Any:
 class ArgumentTuple(tuple[Any, ...]):
     """A tuple that a handler receives as an argument.
 
-    Games of earlier releases expect a list, so it can be compared with, added to and stored as one.
+    Games of earlier releases expect a list, so it can be compared with and stored as one.
     """
 
     __slots__ = ()
@@ -200,9 +200,6 @@ class ArgumentTuple(tuple[Any, ...]):
 
     def __add__(self, other: Any) -> Any:
         return [*self, *other] if isinstance(other, list) else ArgumentTuple(tuple.__add__(self, other))
-
-    def __radd__(self, other: Any) -> Any:
-        return [*other, *self] if isinstance(other, list) else NotImplemented
 
     def __getitem__(self, index: Any) -> Any:
         item = tuple.__getitem__(self, index)

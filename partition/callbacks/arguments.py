@@ -43,6 +43,7 @@ from connserver.protocol.conversion import converter, type_name
 from connserver.protocol.ids import ObjectId, format_oid
 from connserver.protocol.model import RESERVED, Message, Value, is_name
 from connserver.protocol.objects import IMMUTABLE_TYPES, Object, copied
+from connserver.protocol.plain_values import to_plain
 from partition.callbacks.borrowing import WHO_BORROWS, as_references
 from partition.objects.codecs import Codec, Origin, codec_of
 
@@ -445,6 +446,7 @@ def _result_decoder(annotation: Any, label: str, source: SourceLine) -> Callable
         source.refuse(f"{label}: argument `{RESULT}`: {error}")
 
     def decode(value: Value) -> Any:
+        value = to_plain(value)  # a thread returns the function's own value
         if isinstance(value, dict) and [*value] == [RESULT]:
             try:
                 return parameter.decoded(parameter.convert(value[RESULT]))

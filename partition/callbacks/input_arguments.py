@@ -77,7 +77,7 @@ def _record_type(signature: Signature) -> type[msgspec.Struct] | None:
 
 def _scalar_type(parameter: Parameter) -> Any:
     word = read_annotation(parameter.annotation)
-    if not isinstance(word, Primitive):
+    if not isinstance(word, Primitive) or word.cls or word.constraints:
         return None
     if word.name == "boolean":
         return bool

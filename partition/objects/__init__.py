@@ -6,6 +6,8 @@
   `queries` combines the indexes and their sorted `orders` with the changes of a transaction.
 * `kinds` and `fields` convert between a plugin's classes and images. `invisible` preserves data that is no
   longer declared, and `conversion` carries transient fields over to another version of a plugin.
+* Objects hold plain values. `decoded_fields` gives handlers enums, dataclasses and sets, through `codecs`.
+  `field_constraints` checks what they write.
 * `transaction` changes objects for one callback. `drafts` detects what has changed by comparing lists and
   maps with their `baselines` (`small_values`, `large_maps`, `large_lists`), and `storing` builds the image.
 * `shared_change` describes a change for clients, and `patches` for the log.

@@ -544,6 +544,7 @@ def _record_schema(name: str, members: dict[str, FieldType], required: set[str])
 
 def _union(options: list[FieldType]) -> FieldType:
     name = " or ".join(option.name for option in options)
+    values = [option for option in options if option is not _PRIMITIVES["null"]]
 
     def check(value: Any) -> None:
         for option in options:
@@ -551,6 +552,8 @@ def _union(options: list[FieldType]) -> FieldType:
                 return option.check(value)
             except ValueError:
                 continue
+        if len(values) == 1 and values[0].container and type(value) in (list, dict):
+            values[0].check(value)  # its message says which part is wrong
         raise _mismatch(name, value)
 
     def convert(value: Any) -> Any:

@@ -118,9 +118,9 @@ ROWS = {
 class World:
     """A player with `count` entries in each map and list, its log and a backup."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, game: Plugin = plugin) -> None:
         self._count = count
-        plugins = assemble([plugin])
+        plugins = assemble([game])
         self._kind = plugins.kinds.by_name["player"]
         self._dispatcher = Dispatcher(
             Store(), plugins, random=random.Random(1), on_incident=lambda number, text: sys.exit(text)

@@ -10,6 +10,7 @@ from typing import Literal, NamedTuple, TypedDict
 from uuid import UUID
 
 from connserver import Context, Object, Plugin, Ref, Refused, shared, transient
+from connserver.testing import TestWorld
 
 
 class Color(StrEnum):
@@ -134,7 +135,7 @@ def change_items(items, make, r):
 
 
 def change_entries(entries, key, make, r):
-    for action in r.choices("get set pop fill all".split(), [8, 6, 5, 2, 1], k=2):
+    for action in r.choices(["get", "set", "pop", "fill", "all"], [8, 6, 5, 2, 1], k=2):
         if action == "get":
             change_item(entries.get(key(r)), r)
         elif action == "pop":
@@ -205,3 +206,40 @@ def typed_game(schema=1):
             return {**fields, "heading": Heading.DOWN, "hand": {Card(Color.BLUE, Rank.HIGH)}}
 
     return plugin
+
+
+class OneField:
+    """A world with a player whose only field is `value`."""
+
+    def __init__(self, annotation, default):
+        self.world = TestWorld([self._plugin(annotation, default)], 1)
+        self.player = self.world.login("ann")
+
+    def _plugin(self, annotation, default):
+        plugin = Plugin("game", "1")
+
+        @plugin.kind("player")
+        class Player(Object):
+            value: annotation = default
+
+        @plugin.method("game.run")
+        def run(ctx: Context, me: Player) -> None:
+            self._handler(ctx, me)
+
+        return plugin
+
+    @property
+    def value(self):
+        return self.world.fields(self.player)["value"]
+
+    def reload(self, annotation, default):
+        self.world.use([self._plugin(annotation, default)])
+
+    def run(self, handler):
+        """Run a handler, and return the last line of its incident, or ""."""
+        self._handler = handler
+        reply = self.player.call("game.run")
+        return self.world.incidents[reply["incident"]].strip().splitlines()[-1] if reply["status"] else ""
+
+    def assign(self, value):
+        return self.run(lambda ctx, me: setattr(me, "value", value))
