@@ -82,7 +82,7 @@ def seed(file: Path, guests: int) -> None:
 
 
 def reload(file: Path) -> None:
-    with (file.parent / "plugin" / "people.py").open("a") as source:
+    with (file.parent / "plugin" / "main.py").open("a") as source:
         source.write("# a new version\n")
     side_by_side.cs_cluster(file, "plugin", "reload", GAME, "--yes")
 

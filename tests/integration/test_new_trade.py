@@ -20,6 +20,7 @@ from connserver.devtools.scaffold import Game, scaffold
 from tests.integration.folder_site import FolderSite
 from tests.support.browser import CHROMIUM, PAGE_S, Browser
 from tests.support.cluster import Cluster, new_cluster, wait_for
+from tests.support.templates import edit_plugin
 
 pytestmark = [
     pytest.mark.integration,
@@ -38,8 +39,7 @@ LOGINS = '[auth]\nprovider = "plugin"\n'
 def game(tmp_path: Path) -> Path:
     folder = tmp_path / "game"
     scaffold(Game(name="game", gateway_port=9000), folder, "trade")
-    rules = folder / "plugin" / "main.py"
-    rules.write_text(rules.read_text().replace('"seconds": 60', '"seconds": 600'))
+    edit_plugin(folder, "seconds=60", "seconds=600")
     return folder
 
 

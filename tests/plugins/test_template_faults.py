@@ -10,6 +10,7 @@ import pytest
 from connserver.devtools.scaffold import GAMES, Game, scaffold
 from connserver.errors import ClientError
 from connserver.testing import TestWorld
+from tests.support.templates import edit_plugin
 
 NAMES = ("ann", "bob", "cat")
 
@@ -19,11 +20,9 @@ class Play:
 
     def __init__(self, folder, template, seed, edits):
         scaffold(Game(name="game", gateway_port=9000), folder, template)
-        main = folder / "plugin/main.py"
         for old, new in edits.items():
-            assert old in main.read_text()
-            main.write_text(main.read_text().replace(old, new))
-        self.world = TestWorld([main.parent], 3, seed=seed, check_logins=False)
+            edit_plugin(folder, old, new)
+        self.world = TestWorld([folder / "plugin"], 3, seed=seed, check_logins=False)
         self.random = Random(seed)
         self.players = [self.world.login(name) for name in NAMES]
 
@@ -189,10 +188,10 @@ def survival(play):
 SCRIPTS = {
     "plain": (plain, {}),
     "gems": (gems, {"SECONDS = 60": "SECONDS = 5"}),
-    "shooter": (shooter, {"22.0, 520.0": "200.0, 2000.0"}),
-    "trade": (trade, {'"seconds": 60': '"seconds": 10'}),
+    "shooter": (shooter, {"RADIUS = 22.0": "RADIUS = 200.0", "RANGE = 520.0": "RANGE = 2000.0"}),
+    "trade": (trade, {"seconds=60": "seconds=10"}),
     "world": (mmo, {"lasts_s=120": "lasts_s=5"}),
-    "survival": (survival, {"= 120, 60,": "= 2, 2,"}),
+    "survival": (survival, {"DAY_S = 120": "DAY_S = 2", "NIGHT_S = 60": "NIGHT_S = 2"}),
 }
 
 

@@ -26,6 +26,7 @@ COMMON: Final = {
 """The templates that all games share, with their paths in the new folder."""
 
 TOP_DOWN: Final = {
+    "topdown/chat.py": "plugin/chat.py",
     "topdown/connection.js": "web/connection.js",
     "topdown/controls.js": "web/controls.js",
     "topdown/hud.js": "web/hud.js",
@@ -34,7 +35,7 @@ TOP_DOWN: Final = {
     "topdown/sprites.js": "web/sprites.js",
     "topdown/style.css": "web/style.css",
 }
-"""The client code that the games with a world share."""
+"""The code that the games with a world share."""
 
 GAMES: Final = {
     "gems": {
@@ -59,8 +60,18 @@ GAMES: Final = {
         "shooter/scene.js": "web/scene.js",
     },
     "trade": {
+        "package.py": "plugin/__init__.py",
         "trade/main.py": "plugin/main.py",
-        "trade/people.py": "plugin/people.py",
+        "trade/game.py": "plugin/game.py",
+        "trade/ships.py": "plugin/ships.py",
+        "trade/players.py": "plugin/players.py",
+        "trade/shop.py": "plugin/shop.py",
+        "trade/rewards.py": "plugin/rewards.py",
+        "trade/sea.py": "plugin/sea.py",
+        "trade/market.py": "plugin/market.py",
+        "trade/offers.py": "plugin/offers.py",
+        "trade/bots.py": "plugin/bots.py",
+        "trade/match.py": "plugin/match.py",
         "trade/test_game.py": "tests/test_GAME_MODULE.py",
         "trade/index.html": "web/index.html",
         "trade/game.js": "web/game.js",
@@ -68,7 +79,14 @@ GAMES: Final = {
         "trade/style.css": "web/style.css",
     },
     "world": {
+        "package.py": "plugin/__init__.py",
         "world/main.py": "plugin/main.py",
+        "world/game.py": "plugin/game.py",
+        "world/items.py": "plugin/items.py",
+        "world/combat.py": "plugin/combat.py",
+        "world/village.py": "plugin/village.py",
+        "world/trade.py": "plugin/trade.py",
+        "world/guilds.py": "plugin/guilds.py",
         "world/island.tmx": "plugin/island.tmx",
         "world/crypt.tmx": "plugin/crypt.tmx",
         "world/tiles.tsx": "plugin/tiles.tsx",
@@ -82,7 +100,17 @@ GAMES: Final = {
         **TOP_DOWN,
     },
     "survival": {
+        "package.py": "plugin/__init__.py",
         "survival/main.py": "plugin/main.py",
+        "survival/game.py": "plugin/game.py",
+        "survival/tiles.py": "plugin/tiles.py",
+        "survival/terrain.py": "plugin/terrain.py",
+        "survival/camp.py": "plugin/camp.py",
+        "survival/items.py": "plugin/items.py",
+        "survival/gathering.py": "plugin/gathering.py",
+        "survival/building.py": "plugin/building.py",
+        "survival/combat.py": "plugin/combat.py",
+        "survival/friends.py": "plugin/friends.py",
         "survival/test_game.py": "tests/test_GAME_MODULE.py",
         "survival/bots.py": "bots.py",
         "survival/index.html": "web/index.html",

@@ -31,32 +31,33 @@ def test_game_names_are_validated(name: str, is_valid: bool) -> None:
     assert bool(is_game_name(name)) is is_valid
 
 
-@pytest.mark.slow
-def test_the_world_template_is_short_and_passes_its_own_tests(tmp_path: Path) -> None:
-    game = tmp_path / "game"
-    scaffold(Game(name="game", gateway_port=9000), game, "world")
-    assert len((game / "plugin" / "main.py").read_text().splitlines()) <= 250
-    assert (game / "plugin" / "tiles.png").read_bytes().startswith(b"\x89PNG\r\n")
-    tests = subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=game, capture_output=True, text=True)
-    assert tests.returncode == 0, tests.stdout
+def test_images_are_copied_unchanged(tmp_path: Path) -> None:
+    scaffold(Game(name="game", gateway_port=9000), tmp_path / "game", "world")
+    assert (tmp_path / "game/plugin/tiles.png").read_bytes().startswith(b"\x89PNG\r\n")
+
+
+def run_tool(*arguments: str | Path, cwd: Path) -> None:
+    tool = subprocess.run([sys.executable, "-P", "-m", *arguments], cwd=cwd, capture_output=True, text=True)
+    assert tool.returncode == 0, tool.stdout + tool.stderr
 
 
 @pytest.mark.slow
-def test_the_survival_template_is_short_and_passes_its_own_tests(tmp_path: Path) -> None:
-    game = tmp_path / "game"
-    scaffold(Game(name="game", gateway_port=9000), game, "survival")
-    assert sum(map(bool, (game / "plugin" / "main.py").read_text().splitlines())) <= 230
-    tests = subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=game, capture_output=True, text=True)
-    assert tests.returncode == 0, tests.stdout
+@pytest.mark.parametrize("template", GAMES)
+def test_a_template_passes_its_own_tests(tmp_path: Path, template: str) -> None:
+    scaffold(Game(name="game", gateway_port=9000), tmp_path / "game", template)
+    run_tool("pytest", "-q", "-W", "error::connserver.errors.PluginWarning", cwd=tmp_path / "game")
 
 
 @pytest.mark.slow
-def test_the_survival_template_passes_mypy(tmp_path: Path, pytestconfig: pytest.Config) -> None:
-    game = tmp_path / "game"
-    scaffold(Game(name="game", gateway_port=9000), game, "survival")
-    command = [sys.executable, "-m", "mypy", "--strict", f"{game}/plugin/main.py", f"{game}/bots.py"]
-    mypy = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True)
-    assert mypy.returncode == 0, mypy.stdout
+@pytest.mark.parametrize("template", GAMES)
+def test_a_template_passes_mypy_and_ruff(tmp_path: Path, pytestconfig: pytest.Config, template: str) -> None:
+    game, root = tmp_path / "game", pytestconfig.rootpath
+    scaffold(Game(name="game", gateway_port=9000), game, template)
+    run_tool("mypy", "--strict", game, cwd=root)
+    # RUF012 forbids mutable defaults, of which each object gets its own copy here.
+    imports = "lint.isort.known-first-party = ['connserver', 'plugin']"
+    run_tool("ruff", "check", "--ignore", "RUF012", "--config", imports, game, cwd=root)
+    run_tool("ruff", "format", "--diff", game, cwd=root)
 
 
 @pytest.mark.parametrize(("template", "warns"), [("world", True), ("survival", True), ("plain", False)])
