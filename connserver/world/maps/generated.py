@@ -42,7 +42,7 @@ def declare_generated(
     if not callable(function) or iscoroutinefunction(function):
         problems.add("the first argument must be a function like `def make(chunk: NewChunk) -> None`")
     names = tuple(layers) if isinstance(layers, (list, tuple)) else ()
-    if not (all(type(name) is str for name in names) and 0 < len(set(names)) == len(names) <= MAX_LAYERS):
+    if not (all(isinstance(name, str) for name in names) and 0 < len(set(names)) == len(names) <= MAX_LAYERS):
         problems.add(f"`layers` must be a list of 1 to {MAX_LAYERS} different names, not {layers!r:.80}")
     for option, ids in (("solid", solid), ("transparent", transparent)):
         if not (
@@ -61,6 +61,7 @@ def declare_generated(
             problems.add(f"`start` must be an (x, y) within its {width} × {height} tiles, not {start!r:.80}")
     if problems:
         raise MapError(f"TileMap.generated: {problems}")
+    names = tuple(map(str.__str__, names))  # the values of enum members, which can be stored and sent
 
     @wraps(function)  # so that incidents can name its line
     def generate(instance: str, key: ChunkKey) -> Ground:
@@ -70,7 +71,7 @@ def declare_generated(
             raise TypeError("the function of a generated map must return nothing; call chunk.set_tile")
         return chunk._ground
 
-    flags = dict.fromkeys(solid, SOLID | OPAQUE) | dict.fromkeys(transparent, SOLID)
+    flags = dict.fromkeys(map(int, solid), SOLID | OPAQUE) | dict.fromkeys(map(int, transparent), SOLID)
     return Contents(
         width,
         height,
