@@ -71,7 +71,7 @@ class Client:
         """The number of the partition group that holds the user object."""
         return self._cluster.group_of(self.oid)
 
-    def call(self, msg: str, /, **fields: Any) -> Message:
+    def call(self, msg: str, /, **fields: Any) -> dict[str, Any]:
         """Send a request and return the reply.
 
         What a gateway rejects, such as NUL, NaN or an oversized message, gets the same error here.
@@ -79,7 +79,7 @@ class Client:
         """
         return self._take_reply(msg, self._ask(msg, fields, waits=True))
 
-    def start(self, msg: str, /, **fields: Any) -> Callable[[], Message]:
+    def start(self, msg: str, /, **fields: Any) -> Callable[[], dict[str, Any]]:
         """Send a request without waiting, and return a function that gets its reply as `Client.call` does.
 
         Use it in `TestWorld.hold`, where a reply may arrive only after the block.
@@ -130,7 +130,7 @@ class Client:
         """Return the number of this client's last input that the room has acknowledged, or 0."""
         return self._acks.get(room, 0)
 
-    def events(self) -> list[Message]:
+    def events(self) -> list[dict[str, Any]]:
         """Return the events received since the previous call to this method, in order."""
         events, self.received = self.received, []
         return events
@@ -159,7 +159,7 @@ class Client:
         self._cluster.wait(lambda: bool(view._state.avatar))
         return view
 
-    def shared(self, room: str = "") -> Message:
+    def shared(self, room: str = "") -> dict[str, Any]:
         """Return this client's copy of a room's shared state or, without a name, of its own user object's.
 
         Raises `KeyError` if the client is not in the room.

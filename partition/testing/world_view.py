@@ -111,7 +111,7 @@ class WorldView:
         events, self._events = self._events, []
         return events
 
-    def call(self, method: str, /, **fields: Any) -> Message:
+    def call(self, method: str, /, **fields: Any) -> dict[str, Any]:
         """Call a method of the avatar, and return the reply."""
         return self._client.call(method, room=self._name, **fields)
 
