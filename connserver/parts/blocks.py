@@ -112,7 +112,7 @@ class Blocks(Part):
         return {"blocked": self._blocked(ctx, me)}
 
     @part.method("add")
-    def _add(self, ctx: Context, me: Object, name: LoginName) -> Reply | None:
+    def _add(self, ctx: Context, me: Object, name: LoginName) -> Reply[None] | None:
         if ctx.level < FeatureLevel.PRIVACY:
             raise Refused("upgrading", "blocking is available once the server's upgrade has finished")
         if name == me.named:

@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, NotRequired, TypedDict
 
 from connserver.limits import KEY_CHARS, LARGEST_INTEGER
 
 MAX_ROWS: Final = 100
 """The maximum number of rows in the reply of `top`, and on each side of the caller in that of `around`."""
+
+
+class LeaderboardRow(TypedDict):
+    """`shown` and `picture` are from the player's profile, if the board has it."""
+
+    place: int
+    name: str
+    score: int
+    shown: NotRequired[str]
+    picture: NotRequired[str]
 
 
 def check_player(player: str) -> None:
@@ -38,7 +48,7 @@ def window_around(index: int, count: int) -> tuple[int, int]:
     return max(0, index - count), count + 1 + min(index, count)
 
 
-def client_row(index: int, player: str, score: int, shown: str, picture: str) -> dict[str, Any]:
+def client_row(index: int, player: str, score: int, shown: str, picture: str) -> LeaderboardRow:
     """Return a row as clients receive it. `index` counts from 0."""
-    row = {"place": index + 1, "name": player, "score": score}
+    row: LeaderboardRow = {"place": index + 1, "name": player, "score": score}
     return row | {"shown": shown, "picture": picture} if shown else row

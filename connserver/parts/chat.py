@@ -27,6 +27,12 @@ MAX_LINES: Final = 200
 DEFAULT_LINE_CHARS: Final = 500
 
 
+class PostedLine(TypedDict):
+    """The key of a new message in its channel's `lines`."""
+
+    line: str
+
+
 class Line(TypedDict):
     """A chat message. `user`: the sender's login name; `name` and `picture`: from the sender's profile."""
 
@@ -158,7 +164,7 @@ class Chat(Moderation):
         raise Refused("no_channel", f"there is no channel {room[:ROOM_NAME_CHARS]}")
 
     @part.method("say", rate_hz=4)
-    def _say(self, ctx: Context, me: Object, room: str, text: str) -> Reply:
+    def _say(self, ctx: Context, me: Object, room: str, text: str) -> Reply[PostedLine]:
         self._check_length(text, self._max_input)
         channel, text = self._channel(ctx, room), visible_text(text)
         self._check_length(text, self._max_input)
@@ -171,7 +177,7 @@ class Chat(Moderation):
             raise Refused("bad_text", f"a message must have 1 to {self._max_length} visible characters")
 
     @part.internal("post")
-    def _post(self, ctx: Context, me: Channel, text: str) -> dict[str, str]:
+    def _post(self, ctx: Context, me: Channel, text: str) -> PostedLine:
         member = ctx.room().member(ctx.user) if ctx.user is not None else None
         if member is None:
             raise Refused("not_here", f"join {me.named} first")
@@ -184,7 +190,7 @@ class Chat(Moderation):
         return {"line": str(me.last)}
 
     @part.method("remove", roles=lambda self: [self._role])
-    def _remove_by_moderator(self, ctx: Context, me: Object, room: str, line: str) -> Reply:
+    def _remove_by_moderator(self, ctx: Context, me: Object, room: str, line: str) -> Reply[None]:
         return ctx.call(self._channel(ctx, room), self._remove_line, line=line)
 
     @part.internal("strike")

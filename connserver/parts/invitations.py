@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import secrets
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from connserver import ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result, sensitive
 from connserver.parts import part
@@ -41,6 +41,19 @@ MAX_FIELDS_BYTES: Final = 8_192
 CHECK_INTERVAL_S: Final = 600.0
 """How often a code checks whether its room still exists."""
 _PROCESS_SECRET: Final = secrets.token_bytes(32)
+
+
+class OpenedInvitation(TypedDict):
+    """A new private room and its code."""
+
+    room: str
+    invitation: str
+
+
+class AcceptedInvitation(TypedDict):
+    """The room to which a code leads."""
+
+    room: str
 
 
 class Invitations(Part):
@@ -80,7 +93,9 @@ class Invitations(Part):
     # --- opening a room ---
 
     @part.method("open", rate_hz=0.5)
-    def _open(self, /, ctx: Context, me: Object, password: str = "", **fields: Any) -> Reply:
+    def _open(
+        self, /, ctx: Context, me: Object, password: str = "", **fields: Any
+    ) -> Reply[OpenedInvitation]:
         self._check_fields(fields)
         invitation = _random_letters(ctx, CODE_LENGTH)
         if password:
@@ -130,7 +145,7 @@ class Invitations(Part):
     @part.internal("opened")
     def _on_joined(
         self, ctx: Context, me: Object, result: Result, invitation: str
-    ) -> Result | dict[str, str]:
+    ) -> Result | OpenedInvitation:
         if result.ok:
             return {"room": result["room"], "invitation": invitation}
         ctx.call(self._code(ctx, invitation), self._delete_code, missing_ok=True)
@@ -139,7 +154,9 @@ class Invitations(Part):
     # --- entering a code ---
 
     @part.method("enter", rate_hz=0.5)
-    def _enter(self, ctx: Context, me: Object, invitation: str, password: str = "") -> Reply:
+    def _enter(
+        self, ctx: Context, me: Object, invitation: str, password: str = ""
+    ) -> Reply[AcceptedInvitation]:
         invitation = "".join(letter for letter in invitation[:MAX_INPUT_CHARS].upper() if letter.isalnum())
         if len(invitation) != CODE_LENGTH or not invitation.isascii():
             raise _no_room(invitation)
@@ -181,7 +198,7 @@ class Invitations(Part):
     @part.internal("entered")
     def _on_room_probed(
         self, ctx: Context, me: Object, result: Result, invitation: str, room: str
-    ) -> Result | dict[str, str]:
+    ) -> Result | AcceptedInvitation:
         if result.error == "not_found":
             raise _no_room(invitation)
         return {"room": room} if result.ok else result

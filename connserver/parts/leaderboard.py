@@ -16,13 +16,14 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 from zlib import crc32
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.board_rows import (
+    LeaderboardRow,
     check_player,
     clamp_count,
     clamp_score,
@@ -49,6 +50,12 @@ MAX_NAMES_CHARS: Final = 64 * MAX_PLACES
 """The total length of all names and pictures. With these limits, the board fits into an object (1 MiB)."""
 MAX_STALE_CHECKSUMS: Final = 100
 """A filter discards its checksums when it has this many more than the board has places."""
+
+
+class LeaderboardRows(TypedDict):
+    """The reply of `top` and `around`."""
+
+    rows: list[LeaderboardRow]
 
 
 class Leaderboard(Part):
@@ -146,12 +153,12 @@ class Leaderboard(Part):
     # --- on the user object ---
 
     @part.method("top")
-    def _top(self, ctx: Context, me: Object, count: int = 10, after: int = 0) -> Reply:
+    def _top(self, ctx: Context, me: Object, count: int = 10, after: int = 0) -> Reply[LeaderboardRows]:
         board = self._board(ctx)
         return ctx.call(board, self._read, player=None, after=max(0, after), count=clamp_count(count))
 
     @part.method("around")
-    def _around(self, ctx: Context, me: Object, count: int = 3) -> Reply:
+    def _around(self, ctx: Context, me: Object, count: int = 3) -> Reply[LeaderboardRows]:
         return ctx.call(self._board(ctx), self._read, player=ctx.user_name, after=0, count=clamp_count(count))
 
     @part.hook("erase", "on_delete")
@@ -343,7 +350,7 @@ class Leaderboard(Part):
         return checksums
 
     @part.internal("read", create=True)
-    def _read(self, ctx: Context, me: _Board, player: str | None, after: int, count: int) -> dict[str, Any]:
+    def _read(self, ctx: Context, me: _Board, player: str | None, after: int, count: int) -> LeaderboardRows:
         """Return `count` rows after a place, or on each side of a player."""
         players = me.players[: self._places]  # the board may have had more places
         if player is not None:
@@ -379,7 +386,7 @@ class Leaderboard(Part):
         return *columns, board.times
 
     @staticmethod
-    def _row(board: _Board, index: int) -> dict[str, Any]:
+    def _row(board: _Board, index: int) -> LeaderboardRow:
         profile = (board.shown[index], board.pictures[index]) if index < len(board.shown) else ("", "")
         return client_row(index, board.players[index], board.scores[index], *profile)
 

@@ -25,6 +25,12 @@ MAX_NAMES_BYTES: Final = 512 << 10
 """Keeps a list of very long names below the size limit of an object."""
 
 
+class AddedFriend(TypedDict):
+    """`online` is as in `Friend`."""
+
+    online: bool | None
+
+
 class Friend(TypedDict):
     """An entry of a friend list. `online` is None until the friendship is mutual."""
 
@@ -94,7 +100,7 @@ class Presence(Part):
         return {"friends": self._friends(ctx, me)}
 
     @part.method("add", guard="speech")
-    def _add(self, ctx: Context, me: Object, name: LoginName) -> Reply | None:
+    def _add(self, ctx: Context, me: Object, name: LoginName) -> Reply[AddedFriend] | None:
         if name == me.named or self._find(ctx, me, name):
             return None
         ctx.check("contact", me, sender=name)
@@ -115,7 +121,7 @@ class Presence(Part):
         )
 
     @part.internal("added")
-    def _receive_request(self, ctx: Context, me: Object, friend: str, online: bool) -> dict[str, bool | None]:
+    def _receive_request(self, ctx: Context, me: Object, friend: str, online: bool) -> AddedFriend:
         if self._is_blocked(ctx, me, friend):
             return {"online": None}  # like any request that is not returned, so the block stays private
         self._set_status(ctx, me, friend, online)

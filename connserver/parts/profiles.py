@@ -127,7 +127,7 @@ class Profiles(Part):
         return name
 
     @part.method("get")
-    def _get(self, ctx: Context, me: Object, user: LoginName = "") -> dict[str, str] | Reply:
+    def _get(self, ctx: Context, me: Object, user: LoginName = "") -> dict[str, str] | Reply[dict[str, str]]:
         return ctx.call(ctx.objects.user(user), self._show) if user else self._profile(ctx, me)
 
     @part.internal("show")

@@ -7,7 +7,7 @@ maps of plain values, and only their entries of the large map `shown` are access
 from __future__ import annotations
 
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result, RoomObject
 from connserver.cluster.feature_levels import FeatureLevel
@@ -25,6 +25,13 @@ MAX_PAGE_ROOMS: Final = 100
 PROBE_INTERVAL_S: Final = 60.0
 PROBE_BATCH_SIZE: Final = 100
 """While clients read the list, it checks this many rooms per interval for whether they still exist."""
+
+
+class ListedRooms(TypedDict):
+    """A page of rooms, each with its name as `room` and the fields that it shows."""
+
+    rooms: list[dict[str, Any]]
+    next: int
 
 
 class RoomList(Part):
@@ -87,7 +94,7 @@ class RoomList(Part):
     @part.method("list")
     def _list(
         self, ctx: Context, me: Object, count: int = 20, after: int = 0, only: str | None = None
-    ) -> Reply:
+    ) -> Reply[ListedRooms]:
         count = min(max(1, count), MAX_PAGE_ROOMS)
         return ctx.call(self._rooms(ctx), self._read, count=count, after=after, only=only)
 
@@ -113,7 +120,7 @@ class RoomList(Part):
         self._trim(me)
 
     @part.internal("read", create=True)
-    def _read(self, ctx: Context, me: _Rooms, count: int, after: int, only: str | None) -> dict[str, Any]:
+    def _read(self, ctx: Context, me: _Rooms, count: int, after: int, only: str | None) -> ListedRooms:
         self._reindex(me)
         if (
             abs(ctx.now - me.probed_at) >= PROBE_INTERVAL_S

@@ -27,6 +27,21 @@ MAX_IGNORED = 500
 NICK_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,23}")
 
 
+class Joined(TypedDict):
+    room: str
+    topic: str
+    members: list[str]
+
+
+class Roster(TypedDict):
+    topic: str
+    members: list[str]
+
+
+class Delivery(TypedDict):
+    delivered: str
+
+
 class Member(TypedDict):
     user: Ref[Object]
     name: str
@@ -73,7 +88,7 @@ class Nick(Object):
 
 
 @plugin.method("chat.join", rate_hz=2)
-def join(ctx: Context, me: Object, room: str) -> Reply:
+def join(ctx: Context, me: Object, room: str) -> Reply[Joined]:
     room = channel_name(room)
     profile = profile_of(ctx, me)
     if len({room, *channels_of(profile)}) > MAX_CHANNELS:
@@ -86,7 +101,7 @@ def join(ctx: Context, me: Object, room: str) -> Reply:
 
 
 @plugin.internal(create=True)
-def enter(ctx: Context, me: Channel, user: Ref[Object], name: str, at: float = 0) -> dict[str, object]:
+def enter(ctx: Context, me: Channel, user: Ref[Object], name: str, at: float = 0) -> Joined:
     if all(member["user"] != user for member in me.members):
         if len(me.members) >= MAX_MEMBERS:
             raise Refused("chat.full")
@@ -109,7 +124,7 @@ def entered(ctx: Context, me: Object, result: Result, join_id: str) -> Result:
 
 
 @plugin.method("chat.leave")
-def leave(ctx: Context, me: Object, room: str) -> Reply:
+def leave(ctx: Context, me: Object, room: str) -> Reply[None]:
     room = channel_name(room)
     profile = profile_of(ctx, me)
     require_member(profile, room)
@@ -146,19 +161,19 @@ def say(ctx: Context, me: Object, room: str, text: str, volume: int = 5) -> None
 
 
 @plugin.method("chat.who")
-def who(ctx: Context, me: Object, room: str) -> Reply:
+def who(ctx: Context, me: Object, room: str) -> Reply[Roster]:
     room = channel_name(room)
     require_member(profile_of(ctx, me), room)
     return ctx.call(channel(ctx, room), list_members)
 
 
 @plugin.internal(create=True)
-def list_members(ctx: Context, me: Channel) -> dict[str, object]:
+def list_members(ctx: Context, me: Channel) -> Roster:
     return {"topic": me.topic, "members": names(me)}
 
 
 @plugin.method("chat.topic", rate_hz=1)
-def topic(ctx: Context, me: Object, room: str, topic: str) -> Reply:
+def topic(ctx: Context, me: Object, room: str, topic: str) -> Reply[None]:
     room = channel_name(room)
     require_member(profile_of(ctx, me), room)
     if len(topic) > 200:
@@ -177,7 +192,7 @@ def set_topic(ctx: Context, me: Channel, topic: str) -> None:
 
 
 @plugin.method("chat.tell", rate_hz=5)
-def tell(ctx: Context, me: Object, to: Ref[Object], text: str) -> Reply:
+def tell(ctx: Context, me: Object, to: Ref[Object], text: str) -> Reply[Delivery]:
     check_text(text)
     moderation.check_speech(ctx, me, text)
     nick = profile_of(ctx, me).nick or ctx.user_name
@@ -185,7 +200,7 @@ def tell(ctx: Context, me: Object, to: Ref[Object], text: str) -> Reply:
 
 
 @plugin.internal
-def deliver(ctx: Context, me: Object, sender: str, nick: str, text: str) -> dict[str, object]:
+def deliver(ctx: Context, me: Object, sender: str, nick: str, text: str) -> Delivery:
     profile = profile_of(ctx, me)
     if sender in profile.ignored:
         # The usual reply, so that the sender does not learn of being ignored.
@@ -215,7 +230,7 @@ def ignore(ctx: Context, me: Object, user: Annotated[str, Bounds(max_length=255)
 
 
 @plugin.method("chat.nick", rate_hz=1)
-def nick(ctx: Context, me: Object, nick: str) -> Reply:
+def nick(ctx: Context, me: Object, nick: str) -> Reply[None]:
     if not NICK_PATTERN.fullmatch(nick):
         raise Refused(
             "chat.bad_nick",

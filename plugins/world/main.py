@@ -8,7 +8,7 @@ because many players use it at once.
 """
 
 import re
-from typing import Any
+from typing import Any, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, RoomObject, transient
 from connserver.plugin import Room
@@ -19,6 +19,31 @@ BAG_SIZE = 64
 GROUND_SIZE = 1000
 SIGHT = 50.0
 THING_NAME = re.compile(r"[a-z][a-z0-9_-]{0,31}")
+
+
+class SeenNpc(TypedDict):
+    oid: str
+    name: str
+    x: float
+
+
+class Surroundings(TypedDict):
+    zone: str
+    things: list[str]
+    npcs: list[SeenNpc]
+
+
+class Offer(TypedDict):
+    thing: str
+    price: int
+
+
+class Offers(TypedDict):
+    offers: list[Offer]
+
+
+class Spawned(TypedDict):
+    oid: str
 
 
 @plugin.kind("player", schema=2)
@@ -85,12 +110,12 @@ def go(ctx: Context, me: Player, zone: str) -> dict[str, object]:
 
 
 @plugin.method("world.look")
-def look(ctx: Context, me: Player) -> Reply:
+def look(ctx: Context, me: Player) -> Reply[Surroundings]:
     return ctx.call(zone_of(ctx, me), show)
 
 
 @plugin.internal(create=True)
-def show(ctx: Context, me: Zone) -> dict[str, object]:
+def show(ctx: Context, me: Zone) -> Surroundings:
     npcs = [npc for npc in ctx.objects.where(Thing, npc=True) if npc.zone == me.named]
     if not me.ground and not npcs:
         ctx.objects.delete(me)  # otherwise every zone that was ever looked at would stay stored
@@ -110,7 +135,7 @@ def inventory(ctx: Context, me: Player) -> dict[str, object]:
 
 
 @plugin.method("world.take")
-def take(ctx: Context, me: Player, thing: str) -> Reply:
+def take(ctx: Context, me: Player, thing: str) -> Reply[None]:
     return ctx.call(zone_of(ctx, me), pick_up, player=me, thing=thing)
 
 
@@ -124,7 +149,7 @@ def pick_up(ctx: Context, me: Zone, player: Player, thing: str) -> None:
 
 
 @plugin.method("world.drop")
-def drop(ctx: Context, me: Player, thing: str) -> Reply:
+def drop(ctx: Context, me: Player, thing: str) -> Reply[None]:
     return ctx.call(zone_of(ctx, me), put_down, player=me, thing=thing)
 
 
@@ -169,12 +194,12 @@ def withdraw(ctx: Context, me: Player, thing: str) -> None:
 
 
 @plugin.method("trade.offers")
-def offers(ctx: Context, me: Player, seller: Ref[Player]) -> Reply:
+def offers(ctx: Context, me: Player, seller: Ref[Player]) -> Reply[Offers]:
     return ctx.call(seller, list_offers)
 
 
 @plugin.internal
-def list_offers(ctx: Context, me: Player) -> dict[str, object]:
+def list_offers(ctx: Context, me: Player) -> Offers:
     return {"offers": [{"thing": thing, "price": price} for thing, price in me.offers.items()]}
 
 
@@ -193,18 +218,18 @@ def buy(ctx: Context, me: Player, seller: Player, thing: str, price: int) -> Non
 
 
 @plugin.method("world.place", roles=["builder"])
-def place(ctx: Context, me: Player, thing: str) -> Reply:
+def place(ctx: Context, me: Player, thing: str) -> Reply[None]:
     check_name(thing)
     return ctx.call(zone_of(ctx, me), lay, thing=thing)
 
 
 @plugin.method("world.spawn", roles=["builder"])
-def spawn(ctx: Context, me: Player, name: str) -> Reply:
+def spawn(ctx: Context, me: Player, name: str) -> Reply[Spawned]:
     return ctx.call(zone_of(ctx, me), spawn_here, name=name)
 
 
 @plugin.internal(create=True)
-def spawn_here(ctx: Context, me: Zone, name: str) -> dict[str, object]:
+def spawn_here(ctx: Context, me: Zone, name: str) -> Spawned:
     npc = ctx.objects.create(Thing, near=me, zone=me.named, name=name, npc=True)
     return {"oid": npc.ref}
 

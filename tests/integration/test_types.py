@@ -16,7 +16,6 @@ from connserver.devtools.game_types.csharp import write_csharp
 from connserver.devtools.game_types.description import read_game
 from connserver.devtools.game_types.gdscript import write_gdscript
 from connserver.devtools.game_types.python import write_python
-from connserver.devtools.game_types.shapes import ANY
 from connserver.devtools.game_types.typescript import write_typescript
 from connserver.devtools.scaffold import CLIENT_FILES, Game, scaffold
 from connserver.testing import TestWorld
@@ -277,11 +276,11 @@ def test_all_languages_describe_the_same_api(folder: Path) -> None:
     assert "secret" not in everything and "seed" not in everything
 
 
-def test_a_deferred_reply_can_have_any_fields(tmp_path: Path) -> None:
+def test_a_deferred_reply_has_the_fields_of_its_result(tmp_path: Path) -> None:
     """`best.top` returns the Reply of a `ctx.call`, and its client receives `rows`, not `result`."""
     scaffold(Game(name="gems", gateway_port=9000), tmp_path / "gems")
     results = {method.name: method.result for method in read_game([tmp_path / "gems" / "plugin"]).methods}
-    assert results["best.top"] == ANY
+    assert [member.name for member in results["best.top"].members] == ["rows"]
 
 
 BORROWING = """\

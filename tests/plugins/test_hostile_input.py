@@ -36,6 +36,7 @@ from partition.callbacks.deadline import Deadline
 from partition.features.sessions.builtins import BUILTINS
 from partition.testing import Client
 from partition.testing.invariants import TrackingStore
+from tests.plugins.declared_replies import check_deferred_reply
 from tests.plugins.hostile_games import STAGES, Stage, every_part
 from tests.plugins.hostile_values import ANYTHING, LIMITS, SPACE, TEXTS, accents, hostile_values
 from tests.support.identity_provider import IdentityProvider
@@ -90,6 +91,7 @@ class Attack:
         self.harm: list[str] = []
         self.accepted: list[Callable[[], bool]] = []
         """Hostile actions that have succeeded."""
+        self._functions = {method.name: method.function for method in stage.cluster.plugins.client_methods()}
         self._start = stage.cluster.checkpoint()
         self._objects = self._game_objects()
         self._is_pristine = False
@@ -162,6 +164,8 @@ class Attack:
         reply = client.call(msg, **fields)
         if reply.get("error") == "plugin_error" and not self.stage.world.incidents:
             self.harm.append(f"{msg}: a background function failed: {str(reply.get('incident'))[:200]}")
+        if reply["status"] == 0 and msg in self._functions:
+            check_deferred_reply(self._functions[msg], reply)
         return reply["status"] == 0
 
     def plausible_call(self, client: Client, target: Target) -> Message | None:

@@ -108,7 +108,7 @@ class Accounts(Part):
         }
 
     @part.method("export", rate_hz=0.1)
-    def _export(self, ctx: Context, me: Object) -> dict[str, Any] | Reply:
+    def _export(self, ctx: Context, me: Object) -> dict[str, Any] | Reply[dict[str, Any]]:
         """Return everything that is stored about the player."""
         return ctx.export_user(me)
 
@@ -133,7 +133,9 @@ class Accounts(Part):
         }
 
     @part.method("delete", rate_hz=0.5)
-    def _delete(self, ctx: Context, me: Object, confirm: bool = False, password: str = "") -> Reply | None:
+    def _delete(
+        self, ctx: Context, me: Object, confirm: bool = False, password: str = ""
+    ) -> Reply[None] | None:
         """Erase the player for good. Needs `confirm: true`, and the `password` if the account has one."""
         if not confirm:
             raise Refused(

@@ -44,13 +44,15 @@ class Addresses(Part):
         super().__init__(plugin, name)
 
     @part.method("set_email", rate_hz=0.5)
-    def _set(self, ctx: Context, me: Object, email: str, password: str, language: Language = "") -> Reply:
+    def _set(
+        self, ctx: Context, me: Object, email: str, password: str, language: Language = ""
+    ) -> Reply[None]:
         """Mail a code for `confirm_email` to a new address. Until then, the former address stays in use."""
         language = language.lower().replace("_", "-")
         return self._check_password(ctx, me, password, checked_address(email), language)
 
     @part.method("remove_email", rate_hz=0.5)
-    def _remove(self, ctx: Context, me: Object, password: str) -> Reply:
+    def _remove(self, ctx: Context, me: Object, password: str) -> Reply[None]:
         """Remove the account's e-mail addresses."""
         return self._check_password(ctx, me, password, "", "")
 
@@ -131,7 +133,7 @@ class Addresses(Part):
             self._contacts.send(ctx, contact, "confirm", CODE_LIFETIME_S)
 
     @part.method("confirm_email", rate_hz=0.5)
-    def _confirm(self, ctx: Context, me: Object, token: str) -> Reply:
+    def _confirm(self, ctx: Context, me: Object, token: str) -> Reply[None]:
         """Confirm the address from `set_email` with the code that was mailed to it."""
         device = device_hash(calling_device(ctx))
         contact = self._contacts.use_code(ctx, me, code_key("confirm", token))

@@ -9,7 +9,7 @@ from connserver import Bounds, Context, Object, Plugin, Refused, Reply, Result
 from connserver.parts import part
 from connserver.parts.accounts.kinds import identity_id
 from connserver.parts.accounts.progress import may_lose_progress
-from connserver.parts.accounts.records import Records, calling_device, credential_revoked
+from connserver.parts.accounts.records import AccountSignIn, Records, calling_device, credential_revoked
 from connserver.parts.accounts.verifiers import CodeExchange, Verifier, verifier_named
 from connserver.parts.identity_providers import IdentityProvider, SignInProvider, identity_names, issuers_of
 from connserver.parts.part import Part
@@ -56,7 +56,7 @@ class Identities(Part):
     @part.method("connect", rate_hz=lambda self: 2 if self._verifiers else 0.5)  # `switch` is a second call
     def _connect(
         self, ctx: Context, me: Object, token: str, provider: str = "", switch: bool = False
-    ) -> Reply:
+    ) -> Reply[AccountSignIn]:
         """Sign in with a provider's token, or link a new identity. Reconnect as the returned `user`."""
         calling_device(ctx)
         if len(token) > MAX_TOKEN_CHARS:
@@ -114,7 +114,7 @@ class Identities(Part):
         remaining: list[str] | None = None,
         device: str = "",
         switch: bool = True,
-    ) -> Reply | Result | dict[str, str]:
+    ) -> Reply[AccountSignIn] | Result | AccountSignIn:
         """Link the claimed identity, or sign the device in to its owner's account.
 
         Errors are returned, because raising them would roll back the removal of the pending claim.

@@ -6,7 +6,7 @@ has caused. The owner therefore either has a valid code or can get one.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypedDict
 
 from connserver import Context, Object, Plugin, Reply, Result, sensitive
 from connserver.cluster.feature_levels import FeatureLevel
@@ -25,6 +25,13 @@ from connserver.util.deadlines import remaining_s
 
 REPLACEMENT_S: Final = 900.0
 """After this time, a code that was revoked or could not be sent is replaced despite `RESETS`."""
+
+
+class AccountReset(TypedDict):
+    """The player and the account name whose password was reset."""
+
+    user: str
+    name: str
 
 
 class MailReset(Part):
@@ -88,7 +95,9 @@ class MailReset(Part):
     # --- using it ---
 
     @part.method("finish_reset", rate_hz=0.5)
-    def _finish(self, ctx: Context, me: Object, token: str, password: str, unlink: bool = False) -> Reply:
+    def _finish(
+        self, ctx: Context, me: Object, token: str, password: str, unlink: bool = False
+    ) -> Reply[AccountReset]:
         """Set a new password with a mailed code, and sign in. Reconnect as the returned `user`."""
         calling_device(ctx)
         key = code_key("reset", token)
@@ -162,7 +171,7 @@ class MailReset(Part):
         return me.generation
 
     @part.internal("was-reset-by-mail")
-    def _sign_in(self, ctx: Context, me: Object, result: Result, device: str, unlink: bool) -> dict[str, str]:
+    def _sign_in(self, ctx: Context, me: Object, result: Result, device: str, unlink: bool) -> AccountReset:
         generation = value_of(result)["result"]
         record, contact = self._records.find(ctx, me.named), self._contacts.find(ctx, me.named)
         if record is None or contact is None or not has_password(record, contact.name, generation):

@@ -7,7 +7,7 @@ send the hash to the account name. An unregistered name takes the same steps, wi
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, TypedDict
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Refused, Reply, Result, sensitive
 from connserver.cluster.feature_levels import FeatureLevel
@@ -15,7 +15,14 @@ from connserver.parts import part
 from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.identities import MAX_IDENTITIES, provider_of
 from connserver.parts.accounts.kinds import has_device, identity_id
-from connserver.parts.accounts.records import EMAIL, Records, calling_device, credential_revoked, has_password
+from connserver.parts.accounts.records import (
+    EMAIL,
+    AccountSignIn,
+    Records,
+    calling_device,
+    credential_revoked,
+    has_password,
+)
 from connserver.parts.accounts.throttle import device_tag, network_tag
 from connserver.parts.part import Part
 from connserver.parts.passwords import (
@@ -37,6 +44,12 @@ IdentityIds = Annotated[list[Annotated[str, Bounds(max_length=64)]], Bounds(max_
 """The IDs of identities, and `EMAIL`."""
 
 
+class PasswordChange(TypedDict):
+    """The providers that a change of the password has unlinked."""
+
+    unlinked: list[str]
+
+
 class PasswordSignIn(Part):
     """Registration, sign-in and password changes.
 
@@ -55,7 +68,7 @@ class PasswordSignIn(Part):
     # --- registering ---
 
     @part.method("register", rate_hz=0.5)
-    def _register(self, ctx: Context, me: Object, name: str, password: str) -> Reply:
+    def _register(self, ctx: Context, me: Object, name: str, password: str) -> Reply[None]:
         """Add an account name and a password, with which the player can sign in on other devices."""
         calling_device(ctx)
         self._require_unregistered(ctx, me)
@@ -172,7 +185,7 @@ class PasswordSignIn(Part):
     # --- signing in ---
 
     @part.method("enter", rate_hz=0.5)
-    def _enter(self, ctx: Context, me: Object, name: str, password: str) -> Reply:
+    def _enter(self, ctx: Context, me: Object, name: str, password: str) -> Reply[AccountSignIn]:
         """Sign this device in to an account. Reconnect as the returned `user`."""
         calling_device(ctx)
         if len(name) > MAX_TYPED_NAME_CHARS or len(name := folded(name)) not in NAME_LENGTHS:
@@ -268,7 +281,9 @@ class PasswordSignIn(Part):
     # --- changing the password ---
 
     @part.method("change", rate_hz=0.5)
-    def _change(self, ctx: Context, me: Object, old: str, new: str, keep: IdentityIds | None = None) -> Reply:
+    def _change(
+        self, ctx: Context, me: Object, old: str, new: str, keep: IdentityIds | None = None
+    ) -> Reply[PasswordChange]:
         """Change the password, sign out other devices, and unlink identities not used on this one."""
         calling_device(ctx)
         record = self._records.registered(ctx, me)
@@ -294,7 +309,7 @@ class PasswordSignIn(Part):
         name: str = "",
         browser: str = "",
         keep: list[str] | None = None,
-    ) -> dict[str, list[str]]:
+    ) -> PasswordChange:
         player, generation = verified_player(result)
         record, device = self._records.find(ctx, me.named), browser or calling_device(ctx)
         if record is None or player != me.named or not has_password(record, name or record.name, generation):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from typing import Final
+from typing import Final, TypedDict
 
 from connserver import Context, Login, Object, Plugin, Ref, Refused
 from connserver.auth.player_keys import is_player_name, player_of
@@ -27,6 +27,12 @@ EMAIL: Final = "email"
 
 PasswordListener = Callable[[Context, AccountRecord, str, bool], list[str]]
 """Receives the device that set a password, and whether to keep the address. Returns what it has unlinked."""
+
+
+class AccountSignIn(TypedDict):
+    """The player as whom the calling device can now log in."""
+
+    user: str
 
 
 class Records(Part):
@@ -87,7 +93,7 @@ class Records(Part):
         name: str = "",
         generation: int | None = None,
         identity: str = "",
-    ) -> dict[str, str]:
+    ) -> AccountSignIn:
         """Let a device log in after it has presented the password of `name`, or a token of `identity`."""
         record = self.find(ctx, me.named)
         # The credential was checked in another partition, and may have been revoked since. Or the account

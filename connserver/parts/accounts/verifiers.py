@@ -76,7 +76,7 @@ class CodeExchange(Part):
         provider: str,
         auth_code: Annotated[str, Bounds(max_length=2048)],
         redirect_uri: Annotated[str, Bounds(max_length=2048)] = "",
-    ) -> Reply:
+    ) -> Reply[dict[str, str]]:
         """Exchange an OAuth2 code for the `token` that `connect` takes."""
         calling_device(ctx)  # excludes HTTP, where an idempotency key would store the reply
         verifier = verifier_named(self._verifiers, provider)

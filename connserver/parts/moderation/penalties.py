@@ -50,6 +50,14 @@ class Penalty(TypedDict):
     by: str
 
 
+class PenaltyVerdict(Penalty):
+    """A penalty that was just set or lifted. `had`: whether one was active before."""
+
+    user: str
+    penalty: PenaltyName
+    had: bool
+
+
 class Penalties(Part):
     """Imposes and enforces mutes and bans.
 
@@ -139,13 +147,13 @@ class Penalties(Part):
     @part.method("mute", roles=lambda self: [self._role])
     def _mute_by_moderator(
         self, ctx: Context, me: Object, name: LoginName, minutes: Minutes = None, because: str = ""
-    ) -> Reply:
+    ) -> Reply[PenaltyVerdict]:
         return self._penalize_by_moderator(ctx, me, name, "mute", minutes, because)
 
     @part.method("ban", roles=lambda self: [self._role])
     def _ban_by_moderator(
         self, ctx: Context, me: Object, name: LoginName, minutes: Minutes = None, because: str = ""
-    ) -> Reply:
+    ) -> Reply[PenaltyVerdict]:
         return self._penalize_by_moderator(ctx, me, name, "ban", minutes, because)
 
     def _penalize_by_moderator(
@@ -169,7 +177,7 @@ class Penalties(Part):
         by: str = "operator",
         spare: str = "",
         sent_at: float = 0.0,
-    ) -> dict[str, Any]:
+    ) -> PenaltyVerdict:
         """Set a penalty of the player `me`. Returns it, and whether the player already `had` one.
 
         `for_s`: None is permanent, and 0 lifts the penalty. `spare`: a role whose holders are exempt.
@@ -192,7 +200,7 @@ class Penalties(Part):
         because: str = "",
         by: str = "operator",
         spare: str = "",
-    ) -> dict[str, Any]:
+    ) -> PenaltyVerdict:
         user = ctx.objects.user(player)
         previous: Penalty | None = getattr(conduct, penalty)
         had_penalty = previous is not None and _is_active(previous, ctx.now)
@@ -295,7 +303,7 @@ class Penalties(Part):
     @part.internal(JUDGE_REMNANT)
     def _set_remnant_penalty(
         self, ctx: Context, me: Conduct, name: str, order: dict[str, Any]
-    ) -> dict[str, Any]:
+    ) -> PenaltyVerdict:
         """Set a penalty of an erased player. `order`: the arguments of `set_penalty`."""
         if not is_pseudonym(me.player):  # the player has logged in while this call was in flight
             raise Refused("returned", f"{name} has just logged in again; repeat the request")

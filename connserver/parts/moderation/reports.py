@@ -46,6 +46,23 @@ class Report(TypedDict):
     said: list[str]
 
 
+class ReportedCase(TypedDict):
+    """The reports about one player, as moderators see them."""
+
+    number: int
+    name: str
+    count: int
+    reports: list[Report]
+    said: list[str]
+
+
+class ReportedCases(TypedDict):
+    """A page of cases. `next` is 0 on the last one."""
+
+    reports: list[ReportedCase]
+    next: int
+
+
 class Reports(Part):
     """Collects reports with their evidence, and lists them for moderators."""
 
@@ -127,7 +144,7 @@ class Reports(Part):
         return ctx.objects.named(self.Queue, self.name)
 
     @part.method("report", rate_hz=0.2)
-    def _report(self, ctx: Context, me: Object, name: LoginName, because: str = "") -> Reply:
+    def _report(self, ctx: Context, me: Object, name: LoginName, because: str = "") -> Reply[None]:
         reported, because = ctx.objects.user(name), clean_reason(because)
         if ctx.level < FeatureLevel.PRIVACY:
             return ctx.call(reported, self._file_directly, by=me.named, because=because)
@@ -232,7 +249,7 @@ class Reports(Part):
     # --- reviewing ---
 
     @part.method("dismiss", roles=lambda self: [self._role])
-    def _dismiss_by_moderator(self, ctx: Context, me: Object, name: LoginName) -> Reply:
+    def _dismiss_by_moderator(self, ctx: Context, me: Object, name: LoginName) -> Reply[bool]:
         if name == me.named:
             raise Refused("own_case", "another moderator or an operator must review the reports about you")
         return ctx.call(self._queue(ctx), self._dismiss, player=name)
@@ -257,20 +274,28 @@ class Reports(Part):
             self._count_page(ctx, queue, case.page)
 
     @part.method("reports", roles=lambda self: [self._role])
-    def _list_for_moderator(self, ctx: Context, me: Object, after: int = 0, count: int = 50) -> Reply:
+    def _list_for_moderator(
+        self, ctx: Context, me: Object, after: int = 0, count: int = 50
+    ) -> Reply[ReportedCases]:
         return ctx.call(self._queue(ctx), self._list_cases, after=after, count=count)
 
     @part.internal(LIST_REPORTS, create=True)
-    def _list_cases(self, ctx: Context, me: Queue, after: int = 0, count: int = 50) -> dict[str, Any]:
+    def _list_cases(self, ctx: Context, me: Queue, after: int = 0, count: int = 50) -> ReportedCases:
         """Return a page of cases, newest first. `after` is the `next` of the previous reply."""
         self._count_pages(ctx, me)
-        rows: list[dict[str, Any]] = []
+        rows: list[ReportedCase] = []
         size = 0
         for case in self._cases_below(ctx, me, after or me.last + 1):
             if len(rows) >= min(max(1, count), PAGE_SIZE) or size > MAX_REPLY_BYTES:
                 return {"reports": rows, "next": rows[-1]["number"]}
-            row = {"number": case.number, "name": case.player, "count": case.count, "reports": case.reports}
-            rows.append({**row, "said": case.evidence()})
+            row = ReportedCase(
+                number=case.number,
+                name=case.player,
+                count=case.count,
+                reports=case.reports,
+                said=case.evidence(),
+            )
+            rows.append(row)
             size += size_of(rows[-1]["said"])
             size += sum(
                 size_of([report["by"], report["because"], *report["said"]]) for report in case.reports

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from connserver import Bounds, Context, Object, Plugin, Refused, Reply, Result
 from connserver.parts import part
-from connserver.parts.purchases.fulfillment import FIRST_RETRY_S, Fulfillment, Handler, refusal
+from connserver.parts.purchases.fulfillment import FIRST_RETRY_S, Fulfillment, Handler, PlacedOrder, refusal
 from connserver.parts.purchases.kinds import (
     BOUGHT,
     UNFINISHED,
@@ -147,7 +147,7 @@ class Checkout(part.Part):
         product: Annotated[str, Bounds(max_length=256)],
         quantity: Annotated[int, Bounds(min=1, max=MAX_QUANTITY)] = 1,
         language: Annotated[str, Bounds(max_length=16)] = "en",
-    ) -> Reply:
+    ) -> Reply[PlacedOrder]:
         """Begin a purchase on Steam. Redeem the returned `receipt` when the player has approved it."""
         jobs = self._store(store)
         if not jobs.takes_orders or self._buyer is None:

@@ -7,7 +7,7 @@ because raising would roll back what they have recorded.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
 from connserver.limits import LARGEST_INTEGER
@@ -46,6 +46,18 @@ REASONS: Final = {
     "cancelled": "this purchase was cancelled",
     "refunded": "this purchase was refunded",
 }
+
+
+class PlacedOrder(TypedDict):
+    """The receipt to redeem once the player has approved an order."""
+
+    receipt: str
+
+
+class RedeemedPurchase(TypedDict):
+    """A delivered purchase. With the game's own `verify`, it has the fields which that returned."""
+
+    purchase: dict[str, Any]
 
 
 def refusal(code: str) -> Refused:
@@ -128,7 +140,7 @@ class Fulfillment(part.Part):
     # --- payment ---
 
     @part.internal("create-order")
-    def create_order(self, ctx: Context, me: PurchaseRecord, buyer: str, language: str) -> Reply:
+    def create_order(self, ctx: Context, me: PurchaseRecord, buyer: str, language: str) -> Reply[PlacedOrder]:
         """Ask the store to show a new record's order, and answer with its receipt."""
         order = {
             "id": me.transaction,
@@ -226,7 +238,7 @@ class Fulfillment(part.Part):
     # --- delivery ---
 
     @part.internal("fulfill", payment=True)
-    def _deliver(self, ctx: Context, me: Object, record: Ref[Object]) -> dict[str, Any]:
+    def _deliver(self, ctx: Context, me: Object, record: Ref[Object]) -> RedeemedPurchase:
         paid = ctx.objects.get(record, self.Record)
         if paid is None or paid.state != "paid":
             raise _state_error(paid) if paid else refusal("cancelled")

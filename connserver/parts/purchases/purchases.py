@@ -13,7 +13,7 @@ from typing import Any
 from connserver import Context, Object, Plugin, Reply, Result
 from connserver.parts import part
 from connserver.parts.purchases.checkout import Checkout
-from connserver.parts.purchases.fulfillment import refusal
+from connserver.parts.purchases.fulfillment import RedeemedPurchase, refusal
 from connserver.parts.purchases.kinds import digest
 from connserver.parts.purchases.stores import Product, Store
 from connserver.plugin.unfinished import finished
@@ -111,7 +111,7 @@ class Purchases(part.Part):
         return self._checkout is not None and product in self._checkout.owned(ctx, me)
 
     @part.method("redeem", payment=lambda self: not self._checkout)  # a checkout marks only the delivery
-    def _redeem(self, ctx: Context, me: Object, receipt: str, store: str = "") -> Reply:
+    def _redeem(self, ctx: Context, me: Object, receipt: str, store: str = "") -> Reply[RedeemedPurchase]:
         if self._checkout:
             return self._checkout.redeem(ctx, me, store, receipt)
         return ctx.background(self._verify, then=self._request_claim, receipt=receipt, player=me.named)
@@ -149,7 +149,7 @@ class Purchases(part.Part):
     @part.internal("deliver")
     def _deliver(
         self, ctx: Context, me: Object, result: Result, claim: str, purchase: dict[str, Any]
-    ) -> dict[str, Any] | Result:
+    ) -> RedeemedPurchase | Result:
         if not result.ok:
             return result
         # Two requests with the same receipt can both pass the claim before the first one is confirmed.

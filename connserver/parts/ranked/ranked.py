@@ -163,7 +163,7 @@ class Ranked(Part):
             raise Refused("matched" if record.room else "searching", f"you are {record.state} in {self.name}")
 
     @part.method("search", rate_hz=2)
-    def _search(self, ctx: Context, me: Object, queue: str = "", party: RoomName = "") -> Reply | None:
+    def _search(self, ctx: Context, me: Object, queue: str = "", party: RoomName = "") -> Reply[None] | None:
         if not self._room_kind:
             raise TypeError(f"{self.name} has no room; decorate a subclass of RankedMatch with its `room`")
         names = self._queues.options.names
@@ -197,7 +197,7 @@ class Ranked(Part):
         self._tell(ctx, record)
 
     @part.method("cancel")
-    def _cancel(self, ctx: Context, me: Object) -> Reply | None:
+    def _cancel(self, ctx: Context, me: Object) -> Reply[None] | None:
         record = self._record(ctx, me.named)
         if record and record.room:
             raise _already_matched()

@@ -10,13 +10,13 @@ that is not `tracked`), a row whose key is unknown is found by scanning the page
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from typing import Any, Final, NotRequired, Protocol, TypedDict
 
 from connserver import Context, Plugin, Ref, Refused
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
-from connserver.parts.board_rows import window_around
+from connserver.parts.board_rows import LeaderboardRow, window_around
 from connserver.parts.lost_timers import TimerOwner
 from connserver.parts.ordering import Retained, Stamps, is_late, is_overtaken, profile_of, retain
 from connserver.parts.part import Part
@@ -35,6 +35,15 @@ UNKNOWN_EPOCH: Final = -1
 """Marks a key of which only the name is known."""
 REVIEW_POLL_INTERVAL_S: Final = 3600.0
 """How often a board under review checks whether a reload has shortened the review."""
+
+
+class RankingRows(TypedDict):
+    """The reply of `top` and `around`. For a player without a score, `around` has only `rows`."""
+
+    rows: list[LeaderboardRow]
+    players: NotRequired[int]
+    ends: NotRequired[float]
+    prizes_at: NotRequired[float]
 
 
 class Award(Protocol):
@@ -234,12 +243,10 @@ class Boards(Part):
         return key
 
     @part.internal("read", create=True)
-    def read(
-        self, ctx: Context, me: Board, after: int, count: int, place: Key | None = None
-    ) -> dict[str, Any]:
+    def read(self, ctx: Context, me: Board, after: int, count: int, place: Key | None = None) -> RankingRows:
         """Return `count` rows after the first `after`, or on each side of the row with the key `place`."""
         order = self._order(ctx, me)
-        reply: dict[str, Any] = {"rows": [], "players": len(order)}
+        reply: RankingRows = {"rows": [], "players": len(order)}
         if self._seasons is not None:
             reply["ends"] = self._seasons.end(ctx.now)
         if self._winners and me.season and me.paid < 0:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from connserver import Context, Object, Ref
-from connserver.parts.board_rows import client_row
+from connserver.parts.board_rows import LeaderboardRow, client_row
 
 MAX_PAGE_ROWS: Final = 1000
 LARGE_ROW_BYTES: Final = 400
@@ -69,7 +69,7 @@ class PagedOrder:
         position = self._find(key)
         return None if position is None else sum(self._root.counts[: position[0]]) + position[1]
 
-    def rows(self, after: int, count: int) -> list[dict[str, Any]]:
+    def rows(self, after: int, count: int) -> list[LeaderboardRow]:
         """Return up to `count` rows as clients receive them, skipping the first `after`."""
         return [
             client_row(

@@ -22,7 +22,7 @@ from connserver.parts.board_rows import check_player, clamp_count, clamp_score, 
 from connserver.parts.lost_timers import restart_lost_timers
 from connserver.parts.ordering import Retained, is_late, is_overtaken, profile_of, removal_of, retain
 from connserver.parts.part import Part
-from connserver.parts.ranking.boards import SCAN_PAGES, UNKNOWN_EPOCH, Boards
+from connserver.parts.ranking.boards import SCAN_PAGES, UNKNOWN_EPOCH, Boards, RankingRows
 from connserver.parts.ranking.order import Key, sort_key
 from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import Schedule, period_s
@@ -202,11 +202,11 @@ class Ranking(Part):
     @part.method("top")
     def _top(
         self, ctx: Context, me: Object, count: int = 10, after: int = 0, previous: bool = False
-    ) -> Reply:
+    ) -> Reply[RankingRows]:
         return self.top(ctx, count=clamp_count(count), after=max(0, after), previous=previous)
 
     @part.method("around")
-    def _around(self, ctx: Context, me: Object, count: int = 3) -> Reply:
+    def _around(self, ctx: Context, me: Object, count: int = 3) -> Reply[RankingRows]:
         standing, season = self._standing(ctx, ctx.user_name), self._boards.season(ctx)
         return ctx.call(
             standing, self._locate, season=season, then=self._on_located, count=clamp_count(count)
@@ -215,7 +215,7 @@ class Ranking(Part):
     @part.internal("located")
     def _on_located(
         self, ctx: Context, me: Object, result: Result, season: float, count: int
-    ) -> Reply | Result | dict[str, Any]:
+    ) -> Reply[RankingRows] | Result | RankingRows:
         if not result.ok:
             return result
         if result.value is None:
