@@ -32,7 +32,7 @@ import { Client } from "connserver";
 import { usePrediction, useRoom, useShared } from "connserver/react";
 import type { Game } from "./game.js";
 
-const me = await Client.open<Game>("127.0.0.1:9000");
+const me = await Client.open<Game>(window.GATEWAYS ?? "127.0.0.1:9000");
 
 export function Score({ mode }: { mode: "duel" | "team" }) {
   const match = useRoom(me, "match", { mode }, event => event.kind);
