@@ -25,4 +25,5 @@ def test_command(arguments: tuple[str, ...]) -> None:
     here = Path.cwd()
     if not arguments and here.name in ("plugin", "web") and (here.parent / "pytest.ini").exists():
         os.chdir(here.parent)  # the tests are beside these directories
-    os.execv(sys.executable, [sys.executable, "-m", "pytest", *arguments])
+    # It resolves a plugin's absolute imports, even if a test imports nothing but the plugin.
+    os.execv(sys.executable, [sys.executable, "-m", "pytest", "-p", "connserver.testing", *arguments])

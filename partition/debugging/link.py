@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from connserver.errors import PluginLoadError
-from connserver.plugin.imports.packages import PluginPackage
+from connserver.plugin.imports.packages import PluginPackage, source_locators
 from connserver.runtime.breakpoints import IDE, LISTEN, PRIMARY
 from connserver.runtime.process import ProcessOptions
 from partition.callbacks.manifest import read_manifest
@@ -30,7 +30,7 @@ class DebugLink:
         self._connection: socket.socket | None = None
         self._debugpy_port = 0
         self._ignore_breakpoint = pdb.set_trace = sys.breakpointhook
-        PluginPackage.source_folder = partial(source_folder, [each.path for each in options.config.plugins])
+        source_locators.append(partial(source_folder, [each.path for each in options.config.plugins]))
 
     def start(self) -> None:
         """Announce this worker as its group's primary, and stop at breakpoints until `close`."""

@@ -29,6 +29,7 @@ from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import Limits
 from connserver.plugin import Result
 from connserver.plugin.impacts import deletions, totals
+from connserver.plugin.imports.packages import PluginPackage
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.protocol.ids import Groups, even_groups, named_id, parse_oid
 from connserver.protocol.model import Message, Value, pack, unpack
@@ -45,6 +46,7 @@ from partition.kernel.turn import Turn
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.testing.client import Client
+from partition.testing.deployment import Deployment
 from partition.testing.faults import HandlerFaults, InjectedIncidents
 from partition.testing.http import HttpClients
 from partition.testing.invariants import TrackingStore
@@ -81,7 +83,7 @@ class Crash:
 class Checkpoint:
     """The complete state of a test cluster, to which `Cluster.restore` returns."""
 
-    plugins: PluginTable
+    plugins: Deployment | PluginTable
     now: float
     starts: int
     secrets: int
@@ -104,7 +106,7 @@ class Cluster:
 
     def __init__(
         self,
-        plugins: PluginTable,
+        plugins: Deployment | PluginTable,
         partitions: int,
         seed: int,
         now: float,
@@ -113,7 +115,9 @@ class Cluster:
         check_logins: bool = True,
         delay_s: float = 0.0,
     ) -> None:
-        self.plugins = plugins
+        self._deploy(plugins)
+        self._packages: dict[int, tuple[PluginPackage, ...]] = {}
+        """By group, the imports that its worker runs."""
         self.limits = Limits()
         self.now = now
         self.steps: list[Step] = []
@@ -144,8 +148,23 @@ class Cluster:
         self.groups: list[Group] = []
         for number in range(partitions):
             self.groups.append(self._start(number, TrackingStore()))
-        if any(world.state for world in plugins.worlds.values()):
+        if any(world.state for world in self.plugins.worlds.values()):
             self.settle()  # runs their `on_start`
+
+    def _deploy(self, plugins: Deployment | PluginTable) -> None:
+        self._deployment = plugins if isinstance(plugins, Deployment) else None
+        self.plugins = plugins.table if isinstance(plugins, Deployment) else plugins
+
+    def _deployed(self) -> Deployment | PluginTable:
+        """What new workers load. A test of the server may have assigned a table to `plugins`."""
+        return (
+            self._deployment if self._deployment and self._deployment.table is self.plugins else self.plugins
+        )
+
+    def _lose_globals(self) -> None:
+        """Give the workers that start next the globals of a new process."""
+        if isinstance(deployed := self._deployed(), Deployment):
+            self.plugins = deployed.fresh_table()
 
     def set_level(self, level: int) -> None:
         """Set the feature level of all groups, to test what happens during a rolling upgrade."""
@@ -155,6 +174,7 @@ class Cluster:
 
     def _start(self, number: int, store: TrackingStore) -> Group:
         self._starts += 1
+        self._packages[number] = self._deployment.packages if self._deployment else ()
         self._causes[number] = Causes.none()
         dispatcher = RecordingDispatcher(
             self._causes[number],
@@ -332,11 +352,12 @@ class Cluster:
             group.tick(self.now)
         self._run_turns()
 
-    def use(self, plugins: PluginTable, *, delete_data: bool = False) -> list[InvisibleField]:
+    def use(self, deployed: Deployment | PluginTable, *, delete_data: bool = False) -> list[InvisibleField]:
         """Use other plugins; PluginLoadError, and nothing has changed, if they cannot read a stored object.
 
         Returns the stored fields that they do not show any more.
         """
+        plugins = deployed.table if isinstance(deployed, Deployment) else deployed
         stored = [
             stored_data(group.store, self.plugins, remembered=self._fixed, now=self.now)
             for group in self.groups
@@ -352,7 +373,8 @@ class Cluster:
         for text in sorted({text for data in stored for text in speed_warnings(plugins, data.speeds)}):
             warnings.warn(text, stacklevel=3)
         self._fixed = remember_options(self._fixed, self.plugins)
-        self.plugins = plugins
+        self._deploy(deployed)
+        self._packages = dict.fromkeys(self._packages, self._deployment.packages if self._deployment else ())
         for group in self.groups:
             group.use(plugins)
         self.settle()
@@ -465,13 +487,13 @@ class Cluster:
 
     def _run_background(self, number: int, work: Background, caller: Caller) -> None:
         if work.job:
-            self.groups[number].background_done(work, caller, self._attempt_job(work), self.now)
+            self.groups[number].background_done(work, caller, self._attempt_job(number, work), self.now)
             return
         value: Value = None
         error: ClientError | None = None
         try:
-            with self.environment.active():
-                function = self.plugins.backgrounds[work.function]
+            with self.environment.in_job(self._packages[number]):
+                function = self.groups[number].plugins.backgrounds[work.function]
                 if function.process_timeout_s:
                     value, error = run_attempt(function, work.arguments, self._report_job)
                 else:
@@ -490,11 +512,11 @@ class Cluster:
         self.incidents[incident] = scrub(f"{what}\n{''.join(traceback.format_exception(failure))}")
         return incident
 
-    def _attempt_job(self, work: Background) -> Result:
-        function = self.plugins.backgrounds.get(work.function)
+    def _attempt_job(self, number: int, work: Background) -> Result:
+        function = self.groups[number].plugins.backgrounds.get(work.function)
         if not isinstance(function, DurableFunction):
             return Result(error="unknown_method")
-        with self.environment.active():
+        with self.environment.in_job(self._packages[number]):
             return Result.of(*run_attempt(function, work.arguments, self._report_job))
 
     # --- failing handlers ---
@@ -520,8 +542,11 @@ class Cluster:
         """Replace a worker by one with the committed state, which sends the committed `outputs`."""
         for group, work, _ in self._background:
             if group == number and work.job:
-                self._attempt_job(work)  # the worst case: it has had its effect, and the result is lost
+                self._attempt_job(
+                    number, work
+                )  # the worst case: it has had its effect, and the result is lost
         self._background = [work for work in self._background if work[0] != number]
+        self._lose_globals()
         self._replace(number, self.groups[number].store.images())
         self._deliver(outputs)
         for client in list(self.clients.values()):
@@ -541,6 +566,7 @@ class Cluster:
         self.now += seconds
         self._gateway += 1
         self._background.clear()
+        self._lose_globals()
         for number, group in enumerate(self.groups):
             self._replace(number, list(group.store.images()))
         self._resume_all()
@@ -628,6 +654,7 @@ class Cluster:
         images = list(self.groups[number].store.images())
         self._causes.append(Causes.none())
         self.groups.append(self.groups[number])
+        self._lose_globals()
         for part in (number, len(self.groups) - 1):
             self._replace(part, [image for image in images if self._ranges.of(image.oid) == part])
         for client in list(self.clients.values()):
@@ -643,7 +670,7 @@ class Cluster:
         """A copy of the current state."""
         randoms = [each.random for each in (self.network, self.faults) if each is not None]
         return Checkpoint(
-            plugins=self.plugins,
+            plugins=self._deployed(),
             now=self.now,
             starts=self._starts,
             secrets=self._secrets,
@@ -660,7 +687,8 @@ class Cluster:
 
     def restore(self, checkpoint: Checkpoint) -> None:
         """Return to a checkpoint, with new workers; transient fields have the values that they had."""
-        self.plugins = checkpoint.plugins
+        self._deploy(checkpoint.plugins)
+        self._lose_globals()
         self.now, self._starts, self._secrets = checkpoint.now, checkpoint.starts, checkpoint.secrets
         for fake, attributes in zip(self.environment.fakes, deepcopy(checkpoint.fakes), strict=True):
             fake.__dict__ = attributes

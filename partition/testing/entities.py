@@ -19,6 +19,7 @@ from partition.callbacks.context import RunContext
 from partition.callbacks.effects import SYSTEM_CALLER, Outcome
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.object_administration import field_values
+from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.world_table import WorldKind
 from partition.features.worlds.records import Locator, locator_id
 from partition.features.worlds.server_runs import world_method
@@ -47,11 +48,12 @@ def spawn(
 ) -> str:
     """See `TestWorld.spawn`. The entity's home is partition 0."""
     _check_position(at)
-    kinds = {entity.kind.name: entity for entity in cluster.plugins.entities.values()}
+    plugins = _plugins_at(cluster, 0)
+    kinds = {entity.kind.name: entity for entity in plugins.entities.values()}
     if name not in kinds:
         raise ValueError(f"{name!r} is not a kind of entity; the plugins have: {', '.join(kinds) or 'none'}")
     kind, spawned = kinds[name], list[int]()
-    world = cluster.plugins.worlds[kind.cls.DECLARATION.world.name]
+    world = plugins.worlds[kind.cls.DECLARATION.world.name]
     where = checked_place(world.declared, map_name or next(iter(world.declared.named_maps)), instance)
 
     def create(ctx: object) -> None:
@@ -78,10 +80,10 @@ def place(cluster: Cluster, oid: int, at: Point | str | None, map_name: str, ins
     caller = player.caller if player is not None and player.caller is not None else SYSTEM_CALLER
     with _raising(lambda ctx, me: me.teleport(at, map=map_name, instance=instance)) as handler:
         method = replace(
-            cluster.plugins.internal_of(Entity._remove),
+            group.plugins.internal_of(Entity._remove),
             name=f"{entity.DECLARATION.world.name}.place",
             function=handler,
-            plugin=cluster.plugins.kinds.of_class(type(entity)).plugin,
+            plugin=group.plugins.kinds.of_class(type(entity)).plugin,
         )
         _run(cluster, body, Invocation(policies.SETUP, method, body, caller))
 
@@ -97,13 +99,15 @@ def use_tile(
         )
     where = checked_place(world.declared, map_name or next(iter(world.declared.named_maps)), instance)
 
-    def handle(ctx: RunContext) -> None:
-        ctx.can_restart = True
-        results.append(use(world.declared.tiles(where)))
-
     def run_near(oid: int) -> None:
+        local = _plugins_at(cluster, oid).worlds[world.declared.name]
+
+        def handle(ctx: RunContext) -> None:
+            ctx.can_restart = True
+            results.append(use(local.declared.tiles(where)))
+
         with _raising(handle) as handler:
-            _run_in_world(cluster, world, "tile", handler, oid)
+            _run_in_world(cluster, local, "tile", handler, oid)
 
     try:
         run_near(0)
@@ -112,10 +116,15 @@ def use_tile(
     return results[-1]
 
 
+def _plugins_at(cluster: Cluster, oid: int) -> PluginTable:
+    """The plugins of an object's group. After a crash, its classes may not be those of the other groups."""
+    return cluster.groups[cluster.group_of(oid)].plugins
+
+
 def _run_in_world(
     cluster: Cluster, world: WorldKind, name: str, handler: Callable[..., None], near: int
 ) -> None:
-    method = world_method(cluster.plugins, world, name, handler)
+    method = world_method(_plugins_at(cluster, near), world, name, handler)
     _run(cluster, near, Invocation(policies.SETUP, method, None, SYSTEM_CALLER, partition=partition_of(near)))
 
 

@@ -5,17 +5,22 @@ A step names the callbacks whose changes it holds, so that a failing test says w
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from connserver.plugin.imports.packages import PluginPackage
 from connserver.plugin.providers import Provider, ProviderSettings, use_provider_settings
 from connserver.plugin.secrets import use_secrets
 from partition.callbacks.context import RunContext
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Outcome
 from partition.callbacks.invocation import Invocation
+
+WORKER_LOOP = asyncio.AbstractEventLoop()  # type: ignore[abstract]
+"""Stands for a worker's event loop, in which `asyncio.run` fails."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,13 +86,24 @@ class PluginEnvironment:
                 raise ValueError(f"the fake {fake.name!r} replaces no {fake.role}; use {' or '.join(names)}")
 
     @contextmanager
-    def active(self) -> Iterator[None]:
+    def in_job(self, packages: Iterable[PluginPackage]) -> Iterator[None]:
+        """Like `active`, for a job. It has no event loop, and its child processes find these packages."""
+        for package in packages:
+            package.activate()
+        with self.active(loop=None):
+            yield
+
+    @contextmanager
+    def active(self, loop: asyncio.AbstractEventLoop | None = WORKER_LOOP) -> Iterator[None]:
         """Give them to plugin code inside the block. One process can have several worlds."""
         secrets = use_secrets(self.secrets.get)
         settings = use_provider_settings(ProviderSettings(fakes=self.fakes))
+        actual_loop = asyncio._get_running_loop()
         try:
+            asyncio._set_running_loop(loop)
             yield
         finally:
+            asyncio._set_running_loop(actual_loop)
             use_secrets(secrets)
             use_provider_settings(settings)
 

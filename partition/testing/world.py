@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from hashlib import sha256
 from itertools import count
-from pathlib import Path
 from typing import Any
 
 from connserver.auth.player_keys import player_of
@@ -22,31 +21,29 @@ from connserver.cluster.messages import HttpCall, Image
 from connserver.cluster.messages.streams import LoginRequest
 from connserver.errors import ClientError
 from connserver.limits import Limits
-from connserver.plugin import Object, Plugin
+from connserver.plugin import Object
 from connserver.plugin.context import Target
 from connserver.plugin.http import CALLS
 from connserver.plugin.http_answers import HttpAnswer, answer_of
+from connserver.plugin.imports.hooks import PREFIX
 from connserver.plugin.providers import Provider
 from connserver.protocol.ids import format_oid, named_id, object_id, parse_oid
 from connserver.protocol.model import Message, pack
 from connserver.protocol.routes import read_route
 from connserver.world import Entity
 from connserver.world.places import Point
-from partition.callbacks.assembly import assemble
-from partition.callbacks.loader import load_plugin
-from partition.callbacks.plugin_table import PluginTable
 from partition.objects.references import oid_of
 from partition.testing import entities
 from partition.testing.client import Client, as_sent
 from partition.testing.cluster import Cluster, Crash
+from partition.testing.deployment import Deployment, Source
 from partition.testing.faults import Handler, HandlerFaults
 from partition.testing.gateway_checks import check_request, read_http_arguments
 from partition.testing.overlap import Overlap
+from partition.testing.own_imports import imported_class, name_in_world
 from partition.testing.steps import Step
+from partition.testing.translation import members_of, translate
 from partition.testing.world_view import WorldView
-
-Source = str | Path | Plugin
-"""A plugin to load: the path of its directory, or the `Plugin` itself."""
 
 MAX_DELAY_S = 5.0
 """Far enough below `REPLY_TIMEOUT_S` for a long chain of calls."""
@@ -58,7 +55,8 @@ class TestWorld:
     Users, rooms and named objects are distributed over the partition groups by name; `client.group` is the
     group of a client's user.
 
-    * `plugins`: plugin directories or `Plugin` instances.
+    * `plugins`: plugin directories or `Plugin` instances. Only a directory's plugin loses its globals when a
+      worker crashes or restarts.
     * `partitions`: the number of partition groups.
     * `seed`: decides `ctx.random`, the delays, and the order of events in `TestWorld.together`.
     * `delay_s`: the longest delay of a message between groups or of a background job, up to 5 seconds.
@@ -102,7 +100,7 @@ class TestWorld:
         if not 0 <= delay_s <= MAX_DELAY_S:
             raise ValueError(f"`delay_s` must be from 0 to {MAX_DELAY_S:g} seconds, not {delay_s}")
         self._cluster = Cluster(
-            _table(plugins),
+            Deployment(plugins),
             partitions,
             seed,
             now,
@@ -110,6 +108,7 @@ class TestWorld:
             check_logins=check_logins,
             delay_s=delay_s,
         )
+        self._classes: dict[tuple[str, ...], type] = {}
         self._cluster.limits = Limits(**limits or {})
         self.secrets.update(secrets or {})
         self._cluster.environment.fakes += fakes
@@ -413,8 +412,9 @@ class TestWorld:
         """Run `action` once for each commit it makes, crashing the worker after a different commit each time.
 
         Every run starts from the cluster's current state, including objects, transient fields, sessions
-        and clients; only rate limits and the volatile values of rooms are reset. The loop body sees the state
-        after `action` has run with that crash, and after the loop the state stays as the last run left it.
+        and clients; only globals, rate limits and the volatile values of rooms are reset. The loop body sees
+        the state after `action` has run with that crash, and after the loop the state stays as the last run
+        left it.
 
         The `number` of each yielded `Step` counts the commits of `action` from 1. For `gateway`, see
         `TestWorld.crash_after`.
@@ -456,11 +456,18 @@ class TestWorld:
         live = self._cluster.store(oid).live(oid)
         if live is None:
             raise KeyError(f"there is no object {oid:016x}")
-        fields = {name: getattr(live, name) for name in live.__dict__}
+        fields = {name: translate(getattr(live, name), self._stable_class) for name in live.__dict__}
         if not isinstance(live, Entity):
             return fields
         x, y = read_route(live.route).position(self.now)
         return {**fields, "x": x, "y": y, "map": live.map, "instance": live.instance}
+
+    def _stable_class(self, cls: type) -> type | None:
+        """Return the test's import of a plugin's class, or else one that stays the same across crashes."""
+        if not cls.__module__.startswith(PREFIX):
+            return None
+        key = (cls.__module__, cls.__qualname__, *members_of(cls))
+        return imported_class(cls) or self._classes.setdefault(key, cls)
 
     def _stored_id(self, target: Target | Client | WorldView) -> int:
         return entities.stored_id(self._cluster, _oid(target))
@@ -579,7 +586,7 @@ class TestWorld:
         A change that [deletes data](plugins.md#what-a-change-does-to-stored-data) is refused too, unless
         `delete_data` is true. Timers without a method, removed maps and changed tiles get a warning.
         """
-        for invisible in self._cluster.use(_table(plugins), delete_data=delete_data):
+        for invisible in self._cluster.use(Deployment(plugins), delete_data=delete_data):
             warnings.warn(str(invisible), stacklevel=2)
 
     def check(self) -> None:
@@ -593,14 +600,12 @@ class TestWorld:
 
     def _kind(self, kind: type[Object] | str) -> str:
         plugins = self._cluster.plugins
-        return (
-            plugins.renamed_kinds.stored(kind) if isinstance(kind, str) else plugins.kinds.of_class(kind).name
-        )
-
-
-def _table(plugins: Iterable[Source]) -> PluginTable:
-    loaded = [plugin if isinstance(plugin, Plugin) else load_plugin(Path(plugin)) for plugin in plugins]
-    return assemble(loaded, is_test=True)
+        if isinstance(kind, str):
+            return plugins.renamed_kinds.stored(kind)
+        if isinstance(kind, type) and kind not in plugins.kinds.by_class:  # the test's own import of it
+            classes = {(cls.__module__, cls.__qualname__): cls for cls in plugins.kinds.by_class}
+            kind = classes.get((name_in_world(kind), kind.__qualname__), kind)
+        return plugins.kinds.of_class(kind).name
 
 
 def _oid(target: Target | Client | WorldView) -> int:

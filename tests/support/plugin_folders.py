@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from textwrap import dedent
 
@@ -57,3 +58,23 @@ DOWN = """
     def quieter(fields):
         return {"name": fields["name"], "noise": int(fields["loud"])}
 """
+
+
+def write_files(place: Path, files: dict[str, str]) -> Path:
+    """Write files by their relative paths."""
+    for name, text in files.items():
+        (place / name).parent.mkdir(parents=True, exist_ok=True)
+        (place / name).write_text(dedent(text))
+    return place
+
+
+def install_library(site: Path, name: str, version: int, requires: str = "") -> Path:
+    """Put a library into a directory as pip would, replacing its other versions."""
+    for earlier in site.glob(f"{name}-*.dist-info"):
+        shutil.rmtree(earlier)
+    info = f"{name}-{version}.dist-info"
+    metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+    files = {f"{name}.py": f"VERSION = {version}", f"{info}/RECORD": f"{name}.py,,\n"}
+    return write_files(
+        site, files | {f"{info}/METADATA": metadata + (requires and f"Requires-Dist: {requires}\n")}
+    )

@@ -15,7 +15,7 @@ from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.plan import Options, Plan
 from connserver.admin.history.reading import HistoryReader
 from partition.testing import TestWorld
-from partition.testing.world import Source
+from partition.testing.deployment import Source
 from tests.support.operator import operator
 from tests.support.recorded import SAMPLE, reading, recorded_world
 

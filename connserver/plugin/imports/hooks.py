@@ -25,7 +25,7 @@ INTERMEDIARIES: Final = ("importlib", "functools", "pkgutil")
 """The modules that import a name for their caller, as `importlib.resources.files("plugin.data")` does."""
 
 _python_import = builtins.__import__
-_python_import_module = importlib.import_module
+python_import_module = importlib.import_module
 
 
 @cache
@@ -116,11 +116,9 @@ def _import_module(name: str, package: str | None = None) -> ModuleType:
     while frame.f_back is not None and str(frame.f_globals.get("__name__")).startswith(INTERMEDIARIES):
         frame = frame.f_back
     if name.startswith(".") and not package:
-        return _python_import_module(name)  # raises the usual error
+        return python_import_module(name)  # raises the usual error
     resolved = _resolve(resolve_name(name, package), frame.f_globals.get("__loader__"))
-    return (
-        _python_import_module(name, package) if resolved is None else resolved[0].import_module(resolved[1])
-    )
+    return python_import_module(name, package) if resolved is None else resolved[0].import_module(resolved[1])
 
 
 class _Finder(Loader):

@@ -33,7 +33,9 @@ def own_prefix(name: str, folder: Path, plugin_name: str) -> tuple[str, str] | N
     if not (roots or alias) or is_installed(top):
         return None
     if alias and not any(_has_module(root.joinpath(*parts)) for root in roots):
-        return alias, ""
+        # A directory on PYTHONPATH may have the plugin's name and other modules, even without `__init__.py`.
+        is_own = _has_module(folder.joinpath(*name.removeprefix(alias).split(".")))
+        return (alias, "") if is_own or find_spec(top) is None else None
     return top, "".join(f".{part}" for part in (*roots[0].relative_to(folder).parts, top))
 
 

@@ -16,7 +16,7 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import CodeType, FrameType, ModuleType
-from typing import Any, ClassVar
+from typing import Any
 from weakref import WeakSet
 
 from connserver.plugin.imports.names import ROOT, own_prefix
@@ -25,14 +25,14 @@ _active: dict[str, PluginPackage] = {}
 _packages: WeakSet[PluginPackage] = WeakSet()
 _preferred: ContextVar[tuple[PluginPackage, ...]] = ContextVar("preferred packages", default=())
 
+source_locators: list[Callable[[PluginPackage], Path]] = []
+"""For a debugger: returns the directory under whose name a package's files are compiled."""
+import_listeners: list[Callable[[PluginPackage, ModuleType], None]] = []
+"""For `TestWorld`: called after each module has been executed."""
+
 
 class PluginPackage:
     """The plugin `plugin_name` in `folder`. `modules` holds what it has imported so far, by full name."""
-
-    source_folder: ClassVar[Callable[[PluginPackage], Path] | None] = None
-    """Set by a debugger: the directory under whose name a package's files are compiled."""
-    on_import: ClassVar[Callable[[PluginPackage, ModuleType], None] | None] = None
-    """Set by `TestWorld`: called after each module has been executed."""
 
     def __init__(
         self, plugin_name: str, folder: Path, code: dict[str, CodeType], *, runs_init: bool = True
@@ -116,8 +116,8 @@ class PluginPackage:
         if not isinstance(replacement := sys.modules.get(spec.name, proxy), ModuleProxy):
             self.modules[spec.name], sys.modules[spec.name] = replacement, proxy  # it has replaced itself
         siblings[child] = self.modules[spec.name]
-        if PluginPackage.on_import is not None:
-            PluginPackage.on_import(self, module)
+        for listener in import_listeners:
+            listener(self, module)
 
     def activate(self) -> None:
         """Make this the version that other code finds by name, including child processes."""
@@ -162,8 +162,8 @@ class PackageLoader(SourceFileLoader):
         if self.path in self.package.code:
             return self.package.code[self.path]
         file = Path(self.path)
-        if PluginPackage.source_folder is not None and file.is_relative_to(self.package.folder):
-            file = PluginPackage.source_folder(self.package) / file.relative_to(self.package.folder)
+        if source_locators and file.is_relative_to(self.package.folder):
+            file = source_locators[-1](self.package) / file.relative_to(self.package.folder)
         code = self.package.code[self.path] = self.source_to_code(self.get_data(self.path), str(file))
         return code
 

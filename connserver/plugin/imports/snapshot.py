@@ -8,9 +8,12 @@ from __future__ import annotations
 import gc
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, time, timedelta, tzinfo
 from decimal import Decimal
+from functools import cache
+from io import IOBase
 from logging import Logger
 from operator import is_
 from pathlib import PurePath
@@ -30,6 +33,7 @@ MAX_REFERENCES: Final = 100_000
 """Bounds the memory of a snapshot, and the time of a comparison."""
 
 _SCALARS: Final = frozenset({str, int, float, bool, bytes, complex, range, object, type(None), type(...)})
+_DEFINITIONS: Final = (type, FunctionType, BuiltinFunctionType)
 _CONSTANTS: Final = (
     *(CodeType, GetSetDescriptorType, MemberDescriptorType, ModuleType, Logger),
     *(PurePath, re.Pattern, Decimal, date, time, timedelta, tzinfo),
@@ -54,7 +58,7 @@ _TRANSPARENT_MODULES: Final = frozenset(
         "uuid",
         "fractions",
     }
-    | {"annotated_types", "msgspec", "inspect", "connserver", "connserver_plugins", "partition"}
+    | {"annotated_types", "msgspec", "inspect", "openskill", "connserver", "connserver_plugins", "partition"}
 )
 """Their objects keep all state in references that the garbage collector sees, except for `_is_opaque`."""
 _IGNORED_KEYS: Final = frozenset(
@@ -75,7 +79,11 @@ class GlobalsSnapshot:
     def __init__(self, package: PluginPackage) -> None:
         self._package = package
         self._modules = list(package.modules.values())
-        self._references = self._collect()
+        self._references = None
+        with suppress(
+            Exception
+        ):  # a game's metaclass can raise anything, which must not stop it from loading
+            self._references = self._collect()
 
     def has_changed(self) -> bool:
         """Whether the plugin may now behave differently from a new import."""
@@ -92,41 +100,41 @@ class GlobalsSnapshot:
         pending: list[object] = [*self._modules]
         seen: set[int] = set()
         count = 0
+        is_constant: Callable[[type], bool] = cache(_is_constant)
+        is_opaque: Callable[[type], bool] = cache(_is_opaque)
         while pending:
             value = pending.pop()
-            if _is_opaque(value) or count > MAX_REFERENCES:
+            if is_opaque(type(value)):
+                if isinstance(value, IOBase) and value.closed:  # left behind by `with open(…) as file`
+                    continue
                 return None
             references = _references_of(value)
             collected.append((value, references))
-            count += len(references)
-            for each in references[:MAX_REFERENCES]:
-                if type(each) not in _SCALARS and id(each) not in seen:
+            if (count := count + len(references)) > MAX_REFERENCES:
+                return None
+            for each in references:
+                if not is_constant(type(each)) and id(each) not in seen:
                     seen.add(id(each))
-                    if self._is_own(each):
+                    if not (issubclass(type(each), _DEFINITIONS) and self._is_shared(each)):
                         pending.append(each)
         return collected
 
-    def _is_own(self, value: object) -> bool:
-        """Whether a value can have state that a new import would not share."""
-        cls = type(value)
-        if issubclass(cls, _CONSTANTS) or f"{cls.__module__}.".startswith(_CONSTANT_MODULES):
-            return False
-        if issubclass(cls, type | FunctionType | BuiltinFunctionType):
-            module = str(value.__module__)
-            is_shared = module in sys.modules and not module.startswith(self._package.name)
-            return not (
-                is_shared and "<locals>" not in getattr(value, "__qualname__", "") and not _is_wrapper(value)
-            )
-        return True
+    def _is_shared(self, definition: Any) -> bool:
+        """Whether a class or function is a library's, so that a new import would get the same one."""
+        module = str(definition.__module__)
+        if type(definition) is FunctionType and definition.__globals__.get("__name__") != module:
+            return False  # a wrapper that has borrowed its name, like `memoize(math.hypot)`
+        is_local = "<locals>" in definition.__qualname__
+        return module in sys.modules and not (is_local or module.startswith(self._package.name))
 
 
-def _is_wrapper(value: object) -> bool:
-    """Whether a function only borrows the name of a library's function, like `memoize(math.hypot)`."""
-    return isinstance(value, FunctionType) and value.__globals__.get("__name__") != value.__module__
+def _is_constant(cls: type) -> bool:
+    return (
+        cls in _SCALARS or issubclass(cls, _CONSTANTS) or f"{cls.__module__}.".startswith(_CONSTANT_MODULES)
+    )
 
 
-def _is_opaque(value: object) -> bool:
-    cls = type(value)
+def _is_opaque(cls: type) -> bool:
     if issubclass(cls, type):
         return False
     if issubclass(cls, bytearray | memoryview) or hasattr(cls, "__next__"):
@@ -137,14 +145,11 @@ def _is_opaque(value: object) -> bool:
 def _references_of(value: Any) -> list[object]:
     cls = type(value)
     if issubclass(cls, ModuleType | type):
-        return _flatten(item for item in vars(value).copy().items() if item[0] not in _IGNORED_KEYS)
+        return [each for item in vars(value).copy().items() if item[0] not in _IGNORED_KEYS for each in item]
     if cls is FunctionType:
         return [value.__closure__, value.__defaults__, value.__kwdefaults__, *vars(value).values()]
     if cls.__dictoffset__:
-        object.__getattribute__(value, "__dict__")  # Python creates it on first use, which is no change
+        with suppress(AttributeError, TypeError):  # Python creates it on first use, which is no change
+            object.__getattribute__(value, "__dict__")
     references = gc.get_referents(value)
     return [*references, *dict.keys(value)] if issubclass(cls, dict) else references
-
-
-def _flatten(items: Iterable[tuple[object, object]]) -> list[object]:
-    return [each for item in items for each in item]
