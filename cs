@@ -4,6 +4,7 @@
 # The first call installs everything into .venv, and so does the first call after requirements.lock has changed.
 # Extras are added on first use: `dev` for ConnServer's own tests, `world` and `providers` for a game that imports that
 # package of connserver, and `debug` for `dev --debug` and `profile`. `./cs --install-world` and so on add them in advance.
+# A game's own libraries, from its requirements.txt or pyproject.toml, are added by the commands that load its plugins.
 # PYTHON=/path/to/python selects the Python; the default is python3, or python3.X if that is too old.
 set -eu
 home=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
@@ -31,13 +32,42 @@ needs_extra() {
 }
 game_extras='world providers'
 needed_by_game() { for extra in $game_extras; do ! needs_extra "$@" || echo "$extra"; done; }
-needs_debug() {
-  while :; do  # skip to the command, because `profile` may also be the name of a plugin or an object
-    case ${1-} in --cluster | --state-dir | --node) shift ;; --install-debug) return 0 ;; -*) ;; *) break ;; esac
+command_line() {  # skips to the command, because `profile` may also be the name of a plugin or an object
+  while :; do
+    case ${1-} in --cluster | --state-dir | --node) shift ;; --install-debug) break ;; -*) ;; *) break ;; esac
     [ $# = 0 ] || shift
   done
-  case "$* " in "profile "* | dev*" --debug"*) return 0 ;; esac
+  printf '%s ' "$*"
+}
+needs_debug() {
+  case $(command_line "$@") in "--install-debug "* | "profile "* | dev*" --debug"*) return 0 ;; esac
   return 1
+}
+declares_libraries() {
+  [ ! "$1" -ef "$home" ] || return 1
+  for folder in "$1" "$1"/* "$1"/plugins/*; do
+    [ ! -e "$folder/requirements.txt" ] && [ ! -e "$folder/pyproject.toml" ] || return 0
+  done
+  return 1
+}
+install_libraries() {  # prints a line if it has installed any. A failure stops nothing: the game may run without them
+  game=${CS_CLUSTER:-cluster.toml}
+  [ -e "$game" ] || [ ! -e ../cluster.toml ] || [ ! -e ../pytest.ini ] || game=../cluster.toml
+  for word; do
+    shift
+    case $word in *.toml) game=${word#--cluster=} ;; esac
+    if [ -e "$word/plugin.toml" ] && declares_libraries "$word"; then set -- "$@" "$word"; fi
+  done
+  game_folder=$(dirname -- "$game")
+  if declares_libraries "$game_folder"; then
+    for file in "$game" "$game_folder"/plugin.toml "$game_folder"/*/plugin.toml "$game_folder"/plugins/*/plugin.toml; do
+      [ -e "$file" ] || continue  # otherwise it is some other project's directory
+      if [ -e "$game" ]; then set -- "$game" "$@"; else set -- "$game_folder" "$@"; fi
+      break
+    done
+  fi
+  [ $# = 0 ] || CONNSERVER_CALLED_AS=$0 "$venv/bin/cs-cluster" install --quiet -- "$@" </dev/null ||
+    say "continuing with the libraries that are installed"
 }
 extras=''
 if $own_tests; then
@@ -138,10 +168,17 @@ for extra in $extras; do [ "${1-}" != "--install-$extra" ] || { say "connserver[
 unset PYTHONDONTWRITEBYTECODE
 case " $* " in *" node join "*)
   # The game arrives with this command, which refuses to join without its extras, and can be repeated.
-  CONNSERVER_CALLED_AS=$0 "$venv/bin/cs-cluster" "$@" && exit 0 || status=$?
-  [ "$status" = 1 ] && extras=$(needed_by_game "$@") && ! is_made || exit "$status"
+  CONNSERVER_CALLED_AS=$0 "$venv/bin/cs-cluster" "$@" && status=0 || status=$?
+  [ "$status" -le 1 ] || exit "$status"
+  installed=$(install_libraries "$@")
+  [ "$status" = 1 ] && extras=$(needed_by_game "$@") && { [ -n "$installed" ] || ! is_made; } || exit "$status"
   say "this game needs more libraries; adding them, and joining again"
   exec "$0" "$@" ;;
 esac
 ! $own_tests || { shift; cd "$home"; exec "$venv/bin/python" -m pytest "$@"; }
+case $(command_line "$@") in
+  *" --help "* | *" --print "*) ;;
+  "up "* | "dev "* | "test "* | "check "* | "types "* | "upgrade "* | "restore "* | "service install "* | \
+    "plugin attach "* | "plugin check "* | "plugin reload "*) install_libraries "$@" >&2 ;;
+esac
 CONNSERVER_CALLED_AS=$0 exec "$venv/bin/cs-cluster" "$@"

@@ -36,6 +36,7 @@ SECTIONS: Final = {
         "files": ("connserver.cli.web_files", "Publish the game's web files to all gateways."),
         "upgrade": ("connserver.cli.host.upgrade", "Perform a rolling upgrade to the installed version."),
         "plugin": ("connserver.cli.plugins", "Attach, detach, reload, roll back and list plugins."),
+        "install": ("connserver.cli.libraries", "Install the game's Python libraries."),
         "secret": ("connserver.cli.plugin_secrets", "Store API keys and other secrets for plugins."),
         "service": ("connserver.cli.host.service", "Run the cluster as a systemd service."),
         "keygen": ("connserver.cli.keygen", "Create or rotate the cluster secret."),

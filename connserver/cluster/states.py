@@ -98,6 +98,8 @@ WarningAlertName = Literal[
     "timers-late",
     "plugin-failing",
     "plugin-quarantined",
+    "libraries-differ",
+    "libraries-outdated",
     "storage-lagging",
     "storage-behind",
     "sql-stale",

@@ -9,6 +9,7 @@ from connserver.cluster.messages import RouteEntry, WorkerRecord
 from connserver.cluster.sql_states import CURRENT, FAILING
 from connserver.cluster.states import LIVING, AlertName, ArchiveStateName
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
+from gossip.alerts.libraries import library_alerts
 from gossip.alerts.registry import AFTER_S, Alert
 from gossip.membership.cluster_state import ClusterState
 from gossip.routing.partial_outages import misplaced
@@ -210,6 +211,7 @@ def _behind(cluster: ClusterState) -> Iterable[Alert]:
 def _plugins(cluster: ClusterState) -> Iterable[Alert]:
     for name, row in _workers(cluster):
         yield from _worker_plugins(name, row)
+    yield from library_alerts(_workers(cluster))
 
 
 def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:

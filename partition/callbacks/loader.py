@@ -148,7 +148,7 @@ def _import_advice(manifest: Manifest, module: str, *, is_missing: bool) -> str:
     if top == manifest.name or any((manifest.folder / name).exists() for name in (top, f"{top}.py")):
         return f"; `{top}` is an installed module, so import the plugin's own files from `plugin` or `.`"
     if is_missing and module == top:
-        return "; list libraries in requirements.txt, and run `cs-cluster install-libraries` on every machine"
+        return "; list libraries in requirements.txt, and run `cs-cluster install` on every machine"
     return ""
 
 

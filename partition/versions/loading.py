@@ -23,6 +23,7 @@ from partition.callbacks.deadline import TimeLimits
 from partition.callbacks.loader import PACKAGE, load_manifest, packages_of
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
+from partition.versions.libraries import LibraryVersions
 from partition.versions.plugin_set import AttachedPlugin, PluginSet, Version
 from partition.versions.staging import StagedPlugin, StagingFolder, with_source_path, with_source_paths
 
@@ -79,7 +80,9 @@ class PluginLoader:
         *,
         needs_login: bool = False,
         blocked: str | None = None,
+        game_folder: Path | None = None,
     ) -> None:
+        self.library_versions = LibraryVersions(game_folder)
         self.needs_login = needs_login
         self._blocked = blocked
         self._staging_folder = staging_folder
@@ -108,6 +111,11 @@ class PluginLoader:
             each.is_expired = True
             each.is_expired = each.is_stale()
         return any(each.is_expired for each in active)
+
+    def library_warnings(self, copies: list[tuple[StagedPlugin, StagedPlugin | None]]) -> list[str]:
+        """Say why these plugins would not get the libraries that their author expects."""
+        warnings = self.library_versions.warnings(copy.manifest.folder for copy, _ in copies)
+        return [with_source_paths(text, copies) for text in warnings]
 
     def is_blocked(self, version: Version) -> bool:
         """Whether an operator has forbidden this node to import a version."""
@@ -189,6 +197,8 @@ class PluginLoader:
         finally:
             new = (name for name in list(sys.modules) if name not in before)
             self.libraries += [name for name in new if not name.startswith(PACKAGE)]
+            if loaded is None:  # also after a failure, whose libraries stay imported
+                self.library_versions.add(copy.digest, copy.manifest.folder)
         self._plugins[copy.digest] = _Import(copy, plugin)
         return self._plugins[copy.digest]
 

@@ -396,7 +396,7 @@ class VersionManager:
             shorter_kept_s=tuple(shorter),
             resets=dry_run.resets,
             impacts=(*assess(self.current.table, dry_run.outline, stored, PLUGIN_COUNT_S), *dry_run.dropped),
-            warnings=dry_run.warnings,
+            warnings=(*dry_run.warnings, *self._loader.library_warnings(copies)),
         )
 
     def untested_plan(self, change: PluginChange, before: PluginSet, code: dict[str, bytes]) -> PlannedChange:
@@ -496,7 +496,8 @@ class VersionManager:
         requested = self._requested if self.problem and self._requested is not None else None
         plugin_set = requested or self.current.plugin_set
         state = f"cannot be loaded: {self.problem}"[:MAX_FOLDER_CHARS] if self.problem else ATTACHED
-        return [_describe(plugin, state) for plugin in plugin_set.plugins]
+        libraries = self._loader.library_versions.describe
+        return [_describe(plugin, state) | libraries(plugin.chosen.digest) for plugin in plugin_set.plugins]
 
 
 def new_version_manager(config: ClusterConfig, node_dir: Path, group: int) -> VersionManager:
@@ -512,6 +513,7 @@ def new_version_manager(config: ClusterConfig, node_dir: Path, group: int) -> Ve
         limits_ms,
         needs_login=config.auth.provider == "plugin",
         blocked=config.local.blocked_plugin,
+        game_folder=config.file.parent,
     )
     return VersionManager(group, config.groups, loader, configured)
 

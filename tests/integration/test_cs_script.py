@@ -16,6 +16,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.plugin_folders import write_files
+
 pytestmark = pytest.mark.integration
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -34,6 +36,7 @@ TREE = (
     "LICENSE",
     "cluster.toml",
     "connserver",
+    "connserver_plugins.py",
     "gateway",
     "partition",
     "gossip",
@@ -270,6 +273,19 @@ def test_a_join_is_repeated_with_the_extra_of_its_game(
     (tree.root / ".venv/bin/cs-cluster").write_text(f"#!/bin/sh\n{join}\n")
     (tree.root / "empty").mkdir()
     assert tree.run("node", "join", "host:1", "token", cwd=tree.root / "empty")[0] == status
+
+
+@pytest.mark.parametrize(
+    ("command", "calls"),
+    [("up", "install up"), ("status", "status"), ("node join host:1 token", "node install node install")],
+)
+def test_a_games_libraries_are_installed_when_it_is_loaded(tree: Tree, command: str, calls: str) -> None:
+    tree.run("status")
+    program = 'echo "$1" >>calls; [ -e done ] || { [ "$1" = install ] && echo installed | tee done; }'
+    (tree.root / ".venv/bin/cs-cluster").write_text(f"#!/bin/sh\n{program}\n")
+    game = write_files(tree.root / "game", {"plugin/plugin.toml": "", "requirements.txt": "dice"})
+    tree.run(*command.split(), cwd=game)
+    assert (game / "calls").read_text().split() == calls.split()
 
 
 def test_test_dependencies_are_installed_on_first_use(tree: Tree) -> None:

@@ -80,6 +80,7 @@ def examine(config: ClusterConfig, show: Callable[[str], None] = ignore) -> list
 
 def validate(config: ClusterConfig) -> list[str]:
     """Check what a configuration needs outside its file. Return notes, or raise ConfigError."""
+    from connserver.plugin.requirements import requirements_of
     from connserver.runtime.web_files.problems import files_note
 
     if faults := file_faults(config):
@@ -89,7 +90,7 @@ def validate(config: ClusterConfig) -> list[str]:
         *(state_problem, database_problem, few_nodes),
     )
     findings = [*(check(config) for check in checks), Finding(note=files_note(config))]
-    notes = [note for _, note in findings if note]
+    notes = [note for _, note in findings if note] + requirements_of(config).warnings()
     problems = [fault for fault, _ in findings] + [
         plugin_problem(config, notes.append) if config.plugins else ""
     ]

@@ -83,7 +83,7 @@ class UpgradePlan:
     versions: list[str]
     """The versions that they run."""
     is_outdated: bool
-    """Whether they run another version or installation than this command."""
+    """Whether they run another version or installation than this command, or libraries that have changed."""
     restart: Callable[[], None] | None
     """Restarts this host with this version. None if no restart is planned."""
 
@@ -120,6 +120,7 @@ def plan_upgrade(admin: Admin, *, finish: bool, warn: Callable[[str], None] = ig
     versions = sorted({members[node].version for node in nodes})
     supervisor = holder(admin.locations.cluster_dir / LOCK_FILE)
     is_outdated = bool(nodes) and (versions != [release()] or not is_this_program(supervisor))
+    is_outdated |= has_outdated_libraries(status, nodes)
     restart = None
     if is_outdated and not finish:
         for node in nodes:
@@ -202,6 +203,12 @@ def restart_host(admin: Admin, plan: UpgradePlan, task: HostTask) -> None:
             f"{error}. See `cs-cluster logs`. To roll back to the previous version, run "
             f"`{shlex.join(command)}`"
         ) from None
+
+
+def has_outdated_libraries(status: Status, nodes: Sequence[str]) -> bool:
+    """Whether workers of these nodes have imported a library that has since been replaced."""
+    subjects = {alert.about for alert in status.alerts if alert.name == "libraries-outdated"}
+    return any(f"node:{node}" in subjects for node in nodes)
 
 
 def is_this_program(supervisor: psutil.Process) -> bool:

@@ -1,4 +1,4 @@
-"""Lists the files that a new machine needs: secrets, plugins and the web client."""
+"""Lists the files that a new machine needs: secrets, plugins, lists of libraries and the web client."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Final
 from connserver.config import ClusterConfig
 from connserver.config.load import SECRET_FILE
 from connserver.plugin.package import files_of
+from connserver.plugin.requirements import requirements_of
 from connserver.plugin.secret_cipher import key_file
 from connserver.runtime.file_transfer import FileEntry, describe
 from connserver.runtime.web_files.problems import public_files
@@ -44,6 +45,9 @@ class Bundle:
                     self._add(file, self._relative(file))
             else:
                 self.notes.append(f"The plugin {plugin.path} is outside the game's directory and not copied.")
+        for file in requirements_of(config).files:
+            if file.is_file() and file.is_relative_to(folder := self._folder.resolve()):
+                self._add(file, file.relative_to(folder).as_posix())
         self._add_web_files(config)
 
     def _add_secrets(self, config: ClusterConfig) -> None:

@@ -47,6 +47,7 @@ from connserver.config import ClusterConfig, Endpoint, Locations, Overrides, fin
 from connserver.config.editing import with_values
 from connserver.config.load import host_state_dir
 from connserver.errors import ClusterError, ConfigError, StorageError
+from connserver.plugin.requirements import requirements_of
 from connserver.protocol.records import pack_record
 from connserver.runtime.file_transfer import Chunk, FileEntry, download, is_copy, target_of
 from connserver.transport import sockets
@@ -140,6 +141,8 @@ def join_cluster(
         hand_over_secrets(config, Locations(config).owner, progress.say)
         progress.show("Checking that this machine can run the game")
         _check_machine(config)
+        for warning in requirements_of(config).warnings():
+            progress.say(f"Warning: {warning}")
         progress.show("")
         admission = _wait_for_admission(server, flags.node or "", address, progress.say)
         joined = Joined(admission.name, address, admission.replaces)

@@ -43,7 +43,7 @@ def upgrade_command(context: click.Context, yes: bool, only_print: bool, finish:
     The other machines keep serving, and players stay logged in. If this machine holds a majority of a group's
     replicas, as in a single-node cluster, players see a pause of a few seconds. The processes keep the
     environment variables that `cs-cluster up` gave them. Once confirmed, the restart finishes even if the
-    command is interrupted.
+    command is interrupted. The running version's `upgrade` restarts a machine whose libraries have changed.
 
     The two versions can run side by side. To roll back, run the previous version's `cs-cluster upgrade` in
     the same way. New features are enabled by --finish, which is rejected while any node or gateway still runs
@@ -84,11 +84,14 @@ def describe_plan(plan: UpgradePlan) -> str:
         f"This host runs version {versions}, and will be upgraded to {new}. This restarts "
         f"{listed(plan.nodes)}"
     )
+    is_in_place = is_this_program(plan.supervisor)
+    if only_libraries := is_in_place and plan.versions == [release()]:
+        text = f"The game's libraries have changed on this host. This restarts {listed(plan.nodes)}"
     if serves_without(plan.status, plan.nodes):
         text += ", while the other machines keep serving. Players stay logged in."
     else:
         text += ". Players wait for a few seconds, and stay logged in."
-    if is_this_program(plan.supervisor):
+    if is_in_place and not only_libraries:
         text += (
             "\n"
             f"Warning: {release()} was installed over the running version, in {sys.prefix}. Processes that "
