@@ -224,7 +224,10 @@ OUTCOME_UNKNOWN_CHECK_FIRST = f"{OUTCOME_UNKNOWN}: look before you repeat it"
 """OUTCOME_UNKNOWN with advice, for commands that change state."""
 
 
-BLOCK_PLUGIN = "if a deployed plugin keeps crashing workers, set `blocked_plugin` (docs/reference/plugins.md)"
+BLOCK_PLUGIN = (
+    "if a deployed plugin keeps crashing workers, run `cs-cluster plugin rollback NAME`, or else set "
+    "`blocked_plugin` (docs/reference/plugins.md)"
+)
 """The remedy when workers do not live long enough for a reload or a rollback."""
 
 TRY_AGAIN = "try again in a moment"

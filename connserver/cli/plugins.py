@@ -342,13 +342,16 @@ def new_command(path: str, as_json: bool) -> None:
 
 
 def print_pending_reloads(config: ClusterConfig, reload_command: str) -> None:
-    """After a start, name the configured plugins whose files differ from the running code."""
+    """After a start, print the plugins' warnings, and name those whose files differ from the running code."""
     from connserver.admin.client import Admin
+    from connserver.admin.plugins.change import running_warnings
     from connserver.admin.plugins.folders import describe_pending_reloads
     from connserver.config import Locations
 
     folders = [plugin.path for plugin in config.plugins]
     with suppress(ClusterError), Admin(config, Locations(config)) as cluster:
+        for line in running_warnings(cluster):
+            echo(line)
         for line in describe_pending_reloads(cluster, folders, reload_command):
             echo(line)
 

@@ -32,6 +32,7 @@ from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S
 from connserver.plugin.impacts import Impact
 from connserver.plugin.invisible_fields import InvisibleField
+from connserver.plugin.registry import Plugin
 from connserver.plugin.reset_fields import ResetField
 from connserver.plugin.source_lines import plugin_warnings
 from connserver.runtime.memory_needs import spare_for_plugins
@@ -66,6 +67,8 @@ class DryRunResult(Struct, frozen=True):
     warnings: tuple[str, ...] = ()
     new_features: dict[str, str] = {}
     levels: dict[str, int] = {}
+    needs_newer: tuple[str, ...] = ()
+    """The plugins that use a down migration of a version that was rolled back."""
 
 
 class MemoryBudget(Struct, frozen=True):
@@ -135,6 +138,7 @@ def dry_load(
         tuple(with_source_paths(text, copies) for text in result.get("warnings", [])),
         result.get("new_features", {}),
         result.get("levels", {}),
+        needs_newer=tuple(result.get("needs_newer", [plugin.manifest.name for plugin, _ in copies])),
     )
 
 
@@ -159,7 +163,7 @@ def _read_result(process: subprocess.CompletedProcess[bytes]) -> dict[str, Any]:
 # --- in the separate process ------------------------------------------------------------------------------
 
 
-def _load(request: dict[str, Any]) -> PluginTable:
+def _load(request: dict[str, Any]) -> tuple[PluginTable, list[Plugin]]:
     """Import what the worker already has, and then the rest within the memory that it can spare."""
     load = cache(lambda folder: load_plugin(Path(folder)))
     spare = PLUGIN_CHECK_MEMORY_BYTES
@@ -179,16 +183,23 @@ def _load(request: dict[str, Any]) -> PluginTable:
         plugins, newer = ([load(folder) for folder in request[key]] for key in ("plugins", "newer"))
         for package in packages_of(plugins):
             package.activate()  # instead of the newer versions
-        return assemble(plugins, newer, request["running"])
+        return assemble(plugins, newer, request["running"]), newer
     finally:
         system.set_memory_limit(ceiling)  # the worker does not decode the samples
+
+
+def _migrates_for(newer: Plugin, table: PluginTable) -> bool:
+    """Whether the table needs a rolled-back version to read the objects that it has written."""
+    kinds = table.kinds.by_name.values()
+    used = {step for kind in kinds for to, step in kind.down.items() if to >= kind.schema}
+    return any(migration.function in used for migration in newer.migrations)
 
 
 def check(request: dict[str, Any]) -> dict[str, Any]:
     """Load the plugins and read the samples; returns the result for `dry_load`."""
     try:
         with plugin_warnings() as warnings:
-            table = _load(request)
+            table, newer = _load(request)
         if request["needs_login"]:
             table.require_login()
         stored = StoredData(
@@ -222,6 +233,7 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
     return {
         "error": "",
         "levels": levels,
+        "needs_newer": [plugin.name for plugin in newer if _migrates_for(plugin, table)],
         "new_features": new_features,
         "invisible": [field.row() for field in invisible],
         "outline": to_builtins(outline_of(table, stored.images)),

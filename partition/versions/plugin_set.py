@@ -7,7 +7,7 @@ immutable: each change returns a new one.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Any
 
 from msgspec import Struct
@@ -45,7 +45,7 @@ class Version(Struct, frozen=True):
 class AttachedPlugin(Struct, frozen=True):
     """An attached plugin. `chosen` is the version that runs, and `rollback` returns to `previous`.
 
-    `newer` is the version that ran before a rollback; objects may still need its down migrations.
+    `newer` is the version that ran before a rollback, for as long as objects may need its down migrations.
     `timeout_ms` is the time limit of the plugin's callbacks.
     """
 
@@ -146,6 +146,11 @@ class PluginSet(Struct, frozen=True):
     def without_newer(self, name: str) -> PluginSet:
         """Return the set without the down migrations of the version that a plugin was rolled back from."""
         return self._replaced(replace(self._attached(name), newer=None))
+
+    def keeping_newer(self, names: Container[str]) -> PluginSet:
+        """Return the same revision, in which only these plugins still import a rolled-back version."""
+        plugins = (plugin if plugin.name in names else replace(plugin, newer=None) for plugin in self.plugins)
+        return replace(self, plugins=tuple(plugins))
 
     def _attached(self, name: str) -> AttachedPlugin:
         plugin = self.find(name)

@@ -392,11 +392,17 @@ class VersionManager:
         ]
         return replace(
             plan,
+            # A version may have been rolled back because importing it crashes workers.
+            plugin_set=after.keeping_newer(dry_run.needs_newer),
             invisible=dry_run.invisible,
             shorter_kept_s=tuple(shorter),
             resets=dry_run.resets,
             impacts=(*assess(self.current.table, dry_run.outline, stored, PLUGIN_COUNT_S), *dry_run.dropped),
-            warnings=(*dry_run.warnings, *self._loader.library_warnings(copies)),
+            warnings=(
+                *dry_run.warnings,
+                *self._loader.library_warnings(copies),
+                *_still_imported(after, dry_run.needs_newer),
+            ),
         )
 
     def untested_plan(self, change: PluginChange, before: PluginSet, code: dict[str, bytes]) -> PlannedChange:
@@ -516,6 +522,15 @@ def new_version_manager(config: ClusterConfig, node_dir: Path, group: int) -> Ve
         game_folder=config.file.parent,
     )
     return VersionManager(group, config.groups, loader, configured)
+
+
+def _still_imported(plugin_set: PluginSet, names: Collection[str]) -> list[str]:
+    return [
+        f"plugin {plugin.name}: workers still import version {plugin.newer.version} for its down migrations; "
+        "to end that, reload a version that has those migrations or the newer schemas"
+        for plugin in plugin_set.plugins
+        if plugin.newer is not None and plugin.name in names
+    ]
 
 
 def _describe(plugin: AttachedPlugin, state: str) -> dict[str, Any]:

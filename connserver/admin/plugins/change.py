@@ -4,6 +4,8 @@
   rejects it, nothing is changed.
 * Then every worker imports the new version, one at a time and backups first. A version that ends a worker
   despite the check therefore ends only one, and has not been stored when that worker restarts.
+* A rollback ignores backups that are down, and waits for a crashed primary to be retried, because it is the
+  remedy for a version that keeps crashing workers.
 * If a worker crashes during the switch, its successor is asked whether the change committed. If not, only a
   detach is sent again, because the new version's migrations may have caused the crash.
 * If the change fails or is interrupted after some groups have switched, the error names those groups and the
@@ -57,6 +59,8 @@ NEEDS_CONSENT: Final = "This deletion needs your consent"
 MAX_CRASHES: Final = 1
 """How many worker crashes a request is retried after, if it runs no new code in the worker."""
 FAILOVER_TIMEOUT_S: Final = 10.0
+CRASH_LOOP_TIMEOUT_S: Final = 45.0
+"""Longer than a supervisor waits before it retries a worker that keeps crashing."""
 RETRY_INTERVAL_S: Final = 0.05
 
 T = TypeVar("T")
@@ -160,6 +164,11 @@ def running_plugins(admin: Admin, groups: Iterable[int]) -> list[GroupPlugin]:
     ]
 
 
+def running_warnings(admin: Admin) -> list[str]:
+    """Return the load-time warnings of the plugins that the primaries run."""
+    return sorted({text for group in all_groups(admin) for text in _read_plugin_set(admin, group).warnings})
+
+
 def roll_out(
     admin: Admin,
     change: Change,
@@ -175,6 +184,8 @@ def roll_out(
     """
     started_at, group_count = admin.clock.monotonic(), len(admin.groups)
     _check_size(admin, change)
+    if change.action == "rollback":
+        _wait_for_primaries(admin, groups, show)
     skipped = _groups_with_change(admin, change, groups)
     checked_nodes: set[str] = set()
     plans: dict[int, PluginPlan] = {}
@@ -280,6 +291,9 @@ def _check(admin: Admin, change: Change, group: int, checked_nodes: set[str]) ->
         raise ClusterError(f"group {group} is {route.state}: {route.reason}{UNCHANGED}")
     unchecked = {node.name for node in admin.call(GetStatus()).nodes if node.state == "alive"} - checked_nodes
     backups = [node for node in route.replicas if node != route.node and node in unchecked]
+    if change.action == "rollback":
+        ready = {worker.node for worker in ready_workers(admin, group, skip_others=True)}
+        backups = [node for node in backups if node in ready]
     # Given the revision, a backup that has not yet applied the previous change asks for a retry.
     arguments = asdict(change.request(group, _read_plugin_set(admin, group).revision))
     for node in [*backups, route.node]:
@@ -333,7 +347,10 @@ def _preload(admin: Admin, change: Change, group: int, plan: PluginPlan, show: C
     def load_next() -> bool:
         nonlocal where
         where = f"group {group}"
-        waiting = [each for each in ready_workers(admin, group) if (each.node, each.pid) not in loaded]
+        ready = ready_workers(admin, group, skip_others=change.action == "rollback")
+        waiting = [each for each in ready if (each.node, each.pid) not in loaded]
+        if change.action == "rollback":
+            waiting = [each for each in waiting if each.node not in dict(loaded)]
         if not waiting:
             return False
         worker, sent_at = waiting[0], admin.clock.monotonic()
@@ -501,6 +518,16 @@ def _with_retries(admin: Admin, group: int, request: Callable[[], T]) -> T:
         with suppress(OutcomeUnknown):
             return retry(admin.clock, send, (Retryable,), FAILOVER_TIMEOUT_S, RETRY_INTERVAL_S)
     return retry(admin.clock, send, (Retryable,), FAILOVER_TIMEOUT_S, RETRY_INTERVAL_S)
+
+
+def _wait_for_primaries(admin: Admin, groups: Sequence[int], show: Callable[[str], None]) -> None:
+    def are_served() -> bool:
+        unserved = next((group for group in groups if route_of(admin, group).state != "ready"), None)
+        if unserved is not None:
+            show(f"waiting for a worker of group {unserved} to restart")
+        return unserved is None
+
+    until(admin.clock, are_served, CRASH_LOOP_TIMEOUT_S)
 
 
 def _wait_until_served(admin: Admin, group: int) -> None:

@@ -22,10 +22,11 @@ def worker_of(status: Status, node: str, group: int) -> ProcessStatus | None:
     return next((process for process in status.processes if process.name == f"w-{node}-{group}"), None)
 
 
-def ready_workers(admin: Admin, group: int) -> list[ProcessStatus]:
+def ready_workers(admin: Admin, group: int, *, skip_others: bool = False) -> list[ProcessStatus]:
     """Return a group's workers on live nodes, the primary last.
 
-    Raises Retryable if one is not ready: an earlier attempt may have ended it, and this one may end another.
+    Without `skip_others`, raises Retryable if one is not ready: an earlier attempt may have ended it, and
+    this one may end another.
     """
     route, status = route_of(admin, group), admin.call(GetStatus())
     nodes = [node for node in route.replicas if node in live_nodes(status)]
@@ -33,6 +34,8 @@ def ready_workers(admin: Admin, group: int) -> list[ProcessStatus]:
     for node in sorted(nodes, key=lambda node: node == route.node):
         worker = worker_of(status, node, group)
         if worker is None or worker.state != "ready":
+            if skip_others:
+                continue
             raise Retryable(
                 f"worker w-{node}-{group} is not ready, and a new version could crash a second one; try "
                 f"again when `cs-cluster status` shows it as ready, or after stopping {node}; {BLOCK_PLUGIN}"

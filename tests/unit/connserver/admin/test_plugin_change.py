@@ -110,8 +110,17 @@ def test_no_second_worker_is_risked_after_one_went_down(
     cluster = PluginCluster(toys="d")
     cluster.on_request = lambda command, _: command == PRELOAD and cluster.set_worker(0, "n2", **fields)
     with pytest.raises(ClusterError, match=f"w-n2-0 {reason}.*blocked_plugin.*nothing was changed"):
-        roll_out(cluster, ROLLBACK, BOTH_GROUPS)
+        roll_out(cluster, Change(action="reload", name="toys"), BOTH_GROUPS)
     assert preloads(cluster) == ["n2-0"]
+
+
+def test_a_rollback_does_without_the_backups_that_the_deployed_version_crashes() -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.set_worker(0, "n3", state="failed")
+    cluster.on_request = lambda command, _: command == PRELOAD and cluster.set_worker(0, "n2", pid=8)
+    roll_out(cluster, ROLLBACK, [0])
+    assert preloads(cluster) == ["n2-0", "n1-0"] and cluster.switched_groups == [0]
+    assert (CHECK, 0, "n3") not in cluster.requests
 
 
 def test_a_warning_of_several_groups_is_reported_once() -> None:

@@ -353,7 +353,7 @@ def test_a_blocked_version_is_replaced_without_being_imported(
     world: World, tmp_path: Path, is_rolled_back: bool
 ) -> None:
     imported = tmp_path / "imported"
-    code = pets(1, f"open({str(imported)!r}, 'w').close()\n")
+    code = pets(2, UP + DOWN) + f"open({str(imported)!r}, 'w').close()\n"
     folder = plugin_folder(tmp_path / "pets", "pets", code, version="1.1")
     digest = world.change("reload", "pets", folder)["digest"]
     if is_rolled_back:
@@ -368,6 +368,38 @@ def test_a_blocked_version_is_replaced_without_being_imported(
     worker.store_plugin_set(world.store, world.system_objects)
     assert world.started().current.table.plugins == {"pets": "1.0"}  # without the setting
     assert not imported.exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("schema", [1, 2])
+def test_a_rolled_back_version_is_imported_only_while_its_migrations_are_needed(
+    world: World, tmp_path: Path, schema: int
+) -> None:
+    imported, migrations = tmp_path / "imported", UP + DOWN if schema > 1 else ""
+    code = pets(schema, migrations) + f"open({str(imported)!r}, 'w').close()\n"
+    world.change("reload", "pets", plugin_folder(tmp_path / "pets", "pets", code, version="1.1"))
+
+    def is_imported_at_start() -> bool:
+        imported.unlink(missing_ok=True)
+        world.started()
+        return imported.exists()
+
+    warnings = world.change("rollback", "pets")["warnings"]
+    assert is_imported_at_start() == ("still import version 1.1" in str(warnings)) == (schema > 1)
+    assert world.manager.current.plugin_set.revision == 3
+    world.change("reload", "pets", plugin_folder(tmp_path / "pets", "pets", pets(1, DOWN), version="1.2"))
+    assert not is_imported_at_start()
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::connserver.errors.PluginWarning")
+def test_a_reload_a_check_and_a_start_report_a_warning_with_its_file(world: World, tmp_path: Path) -> None:
+    code = pets(1, "@plugin.kind('toy')\nclass Toy(Object):\n    _log = []\n")
+    folder = plugin_folder(tmp_path / "pets", "pets", code)
+    warnings = [*world.change("reload", "pets", folder)["warnings"], *world.started().describe(None).warnings]
+    assert plugin_problem(world.config, warnings.append) is None
+    files = [re.split(r":\d+: kind toy", text)[0] for text in warnings]
+    assert files == [f"{folder}/main.py", f"{folder}/main.py", "plugin pets: main.py"]
 
 
 def laps(lowest: bool, schema: int = 1) -> str:
