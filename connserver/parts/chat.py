@@ -54,7 +54,7 @@ class Channel(RoomObject, Holder):
 
     def on_join(self, ctx: Context, member: Member) -> None:
         self.trim()  # a reload may have lowered `lines`
-        finished(self.on_profile(ctx, member))
+        finished(self.on_profile(ctx, member))  # type: ignore[func-returns-value]
 
     def on_profile(self, ctx: Context, member: Member) -> None:
         if member.profile:  # it is also empty if the profile handler has failed

@@ -432,10 +432,11 @@ class Entity(Object):
         """Run `on_arrive` at the goal, even for an avatar whose handlers run behind the present."""
         handler = running.get()
         handler.world_time = max(handler.world_time, min(read_route(self.route).end, handler.present))
-        finished(self.on_arrive(ctx))
+        finished(self.on_arrive(ctx))  # type: ignore[func-returns-value]
 
     def _cs_on_hit(self, ctx: Context, impact: bytes) -> None:
-        finished(running.get().entities.projectile(impact, self.zone, str(self.entity_id)).on_hit(ctx, self))
+        projectile = running.get().entities.projectile(impact, self.zone, str(self.entity_id))
+        finished(projectile.on_hit(ctx, self))  # type: ignore[func-returns-value]
 
     def _cross_areas(self, ctx: Context, time: float, key: str) -> None:
         """Enter the area with this key at a time, or leave it if the entity is inside."""
@@ -446,7 +447,7 @@ class Entity(Object):
             self._exit_areas(ctx, [other for other in current if other is not area])
         else:
             self.area_ids = keys.pack([*current, area])
-            finished(self.on_enter_area(ctx, area))
+            finished(self.on_enter_area(ctx, area))  # type: ignore[func-returns-value]
 
     def _crossed_earlier(self, ctx: Context, map: str, key: str, at: Point, has_entered: bool) -> None:
         """Run the handler of an area whose border the entity crossed while it was lent to a transaction."""
@@ -466,7 +467,7 @@ class Entity(Object):
         self.area_ids = self.tiles.area_keys.pack(area for area in current if area in kept) if current else ""
         for area in current:
             if area not in kept:
-                finished(self.on_exit_area(ctx, area))
+                finished(self.on_exit_area(ctx, area))  # type: ignore[func-returns-value]
 
 
 resolve_markers(Entity)

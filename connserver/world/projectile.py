@@ -87,7 +87,7 @@ class Projectile(Entity):
 
 def hit_wall(ctx: Context, impact: bytes, zone: str, x: float, y: float) -> None:
     """Run `Projectile.on_hit_wall`."""
-    finished(running.get().entities.projectile(impact, zone, "").on_hit_wall(ctx, x, y))
+    finished(running.get().entities.projectile(impact, zone, "").on_hit_wall(ctx, x, y))  # type: ignore[func-returns-value]
 
 
 def hit_wall_by_call(ctx: Context, impact: bytes, zone: str, x: float, y: float) -> None:

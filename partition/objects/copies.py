@@ -12,7 +12,6 @@ from connserver.limits import OBJECT_BYTES
 from connserver.protocol.objects import Object
 from connserver.protocol.packing import reusable_packer
 from connserver.protocol.records import Row, pack_record, replace
-from connserver.world.entity import SERVER_FIELDS
 from partition.objects.copied_values import CopiedValue, split_map
 from partition.objects.drafts import Draft
 from partition.objects.edits import Edit, unpack
@@ -61,9 +60,9 @@ def check_writable(kind: Kind, draft: Draft) -> None:
     """After `Draft.check`, raise ValueError if read-only fields of a borrowed object have changed."""
     unique = [name for name in kind.unique if draft.live.__dict__[name] != draft.before[name]]
     for name in (*unique, *(draft.transients or ())):
-        if kind.is_tracked and name in SERVER_FIELDS:
+        if kind.is_tracked and "route" in (draft.transients or ()):
             raise ValueError(
-                f"entity {kind.name}: a borrowed entity cannot teleport, walk or change its speed; do that "
+                f"entity {kind.name}: a borrowed entity cannot teleport, walk or stop; do that "
                 "in one of its own methods, which you run with ctx.call"
             )
         what = "unique" if name in unique else "fast or transient"

@@ -311,4 +311,4 @@ def _create_avatar(world: WorldKind, oid: int, user: int, ctx: RunContext) -> No
     place = next(iter(world.declared.maps))
     avatar = create_entity(world.avatar.cls, place, None, {}, entity_id=Ref(oid), user=Ref(user))
     ctx.me = oid
-    finished(avatar.on_spawn(ctx))
+    finished(avatar.on_spawn(ctx))  # type: ignore[func-returns-value]
