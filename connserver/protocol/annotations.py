@@ -18,13 +18,14 @@ from collections import Counter, abc, defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Final, TypeAlias
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from connserver.protocol.constraints import Constraint, is_pydantic_field, read_constraints
+from connserver.protocol.constraints import Constraint, is_pydantic_field, read_constraints, with_field
 from connserver.protocol.ids import ObjectId
 from connserver.protocol.model import Value
 from connserver.protocol.plain_values import is_value_class, plain_member, scalar_of, to_plain
@@ -303,7 +304,9 @@ def _is_key(type_: Type) -> bool:
 
 
 def _is_hashable(type_: Type) -> bool:
-    if isinstance(type_, ListOf | MapOf | Record):
+    if isinstance(type_, Record):
+        return type_.cls is not None and bool(type_.cls.__dataclass_params__.frozen)
+    if isinstance(type_, ListOf | MapOf):
         return type_.cls is not None and type_.cls.__hash__ is not None
     return type_ != _ANY
 
@@ -326,6 +329,8 @@ def _class(cls: Any, enclosing: tuple[Any, ...]) -> Type | None:
         return _record(cls, enclosing)
     if (scalar := scalar_of(cls)) is not None:
         return Primitive(scalar.primitive, cls=cls)
+    if cls.__module__ == "pydantic.types" and cls.__name__ in ("AwareDatetime", "NaiveDatetime"):
+        return read_annotation(typing.Annotated[datetime, Meta(tz=cls.__name__ == "AwareDatetime")])
     if issubclass(cls, Enum):
         return _choice(cls, tuple(cls))
     is_named_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
@@ -339,6 +344,8 @@ def _class(cls: Any, enclosing: tuple[Any, ...]) -> Type | None:
         return TupleOf(
             tuple(read_annotation(hints.get(name, Any), enclosing) for name in cls._fields), cls=cls
         )
+    if any(isinstance(hint, dataclasses.InitVar) and not hasattr(cls, name) for name, hint in hints.items()):
+        return Unknown(cls, "an InitVar is neither stored nor sent: give it a default, or make it a field")
     members = (_dataclass_member(each, hints[each.name], enclosing) for each in dataclasses.fields(cls))
     return Record(cls.__name__, tuple(members), cls=cls)
 
@@ -347,7 +354,7 @@ def _dataclass_member(declared: dataclasses.Field[Any], hint: Any, enclosing: tu
     default: Any = declared.default
     factory = None if declared.default_factory is dataclasses.MISSING else declared.default_factory
     if is_pydantic_field(default):
-        hint, factory = typing.Annotated[hint, default], default.default_factory
+        hint, factory = with_field(hint, default), default.default_factory
         default = dataclasses.MISSING if factory or default.is_required() else default.default
     if factory is not None and factory in _CONSTANT_FACTORIES:
         default = factory()

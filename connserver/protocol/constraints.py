@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
-from typing import Any, Final
+from typing import Annotated, Any, Final
 from uuid import UUID
 
 from msgspec import Meta, Struct
@@ -28,6 +28,7 @@ class Constraint(Struct, frozen=True):
     requirement: str
     test: Callable[[Any], Any] | None = None
     classes: tuple[type, ...] = (object,)
+    limits_length: bool = False
 
     def allows(self, value: Any) -> bool:
         """Whether a value meets the condition."""
@@ -81,15 +82,28 @@ def is_pydantic_field(value: object) -> bool:
     return _library(value) == "pydantic" and type(value).__name__ == "FieldInfo"
 
 
+def with_field(annotation: Any, field: Any) -> Any:
+    """Add the constraints of a `pydantic.Field(…)` that is written as a default."""
+    return Annotated[(annotation, None, *_from_field(field))]
+
+
+def _from_field(field: Any) -> Iterator[Constraint]:
+    yield from read_constraints(field.metadata)
+    yield from (Constraint(f"Field({each}=…)") for each in _FIELD_OPTIONS if getattr(field, each))
+
+
 def read_constraints(marks: Iterable[Any]) -> Iterator[Constraint]:
     """Yield the constraints for the metadata of an `Annotated`, including those that cannot be enforced."""
     for mark in marks:
         name = type(mark).__name__
         if mark is None or isinstance(mark, str) or name in _DOCUMENTATION:
             continue
-        if is_pydantic_field(mark):
-            yield from read_constraints(mark.metadata)
-            yield from (Constraint(f"Field({each}=…)") for each in _FIELD_OPTIONS if getattr(mark, each))
+        if isinstance(mark, Constraint):
+            yield mark
+        elif is_pydantic_field(mark):
+            yield from _from_field(mark)
+            if not mark.is_required():
+                yield Constraint("a default inside Annotated")
         elif isinstance(mark, Meta):
             yield from _from_options({option: getattr(mark, option, None) for option in (*_RULES, "tz")})
         elif getattr(mark, "__is_annotated_types_grouped_metadata__", False) is True:
@@ -138,6 +152,7 @@ def _constraint(option: str, limit: Any) -> Constraint:
         requirement.format(getattr(limit, "pattern", limit)),
         lambda value: test(value, exact if isinstance(value, Decimal) else limit),
         classes,
+        limits_length=option == "max_length",
     )
 
 

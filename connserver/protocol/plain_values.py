@@ -38,7 +38,8 @@ class Scalar(Struct, frozen=True):
         try:
             return self.parse(plain)
         except (ValueError, TypeError, ArithmeticError, AttributeError):
-            raise ValueError(f"must be {self.description}, not {shown(plain)}") from None
+            actual = plain if type(plain) in (int, float) else shown(plain)
+            raise ValueError(f"must be {self.description}, not {actual}") from None
 
     def normalize(self, plain: Any) -> Any:
         """Return the one plain form that is stored for a value, given any that can be read."""
@@ -52,6 +53,12 @@ def _in_utc(moment: datetime) -> datetime:
 def _format_datetime(moment: datetime) -> str:
     """UTC and a fixed width make the strings sort like the times."""
     return _in_utc(moment).isoformat(timespec="microseconds").replace("+00:00", "Z")
+
+
+def _format_time(value: time) -> str:
+    if value.tzinfo is not None and value.utcoffset() is None:
+        raise ValueError("a time cannot keep a named time zone; store the zone's name separately")
+    return value.isoformat()
 
 
 def _is_moderate(number: Decimal) -> bool:
@@ -73,7 +80,7 @@ _SCALARS: Final[dict[type, Scalar]] = {
         _format_datetime,
     ),
     date: Scalar("text", "a date such as 2030-01-31", date.fromisoformat, date.isoformat),
-    time: Scalar("text", "a time such as 18:00:00", time.fromisoformat, time.isoformat),
+    time: Scalar("text", "a time such as 18:00:00", time.fromisoformat, _format_time),
     timedelta: Scalar(
         "number", "a duration in seconds", lambda seconds: timedelta(seconds=seconds), timedelta.total_seconds
     ),

@@ -38,7 +38,7 @@ from connserver.protocol.annotations import (
     read_annotation,
     unenforced,
 )
-from connserver.protocol.constraints import is_pydantic_field
+from connserver.protocol.constraints import is_pydantic_field, with_field
 from connserver.protocol.conversion import converter, type_name
 from connserver.protocol.ids import ObjectId, format_oid
 from connserver.protocol.model import RESERVED, Message, Value, is_name
@@ -514,7 +514,7 @@ def _parameter(
     default = _MISSING if parameter.default is parameter.empty else parameter.default
     hint, label = hints.get(parameter.name, Any), f"{label}: argument `{parameter.name}`"
     if is_pydantic_field(default):
-        hint = typing.Annotated[hint, default]
+        hint = with_field(hint, default)
         default = _MISSING if default.is_required() else default.get_default(call_default_factory=True)
     try:
         borrowed, annotation = as_references(hint)

@@ -20,6 +20,7 @@ from connserver.protocol.annotations import (
     unenforced,
     walk,
 )
+from connserver.protocol.constraints import is_pydantic_field
 from partition.objects.codecs import codec_of
 from partition.objects.field_constraints import violations_of
 from partition.objects.fields import compile_type
@@ -48,6 +49,8 @@ def compile_field(name: str, annotation: Any, default: Any, warn: Callable[[str]
         warn("Bounds has no effect on fields; write msgspec.Meta(ge=…, max_length=…) to enforce limits")
     if default is REQUIRED:
         return field
+    if is_pydantic_field(default):
+        raise TypeError("write Annotated[TYPE, Field(…)] = DEFAULT, instead of Field(…) as the default")
     try:
         plain = normalized(field.codec.encode(default) if field.codec else default)
         field.type.check(plain)

@@ -36,7 +36,7 @@ from connserver.protocol.plain_values import (
     plain_set,
     scalar_of,
 )
-from partition.objects.fields import compile_type
+from partition.objects.fields import FieldType, compile_type
 from partition.objects.watched_maps import normalized
 
 Convert: TypeAlias = Callable[[Any], Any]
@@ -269,24 +269,32 @@ def _union(union: OneOf, origin: Origin) -> Codec:
     types.sort(key=lambda option: not has_classes(option))
     options = [(compile_type(option, takes_ids=True), _codec(option, origin)) for option in types]
 
-    def option_of(plain: Any) -> tuple[str, Codec]:
-        return next(((each.name, codec) for each, codec in options if each.accepts(plain)), ("", _PLAIN))
+    def option_of(plain: Any) -> tuple[FieldType, Codec] | None:
+        return next((option for option in options if option[0].accepts(plain)), None)
+
+    def decode(plain: Any) -> Any:
+        if (option := option_of(plain)) is None:
+            return copied(plain)
+        type_, codec = option
+        if type_.has_defaults:
+            type_.check(plain := copied(plain))  # adds them
+        return codec.decode(plain)
 
     def encode(value: Any) -> Any:
         for type_, codec in options:
+            if codec.encode is not _same and not isinstance(value, codec.cls):
+                continue
             try:
-                if not isinstance(value, codec.cls):
-                    continue
                 type_.check(plain := normalized(codec.encode(value)))
             except ValueError:
                 continue
-            name, first = option_of(plain)
-            if first is not codec and first.decode(plain) != value:
+            first = option_of(plain)
+            if first is not None and first[1] is not codec and (decoded := decode(plain)) != value:
                 raise ValueError(
-                    f"this {type(value).__name__} would come back as {name}, because their stored forms are "
-                    'alike; make them differ, for example with a field such as kind: Literal["sword"]'
+                    f"this {type(value).__name__} would come back as {type(decoded).__name__}, because they are "
+                    'stored alike; remove one from the union, or add a field such as kind: Literal["sword"]'
                 )
             return plain
         return value
 
-    return Codec(lambda plain: option_of(plain)[1].decode(plain), encode)
+    return Codec(decode, encode)

@@ -13,6 +13,7 @@ from bisect import insort
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
+from operator import is_
 from typing import Any, Final
 
 from connserver.protocol.objects import Object
@@ -67,6 +68,8 @@ class Decoded:
 
 
 class _DecodedSet(Decoded):
+    """Items are compared by identity, because equal ones can differ, as in a field with `compare=False`."""
+
     def __init__(self, codec: Codec, plain: list[Any]) -> None:
         super().__init__(codec, codec.decode(plain))
         self._encoded = self._committed = frozenset(self.value)
@@ -77,28 +80,38 @@ class _DecodedSet(Decoded):
         self.value = type(self.value)(self._encoded)
 
     def encode(self, plain: Any) -> Any:
-        if self.value == self._encoded:
+        former, current = self._encoded, frozenset(self.value)
+        if len(former) == len(current) and all(map(is_, former, current)):
             return plain
-        former, self._encoded = self._encoded, frozenset(self.value)
-        changed, item = former ^ self._encoded, self.codec.item
+        self._encoded = current
+        self._is_exact = self._is_exact and len(plain) == len(former) and self._edit(plain, former, current)
+        return plain if self._is_exact else self.codec.encode(current)
+
+    def _edit(self, plain: list[Any], former: frozenset[Any], current: frozenset[Any]) -> bool:
+        """Apply a few changes to the sorted list, and return whether that was possible."""
+        item, removed, added = self.codec.item, _others(former, current), _others(current, former)
         assert item is not None
-        if self._is_exact and len(changed) <= MAX_SET_EDITS and len(plain) == len(former):
-            with suppress(ValueError, TypeError, LookupError):
-                for element in changed:
-                    encoded = item.encode(element)
-                    if element in former:
-                        plain.remove(encoded)
-                    elif repr(item.decode(unpack_exact(pack_exact(encoded)))) == repr(element):
-                        insort(plain, encoded)
-                    else:
-                        break  # it would differ after a restart, such as a string in a set of enums
-                else:
-                    return plain
-        self._is_exact = False
-        return self.codec.encode(self.value)
+        if len(removed) + len(added) > MAX_SET_EDITS:
+            return False
+        with suppress(ValueError, TypeError, LookupError, AttributeError):
+            for element in removed:
+                plain.remove(item.encode(element))
+            for element in added:
+                encoded = item.encode(element)
+                if repr(item.decode(unpack_exact(pack_exact(encoded)))) != repr(element):
+                    return False  # it would differ after a restart, such as a string in a set of enums
+                insort(plain, encoded)
+            return True
+        return False
 
     def can_be_kept(self, is_committed: bool) -> bool:
         return self._is_exact and (is_committed or self._encoded is self._committed)
+
+
+def _others(items: frozenset[Any], known: frozenset[Any]) -> list[Any]:
+    """Return the items that are not among the known ones."""
+    identities = set(map(id, known))
+    return [item for item in items if id(item) not in identities]
 
 
 class _DecodedMap(Decoded):

@@ -6,7 +6,7 @@ violations that it had.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sized
 from itertools import repeat
 from typing import Any, TypeAlias
 
@@ -43,7 +43,9 @@ def violations_of(type_: Type) -> Violations | None:
 
     def violations(value: Any) -> Iterator[str]:
         if problem := violation(type_, value):
-            yield problem
+            # Once for each item, so that a list that was too long already can shrink, but cannot grow.
+            is_long = any(each.limits_length and not each.allows(value) for each in type_.constraints)
+            yield from repeat(problem, len(value) if is_long and isinstance(value, Sized) else 1)
         for label, find, child in children(value):
             for problem in find(child) if find else ():
                 yield f"{label}: {problem}"

@@ -102,7 +102,7 @@ class Field(Struct, frozen=True):
         """Raise ValueError if a value has violations that the former one lacks. The default is allowed."""
         assert self.violations is not None
         if (problems := Counter(self.violations(value))) and value != self.default:
-            if self.type.container and former is not REQUIRED:
+            if self.type.container and former is not REQUIRED and former != self.default:
                 problems -= Counter(self.violations(former))
             for problem in problems:
                 raise ValueError(f"kind {kind}, field {self.name!r}: {problem}")
@@ -498,6 +498,7 @@ class Kinds(Struct, eq=False):
     has_public: bool = False
     with_instances: dict[type[Object], Kind] = msgspec.field(default_factory=dict)
     """The kinds with codecs or cached properties, whose objects hold more than plain values."""
+    with_transient_constraints: frozenset[type[Object]] = frozenset()
     mixes_booleans: bool = False
     searched: frozenset[str] = frozenset()
     """The kinds whose indexes periodic tasks search across all partitions."""
@@ -507,6 +508,9 @@ class Kinds(Struct, eq=False):
         self.tracked = frozenset(cls for cls, kind in self.by_class.items() if kind.is_tracked)
         self.has_public = any(kind.public for kind in self.by_class.values())
         self.with_instances = {cls: kind for cls, kind in self.by_class.items() if kind.codecs or kind.cached}
+        self.with_transient_constraints = frozenset(
+            cls for cls, kind in self.by_class.items() if any(each.transient for each in kind.constrained)
+        )
         fields = (field for kind in self.by_class.values() for field in kind.fields.values())
         self.mixes_booleans = any(field.mixes_booleans for field in fields)
         plain = Kind(name=USER, cls=Object, schema=1, plugin="", fields={})

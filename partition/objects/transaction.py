@@ -215,10 +215,15 @@ class Transaction(Struct, eq=False):
         return oid in self._created
 
     def has_stored_changes(self) -> bool:
-        """Whether anything but transient fields of one object may have changed so far."""
+        """Whether anything but transient fields of one object may have changed so far.
+
+        Transient fields with constraints count too, because each handler's value must be checked.
+        """
         if self._created or self._deleted or len(self._touched) > 1:
             return True
         for draft in self._touched.values():
+            if type(draft.live) in self._kinds.with_transient_constraints:
+                return True
             if draft.uses_stored or draft.live.__dict__ != draft.before or self._kinds.mixes_booleans:
                 kind = self._kind_of(draft.live)
                 if kind.codecs:

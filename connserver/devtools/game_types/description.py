@@ -25,6 +25,7 @@ from connserver.protocol.annotations import (
     has_typed_keys,
     options_of,
 )
+from connserver.protocol.constraints import is_pydantic_field
 from partition.callbacks.loader import load_plugins
 from partition.callbacks.world_table import EntityKind, WorldKind
 
@@ -213,7 +214,7 @@ class _Reader:
             Member(
                 parameter.name,
                 self._shapes.of(hints.get(parameter.name, Any)),
-                parameter.default is not parameter.empty,
+                _is_optional(parameter.default),
             )
             for parameter in declared
             if parameter.kind is not parameter.VAR_KEYWORD
@@ -243,6 +244,10 @@ class _Reader:
     def _empty_result(self) -> Type:
         """Return the type of a reply that only reports success."""
         return self._shapes.add("Done", ())
+
+
+def _is_optional(default: Any) -> bool:
+    return not default.is_required() if is_pydantic_field(default) else default is not inspect.Parameter.empty
 
 
 def class_name(name: str) -> str:

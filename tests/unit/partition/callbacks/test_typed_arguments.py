@@ -11,7 +11,20 @@ import pydantic
 import pytest
 from msgspec import Meta
 
-from connserver import Bounds, Context, Member, Object, Plugin, Ref, Reply, Result, RoomObject, method
+from connserver import (
+    Bounds,
+    Context,
+    Member,
+    Object,
+    Plugin,
+    Ref,
+    Reply,
+    Result,
+    RoomObject,
+    every,
+    method,
+    transient,
+)
 from connserver.errors import PluginWarning
 from connserver.protocol.plain_values import to_plain
 from connserver.testing import TestWorld
@@ -94,6 +107,7 @@ CONSTRAINTS = [
     (dict[Annotated[int, Meta(lt=9)], int], {8: 1}, {9: 1}, "less than 9"),
     (dict[str, list[Annotated[int, Meta(gt=0)]]], {"a": [1]}, {"a": [1, 0]}, "greater than 0"),
     (Annotated[datetime, Meta(tz=True)], datetime(2030, 1, 1, tzinfo=UTC), datetime(2030, 1, 1), "time zone"),
+    (pydantic.AwareDatetime, "2030-01-01T10:00Z", "2030-01-01T10:00", "time zone"),
     (Bid, {"gold": 1}, {"gold": 0}, "greater than 0"),
 ]
 
@@ -210,3 +224,34 @@ def test_a_large_integer_is_an_id_only_where_no_number_is_expected(durable):
     player.call("game.go", name="target")
     world.advance(1)
     assert received == [Ref(1 << 60)]
+
+
+def test_a_violation_cannot_come_from_the_default_or_grow():
+    game = OneField(Annotated[list[int], at.MinLen(4)], [])
+    assert "at least 4" in game.assign([1])
+    assert not game.assign([1] * 4)
+    game.reload(Annotated[list[int], at.MaxLen(2)], [])
+    assert "at most 2" in game.assign([1] * 5)
+    assert not game.assign([1] * 3)
+
+
+def test_a_tick_cannot_hide_the_violation_of_an_input():
+    plugin = Plugin("game", "1")
+
+    @plugin.room("arena")
+    class Arena(RoomObject):
+        ammo: pydantic.NonNegativeInt = transient(0)
+
+        @method("arena.shoot", fast=True)
+        def shoot(self, ctx: Context, member: Member) -> None:
+            self.ammo -= 1
+
+        @every(hz=30)
+        def tick(self, ctx: Context) -> None:
+            self.ammo = max(self.ammo, 0)
+
+    world = TestWorld([plugin], 1)
+    player = world.login("ann")
+    player.input("arena.shoot", room=player.join("arena"))
+    world.advance(1)
+    assert "must be at least 0" in "".join(world.incidents.values())

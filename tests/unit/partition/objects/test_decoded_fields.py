@@ -2,12 +2,13 @@
 
 import json
 from dataclasses import dataclass, field
-from datetime import date, datetime, timedelta, timezone
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from random import Random
 from types import SimpleNamespace
 from unittest.mock import patch
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pytest
@@ -102,6 +103,9 @@ def test_plain_forms_stay_as_they_are():
         (Sword, Longsword("a"), "would come back as a Sword"),
         (Sword, Shield("a"), "not a Shield"),
         (Sword | Shield, Shield("a"), "would come back as Sword"),
+        (list[int] | set[int], [3, 1, 3], "would come back as set"),
+        (dict[str, str] | Item, {"name": "a"}, "would come back as Item"),
+        (time, time(3, tzinfo=ZoneInfo("Europe/Paris")), "named time zone"),
         (Decimal, 0.1, "not a float"),
         (Decimal, Decimal("NaN"), "must be Decimal"),
         (date, datetime(2030, 1, 1), "must be a date"),
@@ -234,3 +238,9 @@ def test_rooms_match_by_an_enum_and_rewind_dataclasses():
     assert bob.shared(room)["pawns"] == {"1": {"x": 0, "y": 1}}
     assert bob.call("arena.look", room=room)["result"] == 1
     world.check()
+
+
+def test_an_equal_item_can_replace_another_in_a_set():
+    game = OneField(set[Decimal], {Decimal("1.0")})
+    game.run(lambda ctx, me: (me.value.clear(), me.value.add(Decimal("1.00"))))
+    assert [*map(str, game.value)] == ["1.00"]
