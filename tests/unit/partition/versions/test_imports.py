@@ -97,6 +97,8 @@ def go(loaded: LoadedPlugins) -> Any:
         "from .items import Item; return pickle.loads(pickle.dumps(Item())).WORD",
         "return pickle.loads(b'cconnserver_plugins.game.items\\nItem\\n.').WORD",
         "from .items import Bag; return typing.get_type_hints(Bag)['item'].WORD",
+        "import pydantic, items; return pydantic.TypeAdapter(items.Bag)"
+        ".validate_python({'item': {}}).item.WORD",
         "sys.path.insert(0, os.path.dirname(__file__)); import rules; return rules.WORD",
         "sys.path.append(os.path.dirname(__file__) + '/lib'); import helper; return helper.WORD",
         "return subprocess.check_output([Path(__file__).with_name('tool')], text=True)",
