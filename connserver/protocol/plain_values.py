@@ -155,8 +155,11 @@ def to_plain(value: Any) -> Any:
     """Return a copy in plain form. Parts that have none are kept, for the caller's check to refuse."""
     if type(value) in _PLAIN_SCALARS:
         return value
-    value = plain_outer(value)
-    if isinstance(value, Mapping):
+    if type(value) is list:
+        return [*map(to_plain, value)]
+    if type(value) is not dict:
+        value = plain_outer(value)
+    if isinstance(value, (dict, Mapping)):
         return {plain_key(key): to_plain(item) for key, item in value.items()}
     return [*map(to_plain, value)] if isinstance(value, list | tuple) else value
 

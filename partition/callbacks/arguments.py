@@ -118,7 +118,7 @@ class Signature(Struct, frozen=True):
     * `leading`: the names of the parameters for `ctx` and `me`.
     * `also`: further arguments that are consumed before the callback runs; only for error messages.
     * `borrows`: the parameters that borrow objects.
-    * `result`: the `T` of a parameter `result: Result[T]`.
+    * `decode_result`: makes the `T` of a parameter `result: Result[T]`.
     * `decodes`: whether the arguments need `decoded`.
     * `wraps_maps`: it returns a map whose keys are not names, which is sent as the field `result`.
     """
@@ -131,7 +131,7 @@ class Signature(Struct, frozen=True):
     leading: frozenset[str]
     also: tuple[str, ...] = ()
     borrows: tuple[Parameter, ...] = ()
-    result: Callable[[Value], Any] | None = None
+    decode_result: Callable[[Value], Any] | None = None
     decodes: bool = False
     wraps_maps: bool = False
 
@@ -149,9 +149,9 @@ class Signature(Struct, frozen=True):
                     values[position] = parameter.decoded(values[position])
             except ValueError as error:
                 raise ClientError("bad_argument", self._wrong(parameter.name, _printable(error))) from None
-        if self.result is not None and (result := named[RESULT]).ok:
+        if self.decode_result is not None and (result := named[RESULT]).ok:
             try:
-                named[RESULT] = Result(self.result(result.value))
+                named[RESULT] = Result(self.decode_result(result.value))
             except ValueError as error:
                 raise TypeError(self._wrong(RESULT, error)) from None
         return values, named
@@ -423,7 +423,7 @@ def _signature(
         takes_result,
         names,
         borrows=borrows,
-        result=result,
+        decode_result=result,
         decodes=result is not None or any(parameter.codec for parameter in parameters),
         wraps_maps=_has_typed_keys(hints.get("return")),
     )

@@ -291,8 +291,8 @@ def _union(union: OneOf, origin: Origin) -> Codec:
             first = option_of(plain)
             if first is not None and first[1] is not codec and (decoded := decode(plain)) != value:
                 raise ValueError(
-                    f"this {type(value).__name__} would come back as {type(decoded).__name__}, because they are "
-                    'stored alike; remove one from the union, or add a field such as kind: Literal["sword"]'
+                    f"this {type(value).__name__} would come back as {type(decoded).__name__}, because they "
+                    'are stored alike; remove one option, or add a field such as kind: Literal["sword"]'
                 )
             return plain
         return value

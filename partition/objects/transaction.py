@@ -10,7 +10,7 @@ saves them for the next one. A borrowed object has none before or after, as if i
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import compress
 from operator import is_not
 from typing import Any
@@ -269,12 +269,15 @@ class Transaction(Struct, eq=False):
             self.is_applied = True
             if self._kinds.tracked:
                 self._report_tracked()
+        return self._commit(changes, with_instances)
+
+    def _commit(self, changes: list[Change], with_instances: Iterable[Object]) -> list[Image]:
         for image in self._id_images:
             self.is_applied = True
             self._store.update(image)
         for live in with_instances:
             close_fields(live, is_committed=True)
-        for oid, draft in touched.items():
+        for oid, draft in self._touched.items():
             draft.commit()
             if draft.transients:
                 self._report_transients(self._kinds.by_class[type(draft.live)], oid, draft.transients)

@@ -252,4 +252,7 @@ def _as_sent(value: Any) -> Any:
         return value.oid
     if isinstance(value, WorldView):
         return value._state.avatar
-    return to_plain(value)
+    try:
+        return to_plain(value)
+    except RecursionError:  # the gateway's check rejects it
+        return value

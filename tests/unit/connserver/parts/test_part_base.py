@@ -83,7 +83,7 @@ def test_an_overriding_handler_inherits_the_declaration():
 def test_a_mistake_is_reported_at_the_line_of_the_handler():
     class Broken(Part):
         @part.method("go")
-        def go(self, ctx: Context, me: Object, where: set[int]) -> None:
+        def go(self, ctx: Context, me: Object, where: complex) -> None:
             pass
 
     plugin = Plugin("game", "1.0")
