@@ -25,8 +25,7 @@ def check_deferred_reply(function: Callable[..., Any], reply: Message) -> None:
 def _fits(fields: Message, result: Any) -> bool:
     if result is NoneType:
         return not fields
-    value = fields.get("result", fields)
     try:
-        return convert(value, result) == value
+        return convert(fields, result) == fields
     except ValueError:
         return False

@@ -56,6 +56,12 @@ class ReportedCase(TypedDict):
     said: list[str]
 
 
+class DismissedCase(TypedDict):
+    """`result`: whether the player had an open case."""
+
+    result: bool
+
+
 class ReportedCases(TypedDict):
     """A page of cases. `next` is 0 on the last one."""
 
@@ -249,7 +255,7 @@ class Reports(Part):
     # --- reviewing ---
 
     @part.method("dismiss", roles=lambda self: [self._role])
-    def _dismiss_by_moderator(self, ctx: Context, me: Object, name: LoginName) -> Reply[bool]:
+    def _dismiss_by_moderator(self, ctx: Context, me: Object, name: LoginName) -> Reply[DismissedCase]:
         if name == me.named:
             raise Refused("own_case", "another moderator or an operator must review the reports about you")
         return ctx.call(self._queue(ctx), self._dismiss, player=name)
