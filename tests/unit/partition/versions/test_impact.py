@@ -46,6 +46,7 @@ def test_retention_is_remembered_while_its_plugin_is_detached(farms: Farms) -> N
     world, weekly = farms.settled(), {'"farm": inf': '"farm": 604800'}
     world.use([farms.version(weekly)], delete_data=True)
     assert "3 timers without a handler" in warned(world)
+    warned(world, farms.version({'"farm"': '"ranch"'}))  # which has only other retentions
     with pytest.raises(PluginLoadError, match="from 604800 to 600"):
         world.use([farms.version(FORGETFUL)])
     assert not warned(world, farms.version(weekly))
