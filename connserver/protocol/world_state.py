@@ -45,13 +45,14 @@ class SeenEntity:
             self._fields = dict(zip(self._names, self._row[2:], strict=True), **self._own)
         return self._fields
 
-    def set_row(self, names: list[str], row: list[Any]) -> bool:
-        """Take a row with these fields, and return whether it differs."""
-        if row == self._row and names == self._names:
+    def set_row(self, kind: dict[str, Any], row: list[Any]) -> bool:
+        """Take a row of this kind, which a reload can rename, and return whether it differs."""
+        names = kind["fields"]
+        if row == self._row and names == self._names and kind["name"] == self.kind:
             return False
         if self._route is not None and row[1] != self._row[1]:
             self._route = None
-        self._names, self._row, self._fields = names, row, None
+        self.kind, self._names, self._row, self._fields = kind["name"], names, row, None
         return True
 
     def set_own(self, own: dict[str, Any]) -> bool:
@@ -168,7 +169,7 @@ class WorldState:
             if (entity := self.entities.get(key)) is None:
                 entity = self.entities[key] = SeenEntity(key, kinds[row[0]], row)
                 changes.entered.append(entity)
-            elif entity.set_row(kinds[row[0]]["fields"], row):
+            elif entity.set_row(kinds[row[0]], row):
                 changes.changed.append(entity)
         if "own" in values:
             avatar = self.entities[self.avatar]

@@ -265,6 +265,7 @@ class World(Generic[S]):
                 entity._seen, entity._departure = seen, None
                 changed.append(entity)
         for entity in changed:
+            entity.kind = entity._seen.kind
             if entity._trajectory is not None:
                 entity._follow_route(is_avatar=entity.id == avatar)
         if self._listeners:

@@ -70,6 +70,15 @@ def test_sleeping_farms_survive_renames_and_their_rollback(farms: Farms, restart
     world.check()
 
 
+def test_connected_player_sees_the_new_names(farms: Farms) -> None:
+    world = farms.settled()
+    view = go_home(world, "ann")
+    world.use([farms.version(EDITS, MIGRATIONS)])
+    world.advance(1)
+    assert {each["kind"] for each in (view.me, *view.entities())} == {"plant", "pond", "rancher"}
+    assert (view.map, view.map.tile("props", 5, 4)) == ("ranch", 300)
+
+
 def test_named_objects_indexes_views_and_operators_follow_a_kind(farms: Farms) -> None:
     world = TestWorld([farms.version()])
     ann, admin = world.login("ann"), operator(world)
