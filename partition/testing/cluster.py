@@ -53,6 +53,7 @@ from partition.testing.invariants import TrackingStore
 from partition.testing.network import ACKS, Network, Stream
 from partition.testing.overlap import Overlap
 from partition.testing.steps import Causes, PluginEnvironment, RecordingDispatcher, Step
+from partition.versions.impact.arguments import accepts
 from partition.versions.impact.assess import assess
 from partition.versions.impact.outline import outline_of
 
@@ -364,7 +365,11 @@ class Cluster:
         ]
         invisible_fields = [examine(plugins, data) for data in stored]
         outline = outline_of(plugins, chain.from_iterable(data.images for data in stored))
-        impacts = totals(impact for data in stored for impact in assess(self.plugins, outline, data))
+        impacts = totals(
+            impact
+            for data in stored
+            for impact in assess(self.plugins, outline, data, partial(accepts, plugins))
+        )
         if not delete_data and (deleted := deletions(impacts)):
             raise PluginLoadError(f"{' '.join(deleted)} To accept that, pass delete_data=True")
         for impact in impacts:

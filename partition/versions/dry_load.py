@@ -43,6 +43,7 @@ from partition.callbacks.live_data import LiveSample
 from partition.callbacks.loader import load_plugin, packages_of
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import Declared, StoredData, examine, find_dropped, find_resets
+from partition.versions.impact.arguments import Argument, accepts
 from partition.versions.impact.outline import Outline, outline_of
 from partition.versions.staging import StagedPlugin, with_source_paths
 
@@ -63,6 +64,8 @@ class DryRunResult(Struct, frozen=True):
     invisible: tuple[InvisibleField, ...]
     outline: Outline
     dropped: list[Impact]
+    accepted: list[bool]
+    """For each of the `arguments` of `dry_load`."""
     resets: tuple[ResetField, ...]
     warnings: tuple[str, ...] = ()
     new_features: dict[str, str] = {}
@@ -86,6 +89,7 @@ def dry_load(
     needs_login: bool = False,
     running: Sequence[str] = (),
     budget: MemoryBudget | None = None,
+    arguments: Sequence[Argument] = (),
 ) -> DryRunResult:
     """Load these plugins, each with its `newer` version, in a separate process.
 
@@ -101,6 +105,7 @@ def dry_load(
         "declared": [asdict(kind) for kind in stored.declared],
         "fixed": stored.fixed,
         "speeds": stored.speeds,
+        "arguments": arguments,
         "now": stored.now,
         "key_scopes": stored.key_scopes,
         "needs_login": needs_login,
@@ -134,6 +139,7 @@ def dry_load(
         tuple(map(InvisibleField.of, result.get("invisible", []))),
         convert(result.get("outline", {}), Outline, str_keys=True),
         convert(result.get("dropped", []), list[Impact]),
+        result.get("accepted", []),
         tuple(ResetField(**row) for row in result.get("resets", [])),
         tuple(with_source_paths(text, copies) for text in result.get("warnings", [])),
         result.get("new_features", {}),
@@ -237,6 +243,7 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
         "new_features": new_features,
         "invisible": [field.row() for field in invisible],
         "outline": to_builtins(outline_of(table, stored.images)),
+        "accepted": accepts(table, request.get("arguments", ())),
         "dropped": to_builtins(list(find_dropped(table, stored))),
         "resets": resets,
         "warnings": [

@@ -11,6 +11,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -376,14 +377,22 @@ class VersionManager:
         if change.action == "rollback":
             # Moved routes must not block it: the previous version cannot be edited, and finds its own keys.
             stored = replace(stored, key_scopes=())
-        dry_run = dry_load(
-            copies, stored, needs_login=self._loader.needs_login, running=running, budget=budget
+        run = partial(
+            dry_load, copies, stored, needs_login=self._loader.needs_login, running=running, budget=budget
         )
+        dry_run = run()
         if plan.name in dry_run.levels and level() < dry_run.levels[plan.name]:
             raise PluginLoadError(
                 f"{dry_run.new_features[plan.name]}, which the previous release cannot do; "
                 "run `cs-cluster upgrade --finish` first"
             )
+        impacts = assess(
+            self.current.table,
+            dry_run.outline,
+            stored,
+            lambda arguments: run(arguments=arguments).accepted,
+            PLUGIN_COUNT_S,
+        )
         kept_s = {kind: room.declared.kept_s for kind, room in self.current.table.rooms.items()}
         shorter = [
             (kind, kept_s[kind], new)
@@ -397,7 +406,7 @@ class VersionManager:
             invisible=dry_run.invisible,
             shorter_kept_s=tuple(shorter),
             resets=dry_run.resets,
-            impacts=(*assess(self.current.table, dry_run.outline, stored, PLUGIN_COUNT_S), *dry_run.dropped),
+            impacts=(*impacts, *dry_run.dropped),
             warnings=(
                 *dry_run.warnings,
                 *self._loader.library_warnings(copies),

@@ -14,13 +14,13 @@ from connserver.plugin.retention import Retention
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.maps.chunks import SOLID, ChunkKey
 from connserver.world.places import split_place
-from partition.callbacks.arguments import Signature
-from partition.callbacks.plugin_table import DurableFunction, PluginTable
+from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.retentions import retentions_of
 from partition.callbacks.spawn_points import check_generated, chunk_of_point, generated_points
 from partition.callbacks.world_table import EntityKind, SpawnPoint, WorldKind
 from partition.features.worlds.layout import place_of
 from partition.objects.stored_form import readable
+from partition.versions.impact.arguments import signatures_of, type_checksum
 
 GENERATING_S: Final = 0.5
 """How long a check generates chunks, to see whether they still have their spawn points."""
@@ -58,15 +58,22 @@ class WorldOutline(Struct, frozen=True):
     kinds: list[str]
 
 
+class ParameterOutline(Struct, frozen=True, array_like=True):
+    """A parameter of a handler."""
+
+    is_required: bool
+    type_checksum: int
+
+
 class Outline(Struct, frozen=True):
-    """`handlers` has the required arguments of all that stored work can name.
+    """`handlers` has the parameters of all that stored work can name.
 
     `regenerated` has the spawn points of generated chunks that have lost one, by `chunk_name`.
     """
 
     plugins: list[str] = []
     retentions: list[Retention] = []
-    handlers: dict[str, list[str]] = {}
+    handlers: dict[str, dict[str, ParameterOutline]] = {}
     worlds: dict[str, WorldOutline] = {}
     regenerated: dict[str, frozenset[str]] = {}
 
@@ -78,10 +85,12 @@ class Outline(Struct, frozen=True):
 
 def outline_of(table: PluginTable, samples: Iterable[Image] = ()) -> Outline:
     """Describe these plugins. With `samples`, it runs their map generators."""
-    handlers = {name: _required(method.signature) for name, method in table.all_called().items()}
-    for name, function in table.backgrounds.items():
-        if isinstance(function, DurableFunction):
-            handlers[name] = _required(function.signature)
+    handlers = {
+        name: {
+            each.name: ParameterOutline(each.required, type_checksum(each)) for each in signature.parameters
+        }
+        for name, signature in signatures_of(table).items()
+    }
     worlds = {
         name: WorldOutline(
             {stored: _outline_map(world, stored) for stored in world.declared.maps},
@@ -90,10 +99,6 @@ def outline_of(table: PluginTable, samples: Iterable[Image] = ()) -> Outline:
         for name, world in table.worlds.items()
     }
     return Outline(list(table.plugins), retentions_of(table), handlers, worlds, _regenerate(table, samples))
-
-
-def _required(signature: Signature) -> list[str]:
-    return [parameter.name for parameter in signature.parameters if parameter.required]
 
 
 def _outline_map(world: WorldKind, stored: str) -> MapOutline:

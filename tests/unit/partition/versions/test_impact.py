@@ -164,7 +164,7 @@ def test_deletion_that_cannot_be_counted_in_time_needs_consent(farms: Farms) -> 
     group = max(farms.settled()._cluster.groups, key=lambda group: group.store.count("crop"))
     stored = stored_data(group.store, group.plugins, remembered={}, now=0)
     outline = outline_of(assemble([load_plugin(farms.version(FORGETFUL))]))
-    (sentence,) = deletions(assess(group.plugins, outline, stored, limit_s=0))
+    (sentence,) = deletions(assess(group.plugins, outline, stored, lambda arguments: [], limit_s=0))
     assert "an unknown number of instances" in sentence
 
 

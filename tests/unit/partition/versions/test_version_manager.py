@@ -458,6 +458,27 @@ def test_repaired_files_cannot_delete_data(world: World, tmp_path: Path) -> None
     assert impact["deletes"] and impact["count"] == 2
 
 
+@pytest.mark.parametrize(
+    ("members", "annotation", "rejected"),
+    [("HAY OATS", "Food", 2), ("HAY OATS FISH MEAT", "Food", 0), ("HAY OATS FISH", "str", 3)],
+)
+def test_timers_whose_arguments_no_longer_fit_are_counted(
+    world: World, tmp_path: Path, members: str, annotation: str, rejected: int
+) -> None:
+    def reload(members: str, annotation: str) -> list[dict[str, Any]]:
+        source = f"{pets(1)}\nfrom enum import Enum\nFood = Enum('Food', {members!r})\n@plugin.internal\n"
+        source += f"def feed(ctx, me, food: {annotation}) -> None: ..."
+        return list(
+            world.change("reload", "pets", plugin_folder(tmp_path / "pets", "pets", source))["impacts"]
+        )
+
+    reload("HAY OATS FISH", "Food")
+    for number, food in enumerate((1, 3, 3)):
+        timer = {"method": "pets.feed", "arguments": {"food": food}}
+        world.store.put(Image(OID + number, "cs.timer", 1, msgpack.packb(timer)))
+    assert sum(impact["count"] for impact in reload(members, annotation)) == rejected
+
+
 def test_renames_wait_for_the_end_of_an_upgrade(world: World, tmp_path: Path) -> None:
     folder = plugin_folder(tmp_path / "pets", "pets", pets(1) + "\nplugin.migrate(kinds={'dog': 'pet'})")
     change = parse_change({"action": "reload", "name": "pets", "code": pack(folder).data})

@@ -129,8 +129,8 @@ def test_status_and_reload_checks_know_what_waits():
         world.advance(3.5)
         assert describe_waits(group) == [WaitRecord("lent", bob.oid, "player", "market.run", ann.group, 3, 1)]
         stored = stored_data(group.store, group.plugins, remembered={}, now=0)
-        assert not assess(group.plugins, outline_of(group.plugins), stored)
-        impacts = assess(group.plugins, outline_of(assemble([])), stored)
+        assert not assess(group.plugins, outline_of(group.plugins), stored, lambda arguments: [])
+        impacts = assess(group.plugins, outline_of(assemble([])), stored, lambda arguments: [])
         assert [str(impact).split()[1] for impact in impacts] == ["market.note", "market.run"]
     assert describe_waits(group) == []
 
