@@ -25,7 +25,6 @@ from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, held_warnings, source_of
 from connserver.protocol.objects import Object
 from connserver.world import Entity, WorldState
-from partition.callbacks.arguments import read_background_signature, read_job_signature, read_signature
 from partition.callbacks.borrowing import check_borrowing
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http
@@ -41,6 +40,7 @@ from partition.callbacks.mistakes import report_mistakes
 from partition.callbacks.plugin_table import BackgroundFunction, DurableFunction, Every, Method, PluginTable
 from partition.callbacks.rename_assembly import apply_renames
 from partition.callbacks.room_assembly import add_room, refuse_taken
+from partition.callbacks.signatures import read_background_signature, read_job_signature, read_signature
 from partition.callbacks.user_kind import choose_user_kind
 from partition.callbacks.world_assembly import add_worlds
 from partition.objects.kinds import Kind, Kinds

@@ -19,9 +19,9 @@ from connserver.plugin.values import outgoing
 from connserver.protocol.ids import format_oid, parse_oid
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
-from partition.callbacks.arguments import read_signature
 from partition.callbacks.effects import Call
 from partition.callbacks.plugin_table import Method, PluginTable
+from partition.callbacks.signatures import read_signature
 
 if TYPE_CHECKING:
     from partition.callbacks.context import RunContext

@@ -14,10 +14,11 @@ from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
 from connserver.protocol.model import is_text
 from connserver.protocol.objects import Object
-from partition.callbacks.arguments import Signature, read_http_signature
+from partition.callbacks.arguments import Signature
 from partition.callbacks.http_input import MissingField, WatchedRequest
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.plugin_table import HttpRoute, Method, PluginTable
+from partition.callbacks.signatures import read_http_signature
 
 Selector = Callable[[HttpRequest], str | int]
 """The `on` or `key` function of a route."""

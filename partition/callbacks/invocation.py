@@ -14,7 +14,7 @@ from connserver.plugin.results import Result
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.model import Message, Value
-from partition.callbacks.arguments import NAME_ARGUMENT, read_signature
+from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.batches import Batch
 from partition.callbacks.borrowing import Borrowed
 from partition.callbacks.effects import Caller
@@ -22,6 +22,7 @@ from partition.callbacks.http_results import without_envelope
 from partition.callbacks.input_arguments import NO_KEYWORDS
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.policies import Policy
+from partition.callbacks.signatures import read_signature
 from partition.objects.kinds import USER
 
 

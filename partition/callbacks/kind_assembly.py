@@ -24,9 +24,9 @@ from connserver.protocol.model import is_name
 from connserver.protocol.objects import Object, Sensitive, Transient
 from connserver.world import Entity
 from connserver.world.intents import INTENT
-from partition.callbacks.arguments import type_hints
 from partition.callbacks.field_assembly import compile_field
 from partition.callbacks.inherited_markers import MARKERS, assignments, marked_default
+from partition.callbacks.signatures import type_hints
 from partition.callbacks.world_kinds import with_world_options
 from partition.objects.decoded_fields import DecodedField
 from partition.objects.drafts import ContainerField

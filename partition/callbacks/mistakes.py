@@ -23,8 +23,8 @@ from connserver.plugin.rooms import DECLARED, RoomObject
 from connserver.plugin.source_lines import SourceLine, source_of
 from connserver.plugin.unfinished import ASYNC_REMEDY, is_async, suspending_function
 from connserver.world import Entity
-from partition.callbacks.arguments import type_hints
 from partition.callbacks.class_attributes import check_attribute
+from partition.callbacks.signatures import type_hints
 
 Callback: TypeAlias = (
     MethodDeclaration | InternalDeclaration | PeriodicDeclaration | HookDeclaration | HttpDeclaration

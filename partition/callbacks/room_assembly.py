@@ -18,9 +18,10 @@ from connserver.plugin.room_declarations import FALLBACK, HOOKS, RoomDeclaration
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, source_of
 from connserver.plugin.unfinished import finished
-from partition.callbacks.arguments import Parameter, Signature, argument, read_room_signature, type_hints
+from partition.callbacks.arguments import Parameter, Signature, argument
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.plugin_table import Every, Method, PluginTable, RoomKind
+from partition.callbacks.signatures import read_room_signature, type_hints
 from partition.objects.kinds import REQUIRED, Kind
 
 WITHOUT_MEMBER = ("on_create", "on_start", "on_end")

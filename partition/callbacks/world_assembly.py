@@ -21,13 +21,13 @@ from connserver.world import Avatar, Entity, Projectile, WorldState
 from connserver.world.entity import SERVER_FIELDS
 from connserver.world.fields import visible_fields
 from connserver.world.newer_members import NEWER_MEMBERS
-from partition.callbacks.arguments import read_room_signature
 from partition.callbacks.entity_copies import read_only_class
 from partition.callbacks.kind_assembly import require_defaults
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import Method, PluginTable
 from partition.callbacks.projectile_assembly import HIT_HOOKS, flight_kind
 from partition.callbacks.room_assembly import refuse_taken
+from partition.callbacks.signatures import read_room_signature
 from partition.callbacks.spawn_points import read_spawn_points
 from partition.callbacks.state_assembly import state_kind
 from partition.callbacks.world_runs import WorldRuns

@@ -10,7 +10,8 @@ from connserver import Bounds, Context, Object, Ref, Result
 from connserver.errors import ClientError
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.ids import format_oid, named_id
-from partition.callbacks.arguments import argument, read_signature
+from partition.callbacks.arguments import argument
+from partition.callbacks.signatures import read_signature
 
 OID = named_id("user", "bob")
 HERE = SourceLine(file="x.py", line=1)

@@ -1,0 +1,251 @@
+"""Reads the `Signature` of a callback when its plugin is loaded, or refuses it with file and line."""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from connserver.errors import PluginLoadError
+from connserver.limits import NAME_CHARS
+from connserver.plugin.results import Result
+from connserver.plugin.source_lines import SourceLine
+from connserver.protocol.annotations import (
+    MapOf,
+    Record,
+    has_typed_keys,
+    options_of,
+    read_annotation,
+    unenforced,
+)
+from connserver.protocol.constraints import is_pydantic_field, with_field
+from connserver.protocol.model import RESERVED, Value, is_name
+from connserver.protocol.objects import Object
+from connserver.protocol.plain_values import to_plain
+from partition.callbacks.arguments import MISSING, RESULT, Parameter, Signature, argument
+from partition.callbacks.borrowing import WHO_BORROWS, as_references
+from partition.objects.codecs import Origin, codec_of
+
+
+def read_signature(
+    function: Callable[..., Any], label: str, source: SourceLine, *, me: bool, internal: bool
+) -> Signature:
+    """Inspect the signature of a callback; PluginLoadError with file and line if it cannot be called.
+
+    `me`: the second parameter is the target object. `internal`: plugins call it, not clients.
+    """
+    hints = type_hints(function, label, source, with_bounds=True)
+    declared = _parameters(function, ("ctx", "me") if me else ("ctx",), label, source)
+    cls = _me_class(declared[1].name, hints, label, source) if me else None
+    return _signature(declared, 2 if me else 1, hints, label, source, cls, internal=internal)
+
+
+def read_room_signature(
+    function: Callable[..., Any],
+    label: str,
+    source: SourceLine,
+    cls: type[Object],
+    *,
+    member: bool,
+    internal: bool = False,
+) -> Signature:
+    """Inspect a method of a room object: `(self, ctx)`, or `(self, ctx, member, …)` if `member`."""
+    leading = ("self", "ctx", "member") if member else ("self", "ctx")
+    hints = type_hints(function, label, source, with_bounds=True)
+    declared = _parameters(function, leading, label, source)
+    return _signature(declared, len(leading), hints, label, source, cls, internal=internal)
+
+
+def read_job_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
+    """Inspect a durable background function, whose parameters are all arguments."""
+    hints = type_hints(function, label, source, with_bounds=True)
+    declared = _parameters(function, (), label, source)
+    signature = _signature(declared, 0, hints, label, source, None, internal=True)
+    if signature.borrows:
+        source.refuse(f"{label}: `{signature.borrows[0].name}` is annotated with a kind, but {WHO_BORROWS}")
+    if signature.takes_result:
+        source.refuse(f"{label}: the argument name `{RESULT}` is reserved for `then`; choose another name")
+    return signature
+
+
+def read_background_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
+    """Inspect a background function that is not durable. It may have any annotations; others are left out."""
+    parameters = []
+    with suppress(PluginLoadError):
+        hints = type_hints(function, label, source, with_bounds=True)
+        for parameter in inspect.signature(function).parameters.values():
+            with suppress(PluginLoadError, NameError):
+                parameters.append(_parameter(parameter, hints, label, source, True, "plugin"))
+    return Signature(label, None, tuple(parameters), True, False, frozenset())
+
+
+def read_http_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
+    """Inspect an HTTP handler: `(ctx, request)` or `(ctx, me, request)`."""
+    hints = type_hints(function, label, source)
+    has_me = len(inspect.signature(function).parameters) > 2
+    leading = ("ctx", "me", "request") if has_me else ("ctx", "request")
+    declared = _parameters(function, leading, label, source)
+    if len(declared) > len(leading):
+        source.refuse(f"{label}: the parameters must be (ctx, request) or (ctx, me, request)")
+    cls = _me_class(declared[1].name, hints, label, source) if has_me else None
+    return _signature(declared, len(leading), hints, label, source, cls, internal=False)
+
+
+def _parameters(
+    function: Callable[..., Any], leading: tuple[str, ...], label: str, source: SourceLine
+) -> list[inspect.Parameter]:
+    """The parameters of a callback; PluginLoadError if the server cannot pass the `leading` ones."""
+    declared = list(inspect.signature(function).parameters.values())
+    positional = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    count = len(leading)
+    if len(declared) < count or any(parameter.kind not in positional for parameter in declared[:count]):
+        source.refuse(f"{label}: the first parameter{'s' if count > 1 else ''} must be {', '.join(leading)}")
+    return declared
+
+
+def _signature(
+    declared: list[inspect.Parameter],
+    leading: int,
+    hints: dict[str, Any],
+    label: str,
+    source: SourceLine,
+    cls: type[Object] | None,
+    *,
+    internal: bool,
+) -> Signature:
+    rest, parameters = False, []
+    takes_result = False
+    for parameter in declared[leading:]:
+        if parameter.kind is parameter.VAR_KEYWORD and not internal:
+            rest = True
+        elif parameter.kind in (parameter.VAR_KEYWORD, parameter.VAR_POSITIONAL, parameter.POSITIONAL_ONLY):
+            source.refuse(
+                f"{label}: the parameter `{parameter}` is not supported: arguments are passed by name; "
+                "declare each one"
+            )
+        elif internal and parameter.name == RESULT:
+            takes_result = True
+        else:
+            _check_name(parameter.name, label, source, internal)
+            # `result` is passed by name, so Python requires the same for the parameters after it
+            parameters.append(
+                _parameter(parameter, hints, label, source, takes_result, "plugin" if internal else "client")
+            )
+    names = frozenset(parameter.name for parameter in declared[:leading])
+    borrows = tuple(parameter for parameter in parameters if parameter.borrowed)
+    if borrows and takes_result:
+        source.refuse(f"{label}: `{borrows[0].name}` is annotated with a kind, but {WHO_BORROWS}")
+    result = _result_decoder(hints.get(RESULT), label, source) if takes_result else None
+    return Signature(
+        label,
+        cls,
+        tuple(parameters),
+        rest,
+        takes_result,
+        names,
+        borrows=borrows,
+        decode_result=result,
+        decodes=result is not None or any(parameter.codec for parameter in parameters),
+        wraps_maps=_has_typed_keys(hints.get("return")),
+    )
+
+
+def _has_typed_keys(returned: Any) -> bool:
+    with suppress(NameError):  # earlier releases did not evaluate the members of a returned TypedDict
+        return any(map(has_typed_keys, options_of(read_annotation(returned))))
+    return False
+
+
+def _result_decoder(annotation: Any, label: str, source: SourceLine) -> Callable[[Value], Any] | None:
+    """Return the function that turns the fields of a reply back into the `T` of `Result[T]`."""
+    if typing.get_origin(annotation) is not Result:
+        return None
+    (returned,) = typing.get_args(annotation)
+    try:
+        parameter = _typed_argument(RESULT, returned, MISSING, "plugin")
+    except TypeError as error:
+        source.refuse(f"{label}: argument `{RESULT}`: {error}")
+
+    def decode(value: Value) -> Any:
+        value = to_plain(value)  # a thread returns the function's own value
+        if isinstance(value, dict) and [*value] == [RESULT]:
+            try:
+                return parameter.decoded(parameter.convert(value[RESULT]))
+            except ValueError:
+                if not any(
+                    isinstance(each, MapOf | Record) for each in options_of(read_annotation(returned))
+                ):
+                    raise
+        return parameter.decoded(parameter.convert(value))
+
+    return decode
+
+
+def _typed_argument(name: str, annotation: Any, default: Any, origin: Origin) -> Parameter:
+    return replace(argument(name, annotation, default), codec=codec_of(read_annotation(annotation), origin))
+
+
+def type_hints(
+    function: Callable[..., Any], label: str, source: SourceLine, *, with_bounds: bool = False
+) -> dict[str, Any]:
+    """The evaluated annotations; PluginLoadError if one cannot be evaluated. `with_bounds`: keep
+    `Annotated`."""
+    try:
+        return typing.get_type_hints(function, include_extras=with_bounds)
+    except Exception as error:
+        source.refuse(f"{label}: an annotation cannot be evaluated: {type(error).__name__}: {error}")
+
+
+def _me_class(name: str, hints: dict[str, Any], label: str, source: SourceLine) -> type[Object]:
+    cls = hints.get(name, Object)
+    if typing.get_origin(cls) is typing.Annotated:
+        cls = typing.get_args(cls)[0]
+    if not (isinstance(cls, type) and issubclass(cls, Object)):
+        source.refuse(
+            f"{label}: `{name}` is the target object, so its annotation must be a class declared with "
+            "@plugin.kind, or Object"
+        )
+    return cls
+
+
+def _check_name(name: str, label: str, source: SourceLine, internal: bool) -> None:
+    if not is_name(name):
+        source.refuse(
+            f"{label}: `{name}` is not a valid argument name: use at most {NAME_CHARS} ASCII letters, digits "
+            "and '_'"
+        )
+    if not internal and name in RESERVED:
+        source.refuse(f"{label}: the argument name `{name}` is reserved by the protocol; choose another name")
+    if internal and name == "then":
+        source.refuse(
+            f"{label}: the argument name `then` is reserved, because ctx.call has a parameter of that name; "
+            "choose another name"
+        )
+
+
+def _parameter(
+    parameter: inspect.Parameter,
+    hints: dict[str, Any],
+    label: str,
+    source: SourceLine,
+    after_result: bool,
+    origin: Origin,
+) -> Parameter:
+    keyword = after_result or parameter.kind is parameter.KEYWORD_ONLY
+    default = MISSING if parameter.default is parameter.empty else parameter.default
+    hint, label = hints.get(parameter.name, Any), f"{label}: argument `{parameter.name}`"
+    if is_pydantic_field(default):
+        hint = with_field(hint, default)
+        default = MISSING if default.is_required() else default.get_default(call_default_factory=True)
+    try:
+        borrowed, annotation = as_references(hint)
+        typed = _typed_argument(parameter.name, annotation, default, origin)
+    except TypeError as error:
+        source.refuse(f"{label}: {error}")
+    for warning in unenforced(read_annotation(annotation)):
+        source.warn(f"{label}: {warning}")
+    return replace(typed, keyword=keyword, borrowed=borrowed)
