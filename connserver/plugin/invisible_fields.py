@@ -47,7 +47,7 @@ class InvisibleField(Struct, frozen=True):
             return (
                 f"kind {self.kind} is no longer declared, and is now invisible. It stays stored{where}, and "
                 "reappears when you declare it again. If you renamed it, add "
-                f'plugin.migrate(kinds={{"{self.kind}": "NEW NAME"}})'
+                f'plugin.migrate(kinds={{"{self.kind}": "NEW NAME"}}); rooms and parts must keep their names'
             )
         to, successor = self.schema + 1, self.successor or "NEW NAME"
         return (

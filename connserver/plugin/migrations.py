@@ -17,12 +17,12 @@ from connserver.protocol.objects import Object
 Fields = dict[str, Any]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class DeclaredMigration:
-    """A migration that says which paths it has `moved` and `dropped`, for `plugin check`."""
+    """Says which paths it has `moved` to which names, and which `dropped`, for `plugin check`."""
 
     function: Callable[[Fields], Fields]
-    moved: frozenset[str]
+    moved: Mapping[str, str]
     dropped: tuple[str, ...] = ()
 
     def __call__(self, fields: Fields) -> Fields:
@@ -39,12 +39,18 @@ def declare_renames(
 ) -> list[MigrationDeclaration]:
     """Return the migrations to schema `to` and back. Raises `PluginLoadError` if the paths are invalid."""
     _check_paths(renamed, dropped, source)
-    up = DeclaredMigration(_up(renamed, dropped), frozenset(renamed), dropped)
-    down = DeclaredMigration(_down(renamed), frozenset(renamed.values()))
+    up = DeclaredMigration(_up(renamed, dropped), dict(renamed), dropped)
+    down = DeclaredMigration(
+        _down(renamed), {_sibling(path, name): path.rpartition(".")[2] for path, name in renamed.items()}
+    )
     return [
         MigrationDeclaration(kind=kind, to=to, down=False, function=up, source=source),
         MigrationDeclaration(kind=kind, to=to - 1, down=True, function=down, source=source),
     ]
+
+
+def _sibling(path: str, name: str) -> str:
+    return path.removesuffix(path.rpartition(".")[2]) + name
 
 
 def _check_paths(renamed: Mapping[str, str], dropped: Iterable[str], source: SourceLine) -> None:
@@ -52,6 +58,13 @@ def _check_paths(renamed: Mapping[str, str], dropped: Iterable[str], source: Sou
         if "." in name or name == path.rpartition(".")[2]:
             source.refuse(
                 f"migrate: `renamed` must have the new name alone, such as {{{path!r}: 'name'}}, not {name!r}"
+            )
+    paths = list(renamed)
+    for position, (path, name) in enumerate(renamed.items()):
+        if (target := _sibling(path, name)) in paths[position + 1 :]:
+            source.warn(
+                f"migrate: `renamed` applies in order, so the value of {path!r} moves on to "
+                f"{renamed[target]!r}; list {target!r} first, or for a swap only one of the two"
             )
     if both := sorted({*dropped} & renamed.keys()):
         source.refuse(f"migrate: {both[0]!r} is in `renamed` and in `dropped`")

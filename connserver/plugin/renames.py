@@ -54,7 +54,7 @@ class Renames:
             if name not in declared:
                 source.refuse(
                     f"migrate: the {noun} {history[-1]!r} is renamed to {name!r}, which is not declared; "
-                    "write the old name first, and the new one second"
+                    "write the old name first, and the new one second; a kind goes by its name, not its class"
                 )
             for other in declared:
                 if other != name and self.stored(other) == history[0]:

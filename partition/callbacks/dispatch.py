@@ -53,9 +53,10 @@ from partition.callbacks.incidents import Incidents
 from partition.callbacks.invocation import Invocation
 from partition.callbacks.payments import mark_payment
 from partition.callbacks.plugin_table import Method, PluginTable
+from partition.callbacks.policies import TIMER
 from partition.callbacks.rate_limits import MethodRates
 from partition.callbacks.return_values import read_return_value, reply_fields_of
-from partition.callbacks.targets import id_taken, open_target
+from partition.callbacks.targets import UndeclaredKind, id_taken, open_target
 from partition.callbacks.task_schedule import TaskSchedule
 from partition.objects.memory import MemoryLimit, MemoryLimitReached
 from partition.objects.store import Store
@@ -473,6 +474,12 @@ class Dispatcher:
                 return Outcome(failed=True)
         if context.participant is not None and context.participant.needed is not None:
             error = context.participant.needed
+        if isinstance(error, UndeclaredKind) and (
+            invocation.policy is TIMER or invocation.result is not None
+        ):
+            # The object's own work is parked until its kind returns. Any other caller gets `not_found`.
+            reason = f"{error.reason}; declare its kind again, or rename it with plugin.migrate(kinds=…)"
+            return Outcome(error=ClientError("unknown_method", reason), failed=True)
         if isinstance(error, InvalidName) and (context.caller.user or context.runs_again or context.address):
             # The name probably came from a client, which must not be able to cause incidents.
             return Outcome(

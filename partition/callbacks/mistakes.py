@@ -72,6 +72,11 @@ def _check_method(
             f"kind {kind.name}: @method and @every are for rooms, so nothing calls {name}; write a "
             "function outside of the class, with @plugin.method or @plugin.every",
         )
+    if name == "__post_init__":
+        source_of(function).warn(
+            f"kind {kind.name} is no dataclass, so nothing calls __post_init__; use defaults, or pass the "
+            "values when you create the object"
+        )
     if inner := suspending_function(function):
         is_handler = name == "think" or name.startswith("on_") or declaration_of(kind.cls, name)
         # Timers can run any method with a `ctx`, but a generator among those is probably a helper.

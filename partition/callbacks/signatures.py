@@ -17,10 +17,13 @@ from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.annotations import (
     MapOf,
     Record,
+    Type,
+    has_constraints,
     has_typed_keys,
     options_of,
     read_annotation,
     unenforced,
+    walk,
 )
 from connserver.protocol.constraints import is_pydantic_field, with_field
 from connserver.protocol.model import RESERVED, Value, is_name
@@ -139,6 +142,9 @@ def _signature(
     borrows = tuple(parameter for parameter in parameters if parameter.borrowed)
     if borrows and takes_result:
         source.refuse(f"{label}: `{borrows[0].name}` is annotated with a kind, but {WHO_BORROWS}")
+    returned = _returned_type(hints.get("return"))
+    if has_constraints(returned) and not any(isinstance(each, Record) for each in walk(returned)):
+        source.warn(f"{label}: the constraints of a return type are not enforced; check the value yourself")
     result = _result_decoder(hints.get(RESULT), label, source) if takes_result else None
     return Signature(
         label,
@@ -150,14 +156,15 @@ def _signature(
         borrows=borrows,
         decode_result=result,
         decodes=result is not None or any(parameter.codec for parameter in parameters),
-        wraps_maps=_has_typed_keys(hints.get("return")),
+        wraps_maps=any(map(has_typed_keys, options_of(returned))),
     )
 
 
-def _has_typed_keys(returned: Any) -> bool:
-    with suppress(NameError):  # earlier releases did not evaluate the members of a returned TypedDict
-        return any(map(has_typed_keys, options_of(read_annotation(returned))))
-    return False
+def _returned_type(annotation: Any) -> Type:
+    try:
+        return read_annotation(annotation)
+    except Exception:  # earlier releases did not evaluate the members of a returned TypedDict
+        return read_annotation(Any)
 
 
 def _result_decoder(annotation: Any, label: str, source: SourceLine) -> Callable[[Value], Any] | None:

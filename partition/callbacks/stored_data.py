@@ -156,7 +156,10 @@ def find_resets(new: PluginTable, stored: StoredData) -> list[ResetField]:
 
 
 def find_dropped(new: PluginTable, stored: StoredData) -> Iterable[Impact]:
-    """Yield the fields that new migrations remove. Writing the migration is the consent to that."""
+    """Yield the fields that new migrations remove. Writing the migration is the consent to that.
+
+    The exception is a function that omits a field which is still declared, because that is easy to overlook.
+    """
     for old in stored.declared:
         kind, objects = new.kinds.by_name.get(old.kind), sum(stored.counts.get(old.kind, {}).values())
         if kind is None or kind.schema == old.schema or not objects:
@@ -165,12 +168,30 @@ def find_dropped(new: PluginTable, stored: StoredData) -> Iterable[Impact]:
         for image, fields in readable(image for image in stored.images if image.kind == old.kind):
             dropped |= (fields.keys() & old.paths.keys()) - kind.read(image).keys() - set(kind.transients)
         steps = [kind.up.get(to) for to in range(old.schema + 1, kind.schema + 1)]
-        for step in steps or [kind.down.get(to) for to in range(kind.schema, old.schema)]:
+        reset = dropped.intersection(kind.stored) if steps else set()
+        steps = steps or [kind.down.get(to) for to in reversed(range(kind.schema, old.schema))]
+        yield from _misdirected(kind, old, steps[-1], objects)
+        for step in steps:
             if isinstance(step, DeclaredMigration):
-                dropped = dropped - step.moved | set(step.dropped)
+                dropped = dropped - step.moved.keys() | set(step.dropped)
+                reset -= {*step.moved, *step.dropped}
         for path in sorted(dropped):
             text = f"Migrating the kind {kind.name} to schema {kind.schema} removes {path} from up to {{}}."
-            yield Impact(text, "object", objects)
+            if path in reset:
+                text += " It is still declared, and starts over at its default; return it to keep it."
+            yield Impact(text, "object", objects, deletes=path in reset)
+
+
+def _misdirected(kind: Kind, old: Declared, last_step: object, objects: int) -> Iterable[Impact]:
+    """Yield the renames to a name that is not declared, which take a value away from its players."""
+    for path, name in last_step.moved.items() if isinstance(last_step, DeclaredMigration) else ():
+        names = {each.rpartition(".")[2] for each in declared_paths(kind)} if "." in path else kind.fields
+        if path in old.paths and name not in names:
+            text = (
+                f"Migrating the kind {kind.name} to schema {kind.schema} renames {path} to {name}, which is "
+                "not declared, so the game loses it in up to {}. Check the spelling."
+            )
+            yield Impact(text, "object", objects, deletes=True)
 
 
 def _fields(

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from connserver.errors import ClientError
-from connserver.protocol.ids import format_oid
+from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.model import Message
 from connserver.protocol.objects import Object
 from partition.callbacks.context_objects import id_of_named
 from partition.callbacks.plugin_table import Method, PluginTable
+from partition.objects.kinds import USER
 from partition.objects.transaction import Transaction
+
+
+class UndeclaredKind(ClientError):
+    """`me` is stored, but no plugin declares its kind. A later version can declare or rename it."""
 
 
 def open_target(
@@ -33,7 +38,8 @@ def open_target(
     if not isinstance(target, cls):
         declared = plugins.kinds.by_class.get(cls)
         expected = declared.name if declared else cls.__name__
-        raise ClientError(
+        is_undeclared = type(target) is Object and me != named_id(USER, target.named)
+        raise (UndeclaredKind if is_undeclared else ClientError)(
             "not_found",
             f"{method.name}: object {format_oid(me)} is not of kind {expected}",
         )

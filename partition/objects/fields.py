@@ -608,7 +608,7 @@ def _literal(choices: tuple[Any, ...]) -> FieldType:
 
     def check(value: Any) -> None:
         if not any(type(value) is type(choice) and value == choice for choice in choices):
-            raise _mismatch(name, value)
+            raise ValueError(f"must be {name}, not {value}") if type(value) is int else _mismatch(name, value)
 
     schema = Literal[choices] if {str, int, type(None)}.issuperset(map(type, choices)) else None
     return FieldType(name, check, schema=schema, levels=1 if bytes in map(type, choices) else 0)

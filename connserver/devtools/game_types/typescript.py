@@ -9,6 +9,7 @@ from typing import Final, assert_never
 
 from connserver.devtools.game_types.description import Game, Method, RoomKind, World
 from connserver.protocol.annotations import (
+    NO_DEFAULT,
     Choice,
     ListOf,
     MapOf,
@@ -19,6 +20,7 @@ from connserver.protocol.annotations import (
     TupleOf,
     Type,
     Unknown,
+    walk,
 )
 
 PRIMITIVE_TYPES: Final = {
@@ -90,12 +92,31 @@ def _method(method: Method) -> str:
 
 
 def _fields(method: Method) -> str:
-    members = [*map(_member, method.arguments), *(["[name: string]: any"] if method.accepts_more else [])]
+    members = [*map(_argument, method.arguments), *(["[name: string]: any"] if method.accepts_more else [])]
     return f"{{ {'; '.join(members)} }}" if members else "{}"
 
 
 def _member(member: Member) -> str:
     return f"{_key(member.name)}{'?' if member.is_optional else ''}: {_type(member.type)}"
+
+
+def _argument(member: Member) -> str:
+    return _member(Member(member.name, _as_sent(member.type), not member.is_required))
+
+
+def _as_sent(type_: Type) -> Type:
+    """Spell out the records in which a client can omit members. It always receives them all."""
+    records = (each for each in walk(type_) if isinstance(each, Record))
+    if all(member.default is NO_DEFAULT for record in records for member in record.members):
+        return type_
+    match type_:
+        case Record(_, members):
+            return Record(f"{{ {'; '.join(map(_argument, members))} }}", members)
+        case ListOf(item) | MapOf(item):
+            return type(type_)(_as_sent(item))
+        case TupleOf(items) | OneOf(items):
+            return type(type_)(tuple(map(_as_sent, items)))
+    return type_
 
 
 def _key(name: str) -> str:

@@ -76,6 +76,7 @@ class Outline(Struct, frozen=True):
     handlers: dict[str, dict[str, ParameterOutline]] = {}
     worlds: dict[str, WorldOutline] = {}
     regenerated: dict[str, frozenset[str]] = {}
+    with_renames: frozenset[str] = frozenset()
 
     @property
     def kept_s(self) -> dict[str, float]:
@@ -98,7 +99,14 @@ def outline_of(table: PluginTable, samples: Iterable[Image] = ()) -> Outline:
         )
         for name, world in table.worlds.items()
     }
-    return Outline(list(table.plugins), retentions_of(table), handlers, worlds, _regenerate(table, samples))
+    return Outline(
+        list(table.plugins),
+        retentions_of(table),
+        handlers,
+        worlds,
+        _regenerate(table, samples),
+        frozenset(table.with_renames),
+    )
 
 
 def _outline_map(world: WorldKind, stored: str) -> MapOutline:

@@ -35,13 +35,15 @@ MAX_TESTED_BYTES: Final = 4 << 20
 def stranded_work(old: Outline, new: Outline, census: Census, test: ArgumentTest) -> Iterator[Impact]:
     """Count the work whose handler is removed, or no longer accepts its arguments."""
     changed = {name for name, parameters in old.handlers.items() if new.handlers.get(name) != parameters}
-    attached = set(new.plugins) - set(old.plugins)
-    if not changed and not attached:
+    rechecked = set(new.plugins) - set(old.plugins)
+    # A rename with a mistyped old name leaves work stranded that it was meant to rescue.
+    rechecked |= new.with_renames & {name.partition(".")[0] for name in new.handlers.keys() - old.handlers}
+    if not changed and not rechecked:
         return
     counts: Counter[tuple[str, str]] = Counter()
     retyped = _RetypedArguments()
     for noun, name, arguments in _stored_work(census):
-        if name not in changed and name.partition(".")[0] not in attached:
+        if name not in changed and name.partition(".")[0] not in rechecked:
             continue
         if name not in new.handlers:
             counts[_removed(name, new), noun] += 1

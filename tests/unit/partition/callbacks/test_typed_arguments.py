@@ -25,6 +25,8 @@ from connserver import (
     method,
     transient,
 )
+from connserver.devtools.game_types.description import _Reader
+from connserver.devtools.game_types.typescript import write_typescript
 from connserver.errors import PluginWarning
 from connserver.protocol.plain_values import to_plain
 from connserver.testing import TestWorld
@@ -41,7 +43,7 @@ def relay(annotation, received, durable=False):
         return ctx.call(me, echo, value=value, then=start)
 
     @plugin.internal
-    def echo(ctx: Context, me: Object, value: annotation) -> annotation:
+    def echo(ctx: Context, me: Object, value: annotation):
         received.append(value)
         return value
 
@@ -50,7 +52,7 @@ def relay(annotation, received, durable=False):
         return ctx.background(work, value=result.value, then=answer)
 
     @plugin.background(durable=durable)
-    def work(value: annotation) -> annotation:
+    def work(value: annotation):
         received.append(value)
         return value
 
@@ -255,3 +257,33 @@ def test_a_tick_cannot_hide_the_violation_of_an_input():
     player.input("arena.shoot", room=player.join("arena"))
     world.advance(1)
     assert "must be at least 0" in "".join(world.incidents.values())
+
+
+def test_a_constraint_on_a_result_and_the_post_init_of_a_kind_are_reported():
+    plugin = Plugin("game", "1")
+
+    @plugin.kind("player")
+    class Player(Object):
+        def __post_init__(self): ...
+
+    @plugin.method("game.count")
+    def count(ctx: Context, me: Player) -> pydantic.PositiveInt: ...
+
+    with pytest.warns(PluginWarning, match="return type"), pytest.warns(PluginWarning, match="__post_init__"):
+        TestWorld([plugin], 1)
+
+
+def test_a_returned_map_with_typed_keys_is_the_result_even_if_empty():
+    plugin = Plugin("game", "1")
+
+    @plugin.method("game.squares")
+    def squares(ctx: Context, me: Object, count: int) -> dict[int, int]:
+        return {number: number**2 for number in range(count)}
+
+    player = TestWorld([plugin], 1).login("ann")
+    assert [player.call("game.squares", count=count)["result"] for count in (0, 1)] == [{}, {"0": 0}]
+
+
+def test_typescript_arguments_can_omit_members_with_defaults():
+    text = write_typescript(_Reader(relay(list[Order], [])._cluster.plugins).read(), "types")
+    assert "value: { count: number; price?: number }[]" in text and "  price: number;" in text

@@ -1,13 +1,12 @@
 """A plugin change says what it does to stored data, and deletes none without consent."""
 
-from __future__ import annotations
-
 import warnings
 from pathlib import Path
 
 import pytest
 
-from connserver.errors import PluginLoadError
+from connserver import Context, Object, Plugin
+from connserver.errors import PluginLoadError, PluginWarning
 from connserver.plugin.impacts import deletions
 from partition.callbacks.assembly import assemble
 from partition.callbacks.loader import load_plugin
@@ -172,3 +171,67 @@ def test_ordinary_reload_reads_no_objects(farms: Farms, monkeypatch: pytest.Monk
     world = farms.settled()
     monkeypatch.delattr(Census, "read")
     assert not warned(world, farms.version({"days += 1": "days += 2"}))
+
+
+def test_a_function_that_forgets_a_declared_field_needs_consent(farms: Farms) -> None:
+    world = TestWorld([farms.version()], partitions=1)
+    world.create("market")
+    version = farms.version(
+        {'"market"': '"market", schema=2'}, "plugin.migrate(Market, to=2)(lambda fields: {})"
+    )
+    group = world._cluster.groups[0]
+    stored = stored_data(group.store, group.plugins, remembered={}, now=0)
+    assert "removes orders" in "".join(deletions(find_dropped(assemble([load_plugin(version)]), stored)))
+
+
+def test_renames_that_run_into_each_other_are_reported(farms: Farms) -> None:
+    with pytest.warns(PluginWarning, match="the value of 'a' moves on to 'c'"):
+        Plugin("game", "1").migrate("market", to=2, renamed={"a": "b", "b": "c"})
+
+
+def cup_game(kind: str, name: str = "pay", **renames: dict[str, str]) -> Plugin:
+    plugin = Plugin("game", "1")
+
+    @plugin.kind(kind)
+    class Cup(Object):
+        paid: int = 0
+
+    @plugin.internal(name=name)
+    def pay(ctx: Context, me: Cup) -> None:
+        me.paid += 1
+
+    @plugin.method("game.start")
+    def start(ctx: Context, me: Object) -> None:
+        ctx.timer("pay", on=ctx.objects.create(Cup)).set(pay, after_s=10)
+
+    if renames:
+        plugin.migrate(**renames)
+    return plugin
+
+
+def test_a_timer_waits_until_the_kind_of_its_object_is_declared_again() -> None:
+    world = TestWorld([cup_game("cup")])
+    world.login("ann").call("game.start")
+    warned(world, cup_game("trophy"))
+    world.advance(20)
+    assert len(world.parked) == 1
+    world.use([cup_game("trophy", kinds={"cup": "trophy"})])
+    world.advance(1)
+    assert list(world.all("trophy").values()) == [{"paid": 1}]
+
+
+def test_a_mistyped_old_name_reports_the_timers_that_stay_stranded() -> None:
+    world = TestWorld([cup_game("cup")])
+    world.login("ann").call("game.start")
+    warned(world, cup_game("cup", "award"))
+    assert "game.pay leaves 1 timer" in warned(world, cup_game("cup", "award", methods={"pya": "award"}))
+
+
+def test_a_rename_to_an_undeclared_field_needs_consent(farms: Farms) -> None:
+    world = TestWorld([farms.version()], partitions=1)
+    world.create("market")
+    edits = {'"market"': '"market", schema=2', "orders": "sales"}
+    version = farms.version(edits, "plugin.migrate(Market, to=2, renamed={'orders': 'slaes'})")
+    group = world._cluster.groups[0]
+    stored = stored_data(group.store, group.plugins, remembered={}, now=0)
+    assert "to slaes, which" in "".join(deletions(find_dropped(assemble([load_plugin(version)]), stored)))
