@@ -25,6 +25,8 @@ SERVER: Final = "connserver"
 """Games list it for their editors. It is left out, because installing it would replace the server."""
 
 _INCLUDE: Final = re.compile(r"(?:-(r|c)|--(r)equirement|--(c)onstraint)[ =]*(?!.*://)(.+)")
+_FOR_PIP: Final = re.compile(r"^[-.]|[/\\]|\$\{|^file:|\.(whl|zip|tar|tgz)\b")
+"""An option, a path, a URL or a variable, which pip judges."""
 _SERVER_LOCATION: Final = re.compile(rf"\b{SERVER}(\.git|-\d[^/]*)?/?([@#\[].*)?$", re.IGNORECASE)
 
 
@@ -40,7 +42,7 @@ class Requirements:
         self.lines: list[str] = []
         self.problems: list[str] = []
         self.is_checkable = True
-        self._named: list[tuple[Path, Requirement]] = []
+        self.named: list[tuple[Path, Requirement]] = []
         for folder in folders:
             files = (folder / "requirements.txt", folder / "pyproject.toml")
             if file := next(filter(os.path.isfile, files), None):  # unlike Path's, it never raises
@@ -49,7 +51,7 @@ class Requirements:
     def unmet(self) -> list[str]:
         """Describe each library that is missing, or installed in another version."""
         unmet = []
-        for file, requirement in self._named:
+        for file, requirement in self.named:
             version = installed_version(requirement.name)
             if not (version and requirement.specifier.contains(version, prereleases=True)):
                 found = f"{version} is installed" if version else "it is not installed"
@@ -85,14 +87,16 @@ class Requirements:
     def _add(self, file: Path, line: str) -> None:
         try:
             requirement = Requirement(re.split(r"\s--", line)[0])  # without its hashes
-        except InvalidRequirement:  # an option, a path or a URL, which pip judges
-            if not _SERVER_LOCATION.search(line):
+        except InvalidRequirement:
+            if not _FOR_PIP.search(line):
+                self.problems.append(f"{file}: {line!r} is not a requirement; write it like chess==1.11.2")
+            elif not _SERVER_LOCATION.search(line):
                 self.lines.append(line)
                 self.is_checkable = False
             return
         if canonicalize_name(requirement.name) != SERVER and applies(requirement):
             self.lines.append(line)
-            self._named.append((file, requirement))
+            self.named.append((file, requirement))
             self.is_checkable &= not (requirement.url or requirement.extras)
 
 
@@ -114,6 +118,16 @@ def _project_dependencies(text: str) -> list[str]:
             names = {canonicalize_name(Requirement(str(line)).name) for line in lines} - {SERVER}
         case {"project": {"dependencies": _}}:
             raise ValueError('`dependencies` must be a list, like ["chess==1.11.2"]')
+        case {"tool": {"poetry": {"dependencies": dict(table)}}} if set(map(canonicalize_name, table)) - {
+            "python",
+            SERVER,
+        }:
+            raise ValueError(
+                "only Poetry knows [tool.poetry.dependencies]; run `poetry export -o requirements.txt`, or "
+                "list them as `dependencies` in [project]"
+            )
+        case {"project": {"dynamic": [*keys]}} if "dependencies" in keys:
+            raise ValueError("`dependencies` is dynamic; list them in [project] or in requirements.txt")
         case _:
             return []
     match content:

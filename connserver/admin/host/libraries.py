@@ -12,10 +12,12 @@ from contextlib import suppress
 from hashlib import sha256
 from importlib import invalidate_caches, metadata
 from importlib.util import find_spec
+from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from connserver.errors import ClusterError
 from connserver.plugin.requirements import SERVER, Requirements, applies
@@ -44,6 +46,7 @@ def install_libraries(paths: Sequence[Path], say: Callable[[str], None]) -> list
     declared = Requirements(folder for path in paths for folder in declaring_folders(path))
     if declared.problems:
         raise ClusterError("; ".join(declared.problems))
+    _check_pins(declared)
     digest = sha256(b"".join(file.read_bytes() for file in declared.files if file.is_file())).hexdigest()
     stamp = Path(sys.prefix, ".game-libraries")
     if not declared.unmet() and (declared.is_checkable or (stamp.exists() and stamp.read_text() == digest)):
@@ -57,11 +60,14 @@ def install_libraries(paths: Sequence[Path], say: Callable[[str], None]) -> list
     with TemporaryDirectory() as folder:
         wanted, constraints = Path(folder, "requirements.txt"), Path(folder, "connserver.txt")
         replace_file(wanted, "\n".join(declared.lines))
-        replace_file(constraints, "\n".join(_server_constraints()))
+        replace_file(
+            constraints, "\n".join(f"{each.name}{each.specifier}" for each in _server_requirements())
+        )
         command = [*_installer(), "-r", str(wanted), "-c", str(constraints)]
         if subprocess.run(command, cwd=declared.files[0].parent, stdout=2, check=False).returncode:
             raise ClusterError(
-                f"the libraries of {files} were not installed; see the installer's message above"
+                f"the libraries of {files} were not installed; see the installer's message above, in which "
+                "a constraint may be a range of versions that ConnServer itself needs"
             )
     invalidate_caches()
     if unmet := declared.unmet():
@@ -71,10 +77,25 @@ def install_libraries(paths: Sequence[Path], say: Callable[[str], None]) -> list
     return declared.files
 
 
-def _server_constraints() -> list[str]:
+def _server_requirements() -> list[Requirement]:
     """The versions that ConnServer itself can run with, so that a game cannot break it."""
-    requirements = map(Requirement, metadata.requires(SERVER) or ())
-    return [f"{each.name}{each.specifier}" for each in requirements if applies(each)]
+    return list(filter(applies, map(Requirement, metadata.requires(SERVER) or ())))
+
+
+def _check_pins(declared: Requirements) -> None:
+    """Name both sides of a conflict. pip would call each of them "the user"."""
+    demands = [*(("ConnServer", each) for each in _server_requirements()), *declared.named]
+    for (file, wanted), (owner, other) in product(declared.named, demands):
+        if canonicalize_name(wanted.name) != canonicalize_name(other.name) or "+" in str(other.specifier):
+            continue  # `==2.1` also matches the local version 2.1+cpu
+        pins = (
+            each.version for each in wanted.specifier if each.operator == "==" and "*" not in each.version
+        )
+        if not all(other.specifier.contains(pin, prereleases=True) for pin in pins):
+            raise ClusterError(
+                f"{file} requires {wanted.name}{wanted.specifier}, but {owner} requires "
+                f"{other.name}{other.specifier}; choose a version that suits both"
+            )
 
 
 def _installer() -> list[str]:

@@ -45,6 +45,24 @@ def test_an_unusable_file_is_named(tmp_path: Path, text: str) -> None:
         install_libraries([write_files(tmp_path, {"pyproject.toml": f"[project]\n{text}"})], print)
 
 
+@pytest.mark.parametrize(
+    ("files", "message"),
+    [
+        ({"pyproject.toml": '[tool.poetry.dependencies]\ndice = "2"'}, "poetry export"),
+        ({"pyproject.toml": '[project]\ndynamic = ["dependencies"]'}, "is dynamic"),
+        ({"requirements.txt": "dice=2"}, "requirements.txt: 'dice=2' is not a requirement"),
+        ({"requirements.txt": "MsgSpec==0.1"}, "but ConnServer requires msgspec"),
+        ({"requirements.txt": "dice==1", "plugin/requirements.txt": "dice>1"}, "txt requires dice>1"),
+    ],
+)
+def test_mistakes_are_explained_without_pip(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, str], message: str
+) -> None:
+    monkeypatch.delattr(subprocess, "run")
+    with pytest.raises(ClusterError, match=message):
+        install_libraries([write_files(tmp_path, files)], print)
+
+
 @pytest.mark.parametrize("line", ["dice==2", "./wheels/dice.whl"])
 def test_pip_runs_until_it_has_succeeded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str) -> None:
     def pip(command: list[str], **options: object) -> Mock:
