@@ -8,8 +8,10 @@ the folder again, so two plugins, or two versions of one, never share a module; 
 from __future__ import annotations
 
 import importlib
+import linecache
+import re
 import traceback
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
@@ -25,7 +27,7 @@ from partition.callbacks.assembly import assemble
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.manifest import CLASSIC, NATIVE, PYTHON, Manifest, check_needs, read_manifest
 from partition.callbacks.plugin_table import PluginTable
-from partition.callbacks.undeployed_files import warn_about_undeployed_files
+from partition.callbacks.undeployed_files import warn_about_undeployed_files, warn_about_unimported_files
 
 __all__ = ["Manifest", "import_plugin", "load_manifest", "load_plugin", "load_plugins", "read_manifest"]
 
@@ -33,6 +35,13 @@ PACKAGE = hooks.PREFIX
 """What the names of all plugins' modules begin with."""
 HOSTS = {NATIVE: ("partition.native", "load_library"), CLASSIC: ("partition.classic", "load_module")}
 """The loaders for other languages, as (module, function). The function turns a Manifest into a Plugin."""
+
+PackageSource = Callable[[Manifest, bool], PluginPackage]
+"""Returns the package to import a plugin into. The flag says whether its `__init__.py` runs."""
+
+
+def _new_package(manifest: Manifest, runs_init: bool) -> PluginPackage:
+    return PluginPackage(manifest.name, manifest.folder, manifest.code, runs_init=runs_init)
 
 
 def load_plugins(folders: Iterable[Path]) -> PluginTable:
@@ -62,15 +71,15 @@ def load_plugin(folder: Path) -> Plugin:
     return plugin
 
 
-def load_manifest(manifest: Manifest) -> Plugin:
+def load_manifest(manifest: Manifest, source: PackageSource = _new_package) -> Plugin:
     """Load a plugin beside its active version; PluginLoadError if that fails."""
     with log_as(manifest.name, manifest.version):
-        return _load(manifest)
+        return _load(manifest, source)
 
 
-def _load(manifest: Manifest) -> Plugin:
+def _load(manifest: Manifest, source: PackageSource) -> Plugin:
     if manifest.language == PYTHON:
-        return import_plugin(manifest)
+        return import_plugin(manifest, source)
     module, function = HOSTS[manifest.language]
     try:
         # imported only when needed, because it takes time and may lack its dependencies
@@ -82,44 +91,46 @@ def _load(manifest: Manifest) -> Plugin:
     return plugin
 
 
-def import_plugin(manifest: Manifest) -> Plugin:
+def import_plugin(manifest: Manifest, source: PackageSource = _new_package) -> Plugin:
     """Import a Python plugin and return its `Plugin` object; PluginLoadError if that fails."""
-    with import_entry(manifest) as (package, module):
+    with import_entry(manifest, source) as (package, module):
         plugin = _plugin_of(module, manifest)
     plugin.folder, plugin.package = str(manifest.folder), package
     return plugin
 
 
 @contextmanager
-def import_entry(manifest: Manifest) -> Iterator[tuple[PluginPackage, ModuleType]]:
+def import_entry(
+    manifest: Manifest, source: PackageSource = _new_package
+) -> Iterator[tuple[PluginPackage, ModuleType]]:
     """Import the entry of a plugin into a new package, which is discarded if the block raises."""
     hooks.install()
     importlib.invalidate_caches()
     try:
-        package, module = _import(manifest, runs_init=True)
+        package, module = _import(manifest, source(manifest, True))
     except PluginLoadError as error:
         # Earlier releases never ran this file, and their games must still load.
         init = manifest.folder / "__init__.py"
         if not (init.is_file() and init.stat().st_size):
             raise
         try:
-            package, module = _import(manifest, runs_init=False)
+            package, module = _import(manifest, source(manifest, False))
         except PluginLoadError:
             raise error from None
         SourceLine(file=str(init), line=1).warn(f"this file is skipped until you fix its error: {error}")
     try:
         warn_about_undeployed_files(package)
+        warn_about_unimported_files(package)
         yield package, module
     except BaseException:
         package.discard()
         raise
 
 
-def _import(manifest: Manifest, *, runs_init: bool) -> tuple[PluginPackage, ModuleType]:
-    package = PluginPackage(manifest.name, manifest.folder, manifest.code, runs_init=runs_init)
+def _import(manifest: Manifest, package: PluginPackage) -> tuple[PluginPackage, ModuleType]:
     name = f"{package.name}.{Path(manifest.entry).stem}"
     try:
-        return package, package.import_module(name.removesuffix(".__init__") if runs_init else name)
+        return package, package.import_module(name.removesuffix(".__init__") if package.runs_init else name)
     except BaseException as error:
         package.discard()
         if isinstance(error, KeyboardInterrupt):
@@ -139,15 +150,24 @@ def _import_failure(manifest: Manifest, error: BaseException) -> str:
             if Path(frame.filename).is_relative_to(manifest.folder):
                 file, line = Path(frame.filename), frame.lineno or 0
     if isinstance(error, ImportError) and error.name and not error.name.startswith(PACKAGE):
-        reason += _import_advice(manifest, error.name, is_missing=isinstance(error, ModuleNotFoundError))
+        statement = linecache.getline(str(file), line)
+        reason += _import_advice(
+            manifest, error.name, statement, is_missing=isinstance(error, ModuleNotFoundError)
+        )
     return f"plugin {manifest.name}: {file}:{line}: {scrub(reason)}"
 
 
-def _import_advice(manifest: Manifest, module: str, *, is_missing: bool) -> str:
+def _import_advice(manifest: Manifest, module: str, statement: str, *, is_missing: bool) -> str:
     top = module.partition(".")[0]
     if top == manifest.name or any((manifest.folder / name).exists() for name in (top, f"{top}.py")):
         return f"; `{top}` is an installed module, so import the plugin's own files from `plugin` or `.`"
     if is_missing and module == top:
+        child = re.search(rf"\b{re.escape(top)}(?:\.| import \(?)(\w+)", statement)
+        if child and any((manifest.folder / name).exists() for name in (child[1], f"{child[1]}.py")):
+            return (
+                f"; if `{top}` is the plugin's directory, whose name a node does not know, import from "
+                "`plugin` instead; if it is a library, run `cs-cluster install`"
+            )
         return "; list libraries in requirements.txt, and run `cs-cluster install` on every machine"
     return ""
 

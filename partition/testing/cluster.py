@@ -29,7 +29,6 @@ from connserver.errors import ClientError, PluginLoadError
 from connserver.limits import Limits
 from connserver.plugin import Result
 from connserver.plugin.impacts import deletions, totals
-from connserver.plugin.imports.packages import PluginPackage
 from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.protocol.ids import Groups, even_groups, named_id, parse_oid
 from connserver.protocol.model import Message, Value, pack, unpack
@@ -40,7 +39,7 @@ from partition.callbacks.fixed_options import FixedOptions, remember_options
 from partition.callbacks.job_attempts import run_attempt
 from partition.callbacks.kept_speeds import speed_warnings
 from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
-from partition.callbacks.stored_data import examine, stored_data
+from partition.callbacks.stored_data import examine, find_dropped, stored_data
 from partition.group import Group
 from partition.kernel.turn import Turn
 from partition.objects.groups import known_groups
@@ -116,9 +115,8 @@ class Cluster:
         check_logins: bool = True,
         delay_s: float = 0.0,
     ) -> None:
+        self.environment = PluginEnvironment()
         self._deploy(plugins)
-        self._packages: dict[int, tuple[PluginPackage, ...]] = {}
-        """By group, the imports that its worker runs."""
         self.limits = Limits()
         self.now = now
         self.steps: list[Step] = []
@@ -127,7 +125,6 @@ class Cluster:
         self.faults: HandlerFaults | None = None
         self.incidents: dict[str, str] = {}
         self.logged: list[tuple[str, str, dict[str, Any]]] = []
-        self.environment = PluginEnvironment()
         self.clients: dict[int, Client] = {}
         self.http = HttpClients(self)
         self.network = Network(seed, delay_s)
@@ -154,6 +151,8 @@ class Cluster:
 
     def _deploy(self, plugins: Deployment | PluginTable) -> None:
         self._deployment = plugins if isinstance(plugins, Deployment) else None
+        if self._deployment:
+            self.environment.running = self._deployment.running
         self.plugins = plugins.table if isinstance(plugins, Deployment) else plugins
 
     def _deployed(self) -> Deployment | PluginTable:
@@ -175,11 +174,12 @@ class Cluster:
 
     def _start(self, number: int, store: TrackingStore) -> Group:
         self._starts += 1
-        self._packages[number] = self._deployment.packages if self._deployment else ()
+        self.environment.packages[number] = self._deployment.packages if self._deployment else ()
         self._causes[number] = Causes.none()
         dispatcher = RecordingDispatcher(
             self._causes[number],
             self.environment,
+            number,
             store,
             self.plugins,
             random=random.Random(f"{self.seed} {number} {self._starts}"),
@@ -322,10 +322,11 @@ class Cluster:
         if self.overlap is not None:
             self.overlap.wait(lambda: False, until)
             return
-        while self.now < until - 1e-9:
-            self.step_clock(until)
-            self._deliver_until(self.now)
-        self._deliver_until(inf)
+        with self.environment.running():  # compares the globals once, and not for every tick
+            while self.now < until - 1e-9:
+                self.step_clock(until)
+                self._deliver_until(self.now)
+            self._deliver_until(inf)
 
     def wait(self, is_ready: Callable[[], bool]) -> bool:
         """In an overlapping action, let the others run until a condition holds. Otherwise do nothing.
@@ -370,7 +371,8 @@ class Cluster:
             for data in stored
             for impact in assess(self.plugins, outline, data, partial(accepts, plugins))
         )
-        if not delete_data and (deleted := deletions(impacts)):
+        dropped = totals(impact for data in stored for impact in find_dropped(plugins, data))
+        if not delete_data and (deleted := deletions([*impacts, *dropped])):
             raise PluginLoadError(f"{' '.join(deleted)} To accept that, pass delete_data=True")
         for impact in impacts:
             if not impact.deletes:
@@ -379,7 +381,9 @@ class Cluster:
             warnings.warn(text, stacklevel=3)
         self._fixed = remember_options(self._fixed, self.plugins)
         self._deploy(deployed)
-        self._packages = dict.fromkeys(self._packages, self._deployment.packages if self._deployment else ())
+        self.environment.packages = dict.fromkeys(
+            self.environment.packages, self._deployment.packages if self._deployment else ()
+        )
         for group in self.groups:
             group.use(plugins)
         self.settle()
@@ -497,7 +501,7 @@ class Cluster:
         value: Value = None
         error: ClientError | None = None
         try:
-            with self.environment.in_job(self._packages[number]):
+            with self.environment.active(number, is_job=True):
                 function = self.groups[number].plugins.backgrounds[work.function]
                 if function.process_timeout_s:
                     value, error = run_attempt(function, work.arguments, self._report_job)
@@ -521,7 +525,7 @@ class Cluster:
         function = self.groups[number].plugins.backgrounds.get(work.function)
         if not isinstance(function, DurableFunction):
             return Result(error="unknown_method")
-        with self.environment.in_job(self._packages[number]):
+        with self.environment.active(number, is_job=True):
             return Result.of(*run_attempt(function, work.arguments, self._report_job))
 
     # --- failing handlers ---

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Iterable
+from contextlib import ExitStack
 from pathlib import Path
 
+from connserver.errors import PluginLoadError
 from connserver.plugin import Plugin
 from connserver.plugin.imports.packages import preferring
 from connserver.plugin.imports.snapshot import GlobalsSnapshot
@@ -13,10 +15,13 @@ from partition.callbacks.assembly import assemble
 from partition.callbacks.loader import load_manifest, packages_of
 from partition.callbacks.manifest import Manifest, read_manifest
 from partition.callbacks.plugin_table import PluginTable
-from partition.testing.own_imports import follow_patches
+from partition.testing.shared_package import SharedPackage, latest
 
 Source = str | Path | Plugin
 """A plugin to load: the path of its directory, or the `Plugin` itself."""
+
+MAX_REMEMBERED = 32
+"""Bounds the memory of a test suite that writes a plugin for each test."""
 
 
 class Deployment:
@@ -29,27 +34,72 @@ class Deployment:
         listed = [each if isinstance(each, Plugin) else read_manifest(Path(each)) for each in sources]
         self._manifests = {each.name: each for each in listed if isinstance(each, Manifest)}
         self._snapshots: dict[str, GlobalsSnapshot] = {}
+        self._imports: dict[str, SharedPackage] = {}
         self._load(listed)
 
     def fresh_table(self) -> PluginTable:
         """Return a table whose globals are as a new worker's. Only changed plugins are imported again."""
-        changed = {
-            name: self._manifests[name]
-            for name, snapshot in self._snapshots.items()
-            if snapshot.has_changed() and self._manifests[name].folder.exists()  # it may have been temporary
-        }
+        changed = {}
+        for name, snapshot in self._snapshots.items():
+            package = self._imports.get(name)
+            if package and package.reusable(set()) is None:
+                package.journal.undo()
+            elif snapshot.has_changed() and self._manifests[name].folder.exists():  # it may be temporary
+                changed[name] = self._manifests[name]
         if changed:
             with warnings.catch_warnings(action="ignore"):  # the first import has issued them
                 self._load([changed.get(plugin.name, plugin) for plugin in self._plugins])
         return self.table
 
     def _load(self, sources: list[Plugin | Manifest]) -> None:
-        self._plugins = [each if isinstance(each, Plugin) else load_manifest(each) for each in sources]
+        self._plugins = [each if isinstance(each, Plugin) else self._import(each) for each in sources]
         self.packages = packages_of(self._plugins)
-        with preferring(self.packages):
+        with preferring(self.packages), ExitStack() as stack:
+            for package in self._imports.values():  # `assemble` completes their classes
+                stack.enter_context(package.journal.recording(False))
             self.table = assemble(self._plugins, is_test=True)
         for source, plugin in zip(sources, self._plugins, strict=True):
             if plugin is not source and plugin.package is not None:
                 plugin.package.activate()
-                follow_patches(plugin.package)
                 self._snapshots[plugin.name] = GlobalsSnapshot(plugin.package)
+
+    def _import(self, manifest: Manifest) -> Plugin:
+        folder = manifest.folder.resolve()
+        running = self._imports.get(manifest.name)
+        previous = running or latest.get(folder)
+        if previous is None or previous.plugin_name != manifest.name:
+            previous = SharedPackage(manifest.name, folder, {})
+        outdated = set() if running else previous.outdated()
+        kept = previous.reusable(outdated)
+
+        def package_for(manifest: Manifest, runs_init: bool) -> SharedPackage:
+            if kept is None and runs_init:
+                return previous
+            package = SharedPackage(manifest.name, manifest.folder, manifest.code, runs_init=runs_init)
+            package.take_over(previous, kept or [])
+            return package
+
+        if previous.held:
+            previous.journal.undo()
+        try:
+            plugin = load_manifest(manifest, package_for)
+        except PluginLoadError:
+            if outdated or kept is None or not previous.modules:
+                raise
+            # Some imports work only once in a process, such as one that registers a Prometheus metric.
+            previous.journal.undo()
+            plugin = load_manifest(manifest, lambda *_: previous)
+        if isinstance(plugin.package, SharedPackage):
+            latest.pop(folder, None)
+            self._imports[manifest.name] = latest[folder] = plugin.package
+            for unused in [path for path, each in latest.items() if not each.held][:-MAX_REMEMBERED]:
+                del latest[unused]
+        return plugin
+
+    def running(self) -> ExitStack:
+        """Return a context in which changes to globals are this world's, and not the test's."""
+        stack = ExitStack()
+        for package in self.packages:
+            if isinstance(package, SharedPackage) and not package.journal.is_recording:
+                stack.enter_context(package.journal.recording())
+        return stack

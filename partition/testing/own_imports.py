@@ -1,11 +1,8 @@
-"""Connects the modules that a test imports, as in `from plugin.items import Item`, with those of its worlds.
-
-A world imports a plugin by itself, and again after a crash, so its classes are not the test's. Values are
-therefore translated on their way to the test, and the test's patches of a module are forwarded to the worlds.
-"""
+"""Gives a test that imports a plugin, as in `from plugin.items import Item`, the modules of its worlds."""
 
 from __future__ import annotations
 
+import importlib
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -13,139 +10,130 @@ from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Final
-from weakref import WeakSet
+from typing import Any
 
 from connserver.errors import PluginLoadError
 from connserver.plugin.imports import hooks
-from connserver.plugin.imports.names import plugin_folder
-from connserver.plugin.imports.packages import PackageLoader, PluginPackage, import_listeners
+from connserver.plugin.imports.names import StandIn, plugin_folder
 from partition.callbacks.manifest import read_manifest
-from partition.testing.translation import class_in, translate
-
-_ABSENT: Final = object()
-_ORIGINALS: Final = "__unpatched__"
-"""The global in which a module keeps the values that patches have replaced."""
+from partition.testing.shared_package import SharedPackage, latest
+from partition.testing.translation import class_in
 
 _modules: dict[str, ModuleType] = {}
-"""The test's modules, by the names that they have in a world."""
-_followers: WeakSet[PluginPackage] = WeakSet()
+"""The modules from which the test has taken its classes, by the names that they have in a world."""
 
 
 @cache
 def install() -> None:
-    """Watch the modules of plugins that this process imports, or has imported, in the ordinary way."""
+    """Take over the modules of plugins that this process imports, or has imported, in the ordinary way."""
     hooks.install()
     sys.meta_path.insert(sys.meta_path.index(PathFinder), _Finder())
-    import_listeners.append(_apply_patches)
+    imported = []
     for module in list(sys.modules.values()):
-        if type(module) is ModuleType and (loader := _loader_for(vars(module).get("__spec__"))):
-            loader.watch(module)
-
-
-def follow_patches(package: PluginPackage) -> None:
-    """Apply the test's present and future patches to a world's package."""
-    _followers.add(package)
-    for module in list(package.modules.values()):
-        _apply_patches(package, module)
+        spec: Any = vars(module).get("__spec__") if type(module) is ModuleType else None
+        if module is not sys.modules["__main__"] and (loader := _loader_for(spec)):
+            loader.package().journal.own_modules.add(spec.name)
+            loader.package().adopt(loader.name_in_world, module, loader.path)
+            imported.append((spec, loader))
+    for spec, loader in imported:
+        spec.loader = loader
+        loader.hold()
+        sys.modules[spec.name] = _TestModule(spec)
 
 
 def imported_class(cls: type) -> type | None:
-    """Return the test's counterpart of a world's class, if it has imported one."""
+    """Return the test's counterpart of a class, which differs if a world runs another version."""
     return class_in(_modules.get(cls.__module__), cls)
 
 
 def name_in_world(cls: type) -> str:
     """Return the name that the module of a class has in a world."""
-    loader = getattr(sys.modules.get(cls.__module__), "__loader__", None)
-    return loader.name_in_world if isinstance(loader, _Loader) else cls.__module__
+    module = sys.modules.get(cls.__module__)
+    return _target(module).__name__ if isinstance(module, _TestModule) else cls.__module__
 
 
-def _apply_patches(package: PluginPackage, module: ModuleType) -> None:
-    if package in _followers and (own := _modules.get(getattr(module, "__name__", ""))):
-        for name in vars(own).get(_ORIGINALS, ()):
-            _forward(own, name, package, module)
+class _Loader(SourceFileLoader):
+    def __init__(self, name: str, path: Path, folder: Path) -> None:
+        super().__init__(name, str(path))
+        self._folder, self._plugin_name = folder, read_manifest(folder).name
+        parts = path.resolve().relative_to(folder).with_suffix("").parts
+        self.name_in_world = ".".join([hooks.PREFIX + self._plugin_name, *parts]).removesuffix(".__init__")
 
+    def package(self) -> SharedPackage:
+        if self._folder not in latest:
+            latest[self._folder] = SharedPackage(self._plugin_name, self._folder, {})
+        return latest[self._folder]
 
-def _forward(own: ModuleType, name: str, package: PluginPackage, module: ModuleType) -> None:
-    if name in vars(own)[_ORIGINALS]:
-        value = vars(own).get(name, _ABSENT)
-        _patch(
-            module, name, translate(value, lambda cls: class_in(package.modules.get(name_in_world(cls)), cls))
-        )
-    elif name in vars(module).get(_ORIGINALS, ()):
-        _patch(module, name, vars(module)[_ORIGINALS][name])
+    def hold(self) -> None:
+        package = self.package()
+        package.activate()
+        try:
+            package.hold(package.name)
+        except Exception:
+            if self.name_in_world == package.name:
+                raise
+            package.runs_init = False  # `import rules` does not depend on `__init__.py`
+        self._module = package.hold(self.name_in_world)
+        _modules.update(package.modules | _modules)
 
-
-def _patch(module: ModuleType, name: str, value: object) -> None:
-    """Set or delete a global. Restoring its original value ends the patch."""
-    variables = vars(module)
-    originals = variables.setdefault(_ORIGINALS, {})
-    if originals.setdefault(name, variables.get(name, _ABSENT)) is value:
-        del originals[name]
-    variables[name] = value
-    if value is _ABSENT:
-        del variables[name]
-
-
-class _WatchedModule(ModuleType):
-    def __setattr__(self, name: str, value: Any) -> None:
-        caller = sys._getframe(1).f_globals
-        is_import = caller.get("__name__") == "importlib._bootstrap"
-        if is_import or name.startswith("__") or isinstance(caller.get("__loader__"), PackageLoader):
-            super().__setattr__(name, value)
-        else:
-            _patch_everywhere(self, name, value)
-
-    def __delattr__(self, name: str) -> None:
-        getattr(self, name)
-        _patch_everywhere(self, name, _ABSENT)
-
-
-def _patch_everywhere(own: ModuleType, name: str, value: object) -> None:
-    _patch(own, name, value)
-    for package in list(_followers):
-        if module := package.modules.get(vars(own)["__loader__"].name_in_world):
-            _forward(own, name, package, module)
-
-
-class _OrdinaryPackage(PluginPackage):
-    """Resolves absolute imports like a world's package, but leaves the importing to Python.
-
-    Its `name` is the test's, such as `plugin`, or empty if the directory itself is on `sys.path`.
-    """
-
-    def own_name(self, name: str) -> str | None:
-        return super().own_name(name) if self.name else None
-
-    def import_module(self, name: str) -> ModuleType:
-        return hooks.python_import_module(name)
-
-
-class _Loader(PackageLoader):
-    name_in_world = ""
+    def module(self) -> ModuleType:
+        return self.package().modules.get(self.name_in_world, self._module)
 
     def exec_module(self, module: ModuleType) -> None:
-        self.watch(module)
-        super().exec_module(module)
+        assert module.__spec__ is not None
+        self.hold()
+        if isinstance(module, _TestModule):
+            importlib.reload(self.module())
+        elif sys.modules.get(self.name) is module:
+            sys.modules[self.name] = _TestModule(module.__spec__)
+        else:
+            vars(module).update(vars(self.module()))
 
-    def watch(self, module: ModuleType) -> None:
-        module.__loader__, module.__class__ = self, _WatchedModule
-        _modules[self.name_in_world] = module
+
+class _TestModule(StandIn):
+    """Stands for a module of the latest import, under the test's name for it."""
+
+    def __init__(self, spec: ModuleSpec) -> None:
+        super().__init__(spec.name)
+        super().__setattr__("__spec__", spec)
+
+    def __getattribute__(self, name: str) -> Any:
+        spec = super().__getattribute__("__spec__")
+        if name == "__spec__":
+            return spec
+        if name == "__name__":  # from which Python derives the names of submodules
+            return spec.name
+        value = getattr(spec.loader.module(), name)
+        if isinstance(value, ModuleType) and value.__name__ == f"{spec.loader.name_in_world}.{name}":
+            return importlib.import_module(f"{spec.name}.{name}")
+        if isinstance(value, type) and value.__module__ == spec.loader.name_in_world:
+            _modules[value.__module__] = spec.loader.module()
+        return value
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name != "__spec__" and sys._getframe(1).f_code.co_name != "_init_module_attrs":  # in a reload
+            setattr(_target(self), name, _target(value) if isinstance(value, _TestModule) else value)
+
+    def __delattr__(self, name: str) -> None:
+        delattr(_target(self), name)
+
+
+def _target(module: Any) -> Any:
+    return module.__spec__.loader.module()
 
 
 def _loader_for(spec: ModuleSpec | None) -> _Loader | None:
-    if spec is None or type(spec.loader) is not SourceFileLoader:
+    if spec is None or spec.name.startswith(hooks.PREFIX):
         return None
-    with suppress(PluginLoadError, OSError, ValueError):  # another program's plugin.toml, or a link
-        if folder := plugin_folder(Path(spec.loader.path)):
-            package = _OrdinaryPackage(read_manifest(folder).name, folder, {})
-            path = Path(spec.loader.path).resolve().relative_to(folder).with_suffix("")
-            suffix = "".join(f".{part}" for part in path.parts if part != "__init__")
-            loader = _Loader(spec.name, spec.loader.path, package)
-            loader.name_in_world = package.name + suffix
-            package.name = spec.name.removesuffix(suffix) if spec.name.endswith(suffix) else ""
-            return loader
+    with suppress(PluginLoadError, OSError, ValueError, KeyError):  # another program's plugin.toml, or a link
+        if type(spec.loader) is SourceFileLoader:
+            path = Path(spec.loader.path)
+        elif spec.origin is None and spec.submodule_search_locations:
+            path = Path(next(iter(spec.submodule_search_locations)), "__init__.py")
+        else:
+            return None
+        if folder := plugin_folder(path):
+            return _Loader(spec.name, path, folder)
     return None
 
 

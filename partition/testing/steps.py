@@ -6,8 +6,8 @@ A step names the callbacks whose changes it holds, so that a failing test says w
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -72,11 +72,15 @@ class Causes:
 
 
 class PluginEnvironment:
-    """The secrets and the fake providers of a world."""
+    """The secrets, imports and fake providers of a world."""
 
     def __init__(self) -> None:
         self.secrets: dict[str, str] = {}
         self.fakes: list[Provider] = []
+        self.packages: dict[int, tuple[PluginPackage, ...]] = {}
+        """By group, the imports that its worker runs."""
+        self.running: Callable[[], ExitStack] = ExitStack
+        """See `Deployment.running`."""
 
     def check_fakes(self, providers: list[Provider]) -> None:
         """Raise `ValueError` for a misspelt fake, which would let the test contact the real service."""
@@ -86,22 +90,17 @@ class PluginEnvironment:
                 raise ValueError(f"the fake {fake.name!r} replaces no {fake.role}; use {' or '.join(names)}")
 
     @contextmanager
-    def in_job(self, packages: Iterable[PluginPackage]) -> Iterator[None]:
-        """Like `active`, for a job. It has no event loop, and its child processes find these packages."""
-        for package in packages:
+    def active(self, group: int, *, is_job: bool = False) -> Iterator[None]:
+        """Give them to a group's plugin code inside the block. One process can have several worlds."""
+        for package in self.packages[group]:  # for its threads and child processes
             package.activate()
-        with self.active(loop=None):
-            yield
-
-    @contextmanager
-    def active(self, loop: asyncio.AbstractEventLoop | None = WORKER_LOOP) -> Iterator[None]:
-        """Give them to plugin code inside the block. One process can have several worlds."""
         secrets = use_secrets(self.secrets.get)
         settings = use_provider_settings(ProviderSettings(fakes=self.fakes))
         actual_loop = asyncio._get_running_loop()
         try:
-            asyncio._set_running_loop(loop)
-            yield
+            asyncio._set_running_loop(None if is_job else WORKER_LOOP)
+            with self.running():
+                yield
         finally:
             asyncio._set_running_loop(actual_loop)
             use_secrets(secrets)
@@ -112,15 +111,15 @@ class RecordingDispatcher(Dispatcher):
     """A dispatcher that records which callbacks have run, and gives them the environment of their world."""
 
     def __init__(
-        self, causes: Causes, environment: PluginEnvironment, *positional: Any, **named: Any
+        self, causes: Causes, environment: PluginEnvironment, group: int, *positional: Any, **named: Any
     ) -> None:
         self._causes = causes
-        self._plugin_environment = environment
+        self._plugin_environment, self._group_number = environment, group
         super().__init__(*positional, **named)
 
     def attempt(self, invocation: Invocation, now: float) -> Outcome:
         """See Dispatcher."""
-        with self._plugin_environment.active():
+        with self._plugin_environment.active(self._group_number):
             outcome = super().attempt(invocation, now)
         if (batch := invocation.batch) is not None:
             self._causes.callbacks += (

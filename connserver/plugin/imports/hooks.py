@@ -25,7 +25,10 @@ INTERMEDIARIES: Final = ("importlib", "functools", "pkgutil")
 """The modules that import a name for their caller, as `importlib.resources.files("plugin.data")` does."""
 
 _python_import = builtins.__import__
-python_import_module = importlib.import_module
+_python_import_module = importlib.import_module
+_python_reload = importlib.reload
+_aliases: dict[str, set[str]] = {}
+"""The names such as `rules.moves` that plugins' imports have added to `sys.modules`, by their first part."""
 
 
 @cache
@@ -35,6 +38,7 @@ def install() -> None:
     _python_import = builtins.__import__  # a debugger may have wrapped it meanwhile
     builtins.__import__ = _import
     importlib.import_module = _import_module
+    importlib.reload = _reload
     sys.meta_path.insert(0, _Finder())
     root = sys.modules.setdefault(ROOT, ModuleType(ROOT))
     vars(root).update(__path__=[], __getattr__=_root_attribute)
@@ -50,8 +54,22 @@ def _resolve(name: str, loader: object) -> tuple[PluginPackage, str] | None:
     """Return the package and the full name of a plugin's module. `loader` is that of the importing module."""
     if isinstance(loader, PackageLoader) and (own := loader.package.own_name(name)):
         return loader.package, own
+    for alias in _aliases.pop(name.partition(".")[0], ()):  # other code must find what it would without them
+        if isinstance(sys.modules.get(alias), ModuleProxy):
+            del sys.modules[alias]
     package = package_for(name) if name.startswith(PREFIX) else None
     return None if package is None else (package, name)
+
+
+def _import_as(name: str, package: PluginPackage, full_name: str) -> ModuleType:
+    """Import a module, and enter it in `sys.modules` by the name that was used, as Python does."""
+    __tracebackhide__ = True
+    module = package.import_module(full_name)
+    if name != full_name:
+        package.aliases[name] = full_name
+        _aliases.setdefault(name.partition(".")[0], set()).add(name)
+    sys.modules.setdefault(name, ModuleProxy(name))
+    return module
 
 
 def _import(
@@ -71,13 +89,10 @@ def _import(
     if resolved is None:
         return _python_import(name, globals, locals, fromlist or (), level)
     package, full_name = resolved
-    module = package.import_module(full_name)
+    module = _import_as(full_name if level else name, package, full_name)
     if fromlist:
         _import_children(package, module, fromlist)
         return module
-    if fromlist is not None and full_name.startswith(PREFIX):
-        # Not a statement: callers such as pickle go on to read `sys.modules[name]`.
-        sys.modules.setdefault(name, ModuleProxy(full_name))
     return _top_of(name, package, full_name)
 
 
@@ -89,7 +104,7 @@ def _import_children(package: PluginPackage, parent: ModuleType, names: Sequence
         if not hasattr(parent, name):
             child = f"{parent.__name__}.{name}"
             try:
-                package.import_module(child)
+                setattr(parent, name, package.import_module(child))
             except ModuleNotFoundError as error:
                 # Left to itself, Python would fall back to `sys.modules`, where another version may have it.
                 if error.name == child:
@@ -116,9 +131,19 @@ def _import_module(name: str, package: str | None = None) -> ModuleType:
     while frame.f_back is not None and str(frame.f_globals.get("__name__")).startswith(INTERMEDIARIES):
         frame = frame.f_back
     if name.startswith(".") and not package:
-        return python_import_module(name)  # raises the usual error
-    resolved = _resolve(resolve_name(name, package), frame.f_globals.get("__loader__"))
-    return python_import_module(name, package) if resolved is None else resolved[0].import_module(resolved[1])
+        return _python_import_module(name)  # raises the usual error
+    name = resolve_name(name, package)
+    resolved = _resolve(name, frame.f_globals.get("__loader__"))
+    return _python_import_module(name) if resolved is None else _import_as(name, *resolved)
+
+
+def _reload(module: ModuleType) -> ModuleType:
+    if not isinstance(loader := getattr(module, "__loader__", None), PackageLoader):
+        return _python_reload(module)
+    loader.package.code.pop(loader.path, None)
+    with loader.package.executing(target := loader.package.modules[loader.name]):
+        loader.exec_module(target)
+    return module
 
 
 class _Finder(Loader):

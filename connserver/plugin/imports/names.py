@@ -8,14 +8,23 @@ differ between a test and a node.
 from __future__ import annotations
 
 import sys
-from importlib.machinery import ModuleSpec, all_suffixes
+from importlib.machinery import ModuleSpec, PathFinder, all_suffixes
 from importlib.util import find_spec
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 ROOT: Final = "connserver_plugins"
 """The parent of all plugins' packages."""
 SITE_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
+
+
+class StandIn(ModuleType):
+    """An entry of `sys.modules` that forwards to a plugin's module."""
+
+
+def _find(top: str) -> ModuleSpec | None:
+    return PathFinder.find_spec(top) if isinstance(sys.modules.get(top), StandIn) else find_spec(top)
 
 
 def own_prefix(name: str, folder: Path, plugin_name: str) -> tuple[str, str] | None:
@@ -35,7 +44,7 @@ def own_prefix(name: str, folder: Path, plugin_name: str) -> tuple[str, str] | N
     if alias and not any(_has_module(root.joinpath(*parts)) for root in roots):
         # A directory on PYTHONPATH may have the plugin's name and other modules, even without `__init__.py`.
         is_own = _has_module(folder.joinpath(*name.removeprefix(alias).split(".")))
-        return (alias, "") if is_own or find_spec(top) is None else None
+        return (alias, "") if is_own or _find(top) is None else None
     return top, "".join(f".{part}" for part in (*roots[0].relative_to(folder).parts, top))
 
 
@@ -57,7 +66,7 @@ def _has_module(path: Path) -> bool:
 def is_installed(top: str) -> bool:
     """Whether Python finds a top-level module that is no part of a plugin."""
     try:
-        spec = find_spec(top)
+        spec = _find(top)
     except ValueError:  # it is imported, but has no spec
         return True
     return spec is not None and _is_library(spec)

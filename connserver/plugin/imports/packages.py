@@ -19,7 +19,7 @@ from types import CodeType, FrameType, ModuleType
 from typing import Any
 from weakref import WeakSet
 
-from connserver.plugin.imports.names import ROOT, own_prefix
+from connserver.plugin.imports.names import ROOT, StandIn, own_prefix
 
 _active: dict[str, PluginPackage] = {}
 _packages: WeakSet[PluginPackage] = WeakSet()
@@ -27,8 +27,6 @@ _preferred: ContextVar[tuple[PluginPackage, ...]] = ContextVar("preferred packag
 
 source_locators: list[Callable[[PluginPackage], Path]] = []
 """For a debugger: returns the directory under whose name a package's files are compiled."""
-import_listeners: list[Callable[[PluginPackage, ModuleType], None]] = []
-"""For `TestWorld`: called after each module has been executed."""
 
 
 class PluginPackage:
@@ -43,7 +41,9 @@ class PluginPackage:
         """A cache of compiled files, by path."""
         self.name = f"{ROOT}.{plugin_name}"
         self.modules: dict[str, ModuleType] = {}
-        self._runs_init = runs_init
+        self.aliases: dict[str, str] = {}
+        """The full names of the modules that it has imported by another name, such as `rules`."""
+        self.runs_init = runs_init
         self._locks: dict[str, threading.RLock] = {}
         self._prefixes: dict[str, tuple[str, str] | None] = {}
         _packages.add(self)
@@ -52,7 +52,8 @@ class PluginPackage:
         """Return the full name of the module that an absolute import means, or None if it is a library."""
         if f"{name}.".startswith(f"{self.name}."):
             return name
-        if name not in self._prefixes or (self._prefixes[name] is None and name not in sys.modules):
+        is_imported = not isinstance(sys.modules.get(name), StandIn | None)
+        if name not in self._prefixes or (self._prefixes[name] is None and not is_imported):
             self._prefixes[name] = own_prefix(name, self.folder, self.plugin_name)
         prefix = self._prefixes[name]
         return None if prefix is None else f"{self.name}{prefix[1]}{name.removeprefix(prefix[0])}"
@@ -83,7 +84,7 @@ class PluginPackage:
                 spec = PathFinder.find_spec(name, path)
                 if spec is not None and spec.loader is None:
                     return self._without_init(name, Path(next(iter(spec.submodule_search_locations or ()))))
-        elif self._runs_init and (self.folder / "__init__.py").is_file():
+        elif self.runs_init and (self.folder / "__init__.py").is_file():
             spec = spec_from_file_location(name, self.folder / "__init__.py")
         else:
             return self._without_init(name, self.folder)
@@ -107,7 +108,8 @@ class PluginPackage:
         try:
             self.modules[spec.name] = module
             siblings.setdefault(child, module)  # for a circular `from . import child`
-            spec.loader.exec_module(module)
+            with self.executing(module):
+                spec.loader.exec_module(module)
         except BaseException:  # also a handler's timeout, after which the next call imports it again
             self.modules.pop(spec.name, None)
             if siblings.get(child) is module:
@@ -116,8 +118,11 @@ class PluginPackage:
         if not isinstance(replacement := sys.modules.get(spec.name, proxy), ModuleProxy):
             self.modules[spec.name], sys.modules[spec.name] = replacement, proxy  # it has replaced itself
         siblings[child] = self.modules[spec.name]
-        for listener in import_listeners:
-            listener(self, module)
+
+    @contextmanager
+    def executing(self, module: ModuleType) -> Iterator[None]:
+        """Surrounds the execution of each module, for `TestWorld`."""
+        yield
 
     def activate(self) -> None:
         """Make this the version that other code finds by name, including child processes."""
@@ -136,6 +141,9 @@ class PluginPackage:
         for name in list(self._locks):
             if not any(name in other.modules for other in others):
                 sys.modules.pop(name, None)
+        for name in set(self.aliases).difference(*(other.aliases for other in others)):
+            if isinstance(sys.modules.get(name), ModuleProxy):
+                del sys.modules[name]
 
     def forget_folder(self) -> None:
         """Remove the directory from the search path and its caches, because it is about to be deleted."""
@@ -194,13 +202,15 @@ def package_for(module_name: str) -> PluginPackage | None:
     for package in _preferred.get():
         if package.name == name:
             return package
+    return next((package for package in _callers() if package.name == name), _active.get(name))
+
+
+def _callers() -> Iterator[PluginPackage]:
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
-        loader = frame.f_globals.get("__loader__")
-        if isinstance(loader, PackageLoader) and loader.package.name == name:
-            return loader.package
+        if isinstance(loader := frame.f_globals.get("__loader__"), PackageLoader):
+            yield loader.package
         frame = frame.f_back
-    return _active.get(name)
 
 
 def adopt_from_parent() -> None:
@@ -211,7 +221,7 @@ def adopt_from_parent() -> None:
             PluginPackage(name.removeprefix(f"{ROOT}."), entry.parent, {}).activate()
 
 
-class ModuleProxy(ModuleType):
+class ModuleProxy(StandIn):
     """An entry of `sys.modules`. It is empty for a version that has not imported the module."""
 
     def __getattribute__(self, name: str) -> Any:
@@ -226,6 +236,11 @@ class ModuleProxy(ModuleType):
 
 def _target(proxy: ModuleProxy) -> ModuleType:
     name: str = ModuleType.__getattribute__(proxy, "__name__")
+    if not name.startswith(f"{ROOT}."):
+        for each in (*_callers(), *_active.values()):
+            if (full_name := each.aliases.get(name, "")) in each.modules:
+                return each.modules[full_name]
+        return module_from_spec(ModuleSpec(name, None))
     package = package_for(name)
     module = None if package is None else package.modules.get(name)
     return ModuleType(name) if module is None else module

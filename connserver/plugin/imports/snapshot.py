@@ -35,7 +35,7 @@ MAX_REFERENCES: Final = 100_000
 _SCALARS: Final = frozenset({str, int, float, bool, bytes, complex, range, object, type(None), type(...)})
 _DEFINITIONS: Final = (type, FunctionType, BuiltinFunctionType)
 _CONSTANTS: Final = (
-    *(CodeType, GetSetDescriptorType, MemberDescriptorType, ModuleType, Logger),
+    *(CodeType, GetSetDescriptorType, MemberDescriptorType, ModuleType, Logger, PluginPackage),
     *(PurePath, re.Pattern, Decimal, date, time, timedelta, tzinfo),
 )
 _CONSTANT_MODULES: Final = (
@@ -100,7 +100,7 @@ class GlobalsSnapshot:
         pending: list[object] = [*self._modules]
         seen: set[int] = set()
         count = 0
-        is_constant: Callable[[type], bool] = cache(_is_constant)
+        is_constant: Callable[[type], bool] = cache(is_constant_type)
         is_opaque: Callable[[type], bool] = cache(_is_opaque)
         while pending:
             value = pending.pop()
@@ -128,7 +128,8 @@ class GlobalsSnapshot:
         return module in sys.modules and not (is_local or module.startswith(self._package.name))
 
 
-def _is_constant(cls: type) -> bool:
+def is_constant_type(cls: type) -> bool:
+    """Whether the instances of a class hold none of a plugin's state."""
     return (
         cls in _SCALARS or issubclass(cls, _CONSTANTS) or f"{cls.__module__}.".startswith(_CONSTANT_MODULES)
     )

@@ -91,6 +91,8 @@ def go(loaded: LoadedPlugins) -> Any:
         "import rules as a, plugin.rules as b; from . import rules as c; return a is b is c and c.WORD",
         "return importlib.import_module('.rules', __package__).WORD",
         "return importlib.import_module('rules').WORD",
+        "import rules; return sys.modules['rules'].WORD",
+        "from . import rules; del rules.WORD; return importlib.reload(rules).WORD",
         "return (importlib.resources.files(__package__) / 'data/word.txt').read_text()",
         "return (importlib.resources.files('plugin.data') / 'word.txt').read_text()",
         "return pkgutil.get_data(__package__, 'data/word.txt').decode()",
@@ -117,7 +119,7 @@ def test_each_version_finds_its_own_files(node: Node, body: str) -> None:
 
 
 def test_two_plugins_import_files_of_the_same_name(node: Node) -> None:
-    body = "import rules, plugin; return __name__, rules.WORD, plugin.WORD"
+    body = "import rules, plugin; return __name__, sys.modules['rules'].WORD, plugin.WORD"
     loaded = [node.run(name, body, name=name) for name in ("a-b", "a_b")]
     assert list(map(go, loaded)) == [
         (f"connserver_plugins.{name}.main", name, name) for name in ("a-b", "a_b")
@@ -212,6 +214,25 @@ def test_globals_do_not_return_after_a_failback_or_a_rollback(node: Node, setup:
     assert go(node.run("old", body, setup)) == 1
     node.run("new", body, setup)
     assert go(node.run("old", body, setup)) == 1
+
+
+def test_an_import_by_the_directorys_name_is_refused_everywhere(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(PluginLoadError, match="import from `plugin` instead"):
+        node.load("minigolf", "pass", "from minigolf import rules")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(PluginLoadError, match="import from `plugin` instead"):
+        load_plugin(tmp_path / "minigolf")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    with pytest.warns(PluginWarning, match="import from `plugin` instead"):
+        load_plugin(tmp_path / "minigolf")
+
+
+def test_handlers_in_a_file_that_nothing_imports_are_reported(node: Node) -> None:
+    shop = "from .main import plugin\n@plugin.method('game.buy')\ndef buy(ctx, me): pass"
+    with pytest.warns(PluginWarning, match=r"shop.py:2: @plugin.method has no effect"):
+        node.load("old", "pass", shop=shop)
 
 
 def test_a_plugin_with_only_constants_is_not_imported_again(node: Node) -> None:
