@@ -187,7 +187,9 @@ def test_a_migration_can_still_tell_that_a_stored_field_is_absent() -> None:
 
     world, plugin = match("stored"), rink("stored", "discs", schema=2)
     plugin.migrate("rink", to=2)(migrate)
-    world.use([plugin])
+    with pytest.raises(PluginLoadError, match="removes goals"):
+        world.use([plugin])
+    world.use([plugin], delete_data=True)
     assert state(world)["discs"] == pucks(2)
 
 
