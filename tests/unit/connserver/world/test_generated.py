@@ -77,7 +77,7 @@ def test_only_a_preview_answers_queries():
         (lambda chunk: chunk.noise(0, 0, 0), "a width in tiles"),
         (lambda chunk: chunk.spawn(int, 0, 0), "name the kind"),
         (lambda chunk: chunk.spawn("wolf", -1, 0), "outside this chunk"),
-        (lambda chunk: chunk.spawn("wolf", 0, 0, loot={1}), "loot: .* set"),
+        (lambda chunk: chunk.spawn("wolf", 0, 0, loot=1j), "loot: .* complex"),
         (lambda chunk: [chunk.spawn("sign", x, y, text="a" * 2000) for x, y in chunk], "64 KiB"),
         (lambda chunk: [[1]], "must return nothing"),
     ],

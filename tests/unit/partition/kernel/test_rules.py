@@ -429,7 +429,7 @@ def assemble_once() -> Iterator[None]:
     """Loading the game takes longer than most runs."""
     table = assemble([game.plugin])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("partition.testing.world.assemble", lambda plugins: table)
+        patch.setattr("partition.testing.deployment.assemble", lambda plugins, is_test: table)
         gc.freeze()  # each run leaves cycles, whose collection would scan the whole test session
         yield
         gc.unfreeze()
