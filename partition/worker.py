@@ -28,6 +28,7 @@ from connserver.cluster.admin_api.topology import SplitGroup
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import (
     BACKUP,
+    DRAINING,
     STALE_GRANT,
     AdminReply,
     AdminRequest,
@@ -45,6 +46,7 @@ from connserver.cluster.route_feed import RouteFeed
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
 from connserver.limits import PLUGIN_CHECK_S, PLUGIN_FALLBACK_DELAY_S, PLUGIN_RETRY_S
 from connserver.protocol.ids import Groups
+from connserver.protocol.records import replace
 from connserver.runtime.clock import ClusterClock
 from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
@@ -56,6 +58,7 @@ from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.incident_file import IncidentFile
 from partition.callbacks.log_attribution import LogAttribution
 from partition.callbacks.plugin_table import Method
+from partition.globals_reset import GlobalsReset
 from partition.gossip_link import GrantedLog, WorkerGossipLink
 from partition.half_done import end_after_exceptions, end_after_memory_errors
 from partition.listener import WorkerListener
@@ -100,9 +103,6 @@ STOP_POLL_INTERVAL_S = 0.01
 LISTEN_RETRY_S = 0.1
 """Until a worker whose port is taken tries again."""
 
-RESET_GLOBALS_DELAY_S = 0.5
-"""A former primary imports its plugins again after this time, so that it does not slow its successor down."""
-
 log = telemetry.get_logger(__name__)
 
 
@@ -130,8 +130,12 @@ class Worker:
         self._services: WorkerServices | None = None
         self._active: ActivePrimary | None = None
         self._lost_grant = 0
-        self._globals_position: tuple[int, int] | None = None
-        """On a former primary, the era and op of the state that the plugins' globals belong to."""
+        self._globals = GlobalsReset(
+            loop,
+            expire=lambda: self._plugins.expire_globals(),
+            withdraw=lambda: self._gossip.report_now(),
+            reset=self._reset_globals,
+        )
         self._unserved_since = 0.0
         """Since when no worker has been able to load the group's plugins, or 0."""
         self._stopping = self._is_committing = False
@@ -312,8 +316,11 @@ class Worker:
         self._loop.call_later(PLUGIN_RETRY_S, self._state.load, self._role.era, 0)
 
     def _on_loaded(self) -> None:
-        self._attach()
-        self._gossip.report_now()
+        if self._lost_grant:
+            self._globals.finish()  # it attaches too
+        else:
+            self._attach()
+            self._gossip.report_now()
         self._lifeline.ready(self._listener.endpoint)
 
     # --- the role ---
@@ -339,6 +346,8 @@ class Worker:
             self._state.backup.archived_upto(role.archived)
         announced = before.commit if (before.gossip, before.era) == (role.gossip, role.era) else 0
         self._perform(next_action(role, self._status(announced)), role)
+        if before.role == DRAINING and self._active is None:
+            self._globals.handed_over()
         backup = self._state.backup
         if self._load_guard is not None and backup is not None and backup.applied >= role.commit:
             self._load_guard.finish()
@@ -405,6 +414,8 @@ class Worker:
         """Ask the replica for the entries that follow the current state."""
         backup = self._state.backup
         assert backup is not None
+        if self._globals.is_pending:
+            return
         backup.archived = self._role.archived
         after = min(backup.after, backup.applied)
         gossip, now = self._role.gossip, self._loop.time()
@@ -432,15 +443,18 @@ class Worker:
     def _promote(self, role: Role) -> None:
         backup, archiver, services = self._state.backup, self._state.archiver, self._services
         assert backup is not None and archiver is not None and services is not None
+        if self._globals.is_pending:
+            # The grant has crossed the report that revokes it, and the group may have no other worker.
+            self._lost_grant = role.grant
+            self._globals.finish()
+            return
+        self._globals.cancel()
         granted = GrantedLog(self._gossip, self._group, role.grant)
         if role.clock is not None:
             self._clock.follow(role.clock)
         if self._process_memory is not None and self._memory is not None and self._memory.is_near:
             self._process_memory.free_former_primary()  # two might not fit
         try:
-            if self._globals_position not in (None, (backup.era, backup.applied)):
-                self._reset_globals(backup)  # the group has returned within RESET_GLOBALS_DELAY_S
-            self._globals_position = None
             self._plugins.load_from(backup.store)
             active = self._active = promote(services, backup, archiver, granted, role)
         except PluginLoadError as error:
@@ -480,33 +494,28 @@ class Worker:
             self._process_memory.on_demoted()
         self._state.demoted(queue.commit, is_split=is_split)
         assert self._state.backup is not None
-        self._globals_position = self._state.backup.era, queue.commit
-        self._loop.call_later(RESET_GLOBALS_DELAY_S, self._reset_globals_early, active.grant)
+        self._globals.demoted(self._state.backup.era, queue.commit)
         self._attach_when_possible()
         self._gossip.report_now()
 
-    def _reset_globals(self, backup: Backup) -> None:
-        """Discard the plugins' globals, which lack what other primaries do; PluginLoadError."""
-        self._globals_position = None
-        with running_loop(None):
-            is_imported = self._plugins.reset_globals(backup.store)
+    def _reset_globals(self) -> None:
+        """Import the plugins again if their globals have changed, and attach."""
+        backup = self._state.backup
+        if backup is None or self._stopping:
+            return  # `_on_loaded` comes back here
+        try:
+            with running_loop(None):
+                is_imported = self._plugins.reset_globals(backup.store)
+        except PluginLoadError as error:
+            self._stop(f"the plugins cannot be imported again in this process: {error}", RESTART_STATUS)
+            return
         if is_imported:
             log.info("plugins.globals_reset")
             backup.store.bind(self._plugins.current.table.kinds)
             if self._process_memory is not None:
                 self._process_memory.on_demoted()
-
-    def _reset_globals_early(self, grant: int) -> None:
-        """Reset the globals on a backup, so that its next promotion does not wait for an import."""
-        if self._stopping or self._globals_position is None or grant != self._lost_grant:
-            return
-        if self._state.backup is None:
-            self._loop.call_later(RESET_GLOBALS_DELAY_S, self._reset_globals_early, grant)
-            return
-        try:
-            self._reset_globals(self._state.backup)
-        except PluginLoadError as error:
-            self._stop(f"the plugins cannot be imported again in this process: {error}", RESTART_STATUS)
+        self._attach()
+        self._gossip.report_now()
 
     def _stop_primary(self, active: ActivePrimary) -> None:
         self._active = None
@@ -535,6 +544,7 @@ class Worker:
             assert self._services is not None
             if not backup.deliver(message, self._services.note.step):
                 self._attach_again()
+            self._globals.applied(backup.era, backup.applied)
             if self._state.follow_split():
                 self._gossip.report_now()
             if self._plugins.plugin_set_changed(backup.store):
@@ -612,7 +622,8 @@ class Worker:
             if self._active is None:
                 self._process_memory.free_former_primary(after_s=FREE_DELAY_S)
         plugins = self._plugins.describe_plugins()
-        return report(self._group, plugins, self._state, self._active, self._memory)
+        current = report(self._group, plugins, self._state, self._active, self._memory)
+        return replace(current, is_loading=True) if self._globals.is_pending else current
 
     def _metrics(self) -> list[Sample]:
         active, archiver = self._active, self._state.archiver
@@ -623,6 +634,7 @@ class Worker:
     def _stop(self, reason: str, status: int) -> None:
         if not self._stopping:
             self._stopping = True
+            self._globals.cancel()
             if not hasattr(self, "_listener"):
                 self.stopped.set_result(status)
                 return

@@ -10,17 +10,21 @@ from connserver.admin.client import Admin
 from connserver.admin.following import follow_operations
 from connserver.admin.operations import Effect, Group, Name, Progress, operation
 from connserver.admin.pauses import probe
-from connserver.admin.polling import until
+from connserver.admin.polling import retry, until
 from connserver.admin.roles import OPERATOR
 from connserver.admin.status import format_view, route_of
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
 from connserver.cluster.admin_api.topology import HandOff, SpreadGroups
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, Retryable
+from connserver.limits import PLUGIN_CHECK_S
 
 HANDOFF_TIMEOUT_S: Final = 8.0
 """A replica cancels a handoff after two seconds; the rest is for a worker that is still loading."""
+READY_TIMEOUT_S: Final = PLUGIN_CHECK_S + 2.0
+"""How long a handoff waits for a target that may be importing its plugins. The primary serves meanwhile."""
+READY_POLL_S: Final = 0.1
 
 
 class Handoff(AdminRecord):
@@ -109,8 +113,13 @@ def hand_off(admin: Admin, group: int, to: str | None) -> Handoff:
     """Move a group's primary, and wait until another node serves the group, which need not be `to`."""
     before = route_of(admin, group)
     _require_served(before)
-    started_at = admin.clock.monotonic()
-    admin.call(HandOff(group=group, to=to))
+
+    def start() -> float:
+        now = admin.clock.monotonic()
+        admin.call(HandOff(group=group, to=to))
+        return now
+
+    started_at = retry(admin.clock, start, (Retryable,), READY_TIMEOUT_S, READY_POLL_S)
     _wait_for_new_primary(admin, group, before.node)
     probe(admin, group)  # the route is ready before the new primary has loaded its sessions and rooms
     after = _wait_for_new_primary(admin, group, before.node)  # it may have crashed while loading

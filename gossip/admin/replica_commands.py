@@ -27,7 +27,7 @@ from connserver.cluster.admin_api.recovery import (
 from connserver.cluster.admin_api.status import GetNodeUsage, NodeUsage
 from connserver.cluster.admin_api.topology import HandOff, HandoffStarted
 from connserver.cluster.states import ABLE
-from connserver.errors import ClusterError
+from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from gossip.admin import replica_status
 from gossip.consensus.protocol import ConfigId, ReplicaNodes
 from gossip.consensus.replica import ReplicaStatus
@@ -105,7 +105,7 @@ class ReplicaCommands:
             raise ClusterError(f"{target} is already the primary of group {group}")
         refusal = self._log.resign(group, target)
         if refusal:
-            raise ClusterError(refusal)
+            raise Retryable(refusal) if refusal.endswith(TRY_AGAIN) else ClusterError(refusal)
         return HandoffStarted(group=group, from_node=self._node, view=replica.view)
 
     def _inspect_replica(self, request: InspectReplica, now: float) -> ReplicaLog:

@@ -308,6 +308,11 @@ class WorkerSide(ReplicaState):
         self.mark_and_tick()
         return ""
 
+    def awaits_successor(self, target: str | None) -> bool:
+        """Whether a handoff would pause a serving worker although its target cannot take over yet."""
+        candidates = [peer for peer in self.peers.values() if target in (None, peer.name)]
+        return bool(self.grant and candidates) and not any(peer.ready for peer in candidates)
+
     def drained(self, grant: Grant, now: float) -> None:
         """Record that the worker has submitted everything it executed and accepts no more requests."""
         self.now = now

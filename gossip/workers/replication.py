@@ -35,6 +35,7 @@ from connserver.cluster.messages import (
     Submit,
     WorkerReport,
 )
+from connserver.errors import TRY_AGAIN
 from connserver.limits import REPORT_TIMEOUT_MS, ROLE_MS
 from connserver.protocol.ids import SPLIT_ERA, GroupId, split_base_op
 from connserver.protocol.records import replace
@@ -196,6 +197,8 @@ class Replication:
             raise ValueError("its sender is not the attached worker of the group")
         if isinstance(message, WorkerReport):
             self._changed(worker.report(message))
+            if message.is_loading:
+                self._detach_loading(worker, now)
             if message.clock is not None and self.workers.clocks is not None:
                 self.workers.clocks.advance_world(message.clock)
             return
@@ -211,6 +214,14 @@ class Replication:
                 self.host.drained(group, protocol.Grant(message.grant), now)
             case Archived():
                 self.host.archived(group, message.op, now)
+
+    def _detach_loading(self, worker: WorkerProcess, now: float) -> None:
+        """Keep the group away from a worker that is loading. It attaches again when it has finished."""
+        worker.attempt = max(worker.attempt, worker.attach.attempt)  # one may be waiting for a view change
+        replica = self.host.replicas.get(GroupId(worker.group))
+        if replica is not None and replica.worker_op is not None:
+            self.host.detach(replica.group, now)
+            replica.send_to_worker(replica.role)
 
     def _receive_attach(self, identity: bytes, message: Attach, now: float) -> None:
         worker, is_repeated = self.workers.update(identity, message)
@@ -365,6 +376,9 @@ class Replication:
         """Start a handoff to `target`, or to any ready replica. Returns an error message, or ""."""
         if group not in self.host.replicas:
             return f"group {group} has no replica on {self.host.node}"
+        if self.host.replicas[GroupId(group)].awaits_successor(target):
+            where = target or "another node"
+            return f"group {group} is still on {self.host.node}: no worker on {where} is ready; {TRY_AGAIN}"
         return self.host.resign(GroupId(group), target, now)
 
     def learn_config(self, group: int, since: ConfigId, nodes: ReplicaNodes, now: float) -> None:

@@ -173,6 +173,10 @@ class VersionManager:
         self._current = loaded
         self._loader.activate(loaded)
 
+    def expire_globals(self) -> bool:
+        """Record that another worker has taken over, and return whether `reset_globals` has to import."""
+        return self._loader.expire()
+
     def reset_globals(self, store: Store) -> bool:
         """Import the plugins again whose globals have changed, and return whether there were any.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -66,3 +67,37 @@ def test_a_failback_and_a_library_upgrade(tmp_path: Path) -> None:
             wait_for("both alerts", lambda: alerts() == {"libraries-differ", "libraries-outdated"}, 30)
             assert cluster.ask("upgrade", "--yes")["upgraded"]
             assert ann.call("game.move")["result"] == [1, 1, 1, 20] and not alerts()
+
+
+GATED = """
+    import os, pathlib, time
+    GATE, CALLS = pathlib.Path(os.environ["IMPORT_GATE"]), []
+    while GATE.exists():
+        GATE.with_suffix(".reached").touch()
+        time.sleep(0.02)
+    @plugin.method("game.count")
+    def count(ctx, me):
+        CALLS.append(1)
+        return [os.getpid(), len(CALLS)]
+"""
+
+
+def test_a_failback_waits_for_a_slow_import_while_the_primary_serves(tmp_path: Path) -> None:
+    gate = tmp_path / "gate"
+    with new_cluster(groups=1, plugins=[plugin_folder(tmp_path / "game", "game", GATED)]) as cluster:
+        cluster.environment["IMPORT_GATE"] = str(gate)
+        cluster.ask("up", "--detach")
+        with closing(SyncClient(f"127.0.0.1:{cluster.ports[0]}", user="ann", timeout_s=60)) as ann:
+            home, (pid, _) = cluster.status()["groups"][0]["primary"], ann.call("game.count")["result"]
+            gate.touch()
+            cluster.ask("failover", "0")
+            wait_for("the import", gate.with_suffix(".reached").exists, 30)
+            with ThreadPoolExecutor() as pool:
+                failback = pool.submit(cluster.ask, "failover", "0", "--to", home)
+                for count in range(1, 4):
+                    replicas = cluster.status()["groups"][0]["members"]
+                    assert [row["node"] for row in replicas if not row["ready"]] == [home]
+                    assert ann.call("game.count")["result"][1] == count and not failback.done()
+                gate.unlink()
+                assert failback.result()["to"] == home
+            assert ann.call("game.count")["result"] == [pid, 1]

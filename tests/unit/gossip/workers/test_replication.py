@@ -106,6 +106,18 @@ def test_a_handoff_moves_primacy_without_losing_anything(mesh: Mesh) -> None:
     assert old.entries == new.entries == {1: b"before", 2: b"after"}
 
 
+def test_a_primary_is_not_drained_for_a_worker_that_is_loading(mesh: Mesh) -> None:
+    log, target = mesh.hosts["n2"].log, mesh.worker("n1", 1)
+    mesh.report("n1", target.identity, 0, 0, is_loading=True)
+    mesh.run(0.1)
+    assert "no worker on n1 is ready" in log.resign(1, "n1", mesh.now)
+    target.attempt += 1
+    mesh.local("n1", target.identity, target.load())
+    mesh.run(0.1)
+    assert not any(role.role == "draining" for role in received(mesh, "n2", mesh.worker("n2", 1), Role))
+    assert log.resign(1, "n1", mesh.now) == ""
+
+
 @pytest.mark.parametrize(
     ("group", "target", "words"),
     [(1, "n9", "not another replica"), (9, None, "no replica on n2"), (0, None, "not its primary")],
