@@ -62,6 +62,15 @@ class WorldDeclaration:
             return running.get().terrain(self.name, place)
         return self.maps[place.partition("/")[0]]
 
+    def describe_missing_map(self, stored: str) -> str:
+        """Say why no map has this stored name."""
+        if stored in self.named_maps:
+            first = self.renamed_maps.stored(stored)
+            return (
+                f"world {self.name} hides the map that was called {stored!r} before {first!r} got that name"
+            )
+        return f"world {self.name} no longer has the map {stored!r}"
+
     def tile_ids_of(self, place: str) -> TileIds:
         """Return how the tiles of a place are stored."""
         return self.tile_ids.get(self.renamed_maps.current(place.partition("/")[0]), SAME_IDS)

@@ -260,7 +260,7 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
     if row.held_timers:
         text = (
             f"Timers are overdue in group {row.group} because their method is quarantined or no attached "
-            "plugin defines it. They fire as soon as the method is available."
+            "plugin defines it or their map. They fire as soon as both are available."
         )
         yield Alert("timers-overdue", f"group:{row.group}", text)
     yield from _transactions(row)

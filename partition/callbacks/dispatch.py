@@ -129,7 +129,7 @@ class Dispatcher:
         self.times = CallbackTimes()
         self.schedule = TaskSchedule(store)
         self._people: People = Nobody()
-        self._zones: Zones | None = None
+        self.zones: Zones | None = None
         self._is_new_timer: Callable[[SetTimer], bool] = lambda timer: True
         self._level: int = KNOWN
         self.use(plugins)
@@ -140,14 +140,14 @@ class Dispatcher:
         self.plugins = plugins
         self._incidents.clear_failing()
         self._environment = CallbackEnvironment(
-            plugins, self.random, self._on_log, self._people, self._level, self._zones
+            plugins, self.random, self._on_log, self._people, self._level, self.zones
         )
         self.store.bind(plugins.kinds)
         self.schedule.use(plugins.periodic_tasks)
 
     def serve(self, people: People, zones: Zones, is_new_timer: Callable[[SetTimer], bool]) -> None:
         """Give callbacks access to the group's sessions, rooms, zones and timers."""
-        self._people, self._zones, self._is_new_timer = people, zones, is_new_timer
+        self._people, self.zones, self._is_new_timer = people, zones, is_new_timer
         self._environment = replace(self._environment, people=people, zones=zones)
 
     @property
@@ -260,7 +260,7 @@ class Dispatcher:
 
     def public_id(self, oid: int) -> int:
         """Return the ID by which plugins know a stored object. It differs for one that has moved here."""
-        moved = self._zones.read(oid) if self._zones is not None and self.plugins.interceptor else None
+        moved = self.zones.read(oid) if self.zones is not None and self.plugins.interceptor else None
         return oid if moved is None else moved.oid
 
     def admin_get(self, oid: int) -> StoredObject:

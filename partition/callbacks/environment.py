@@ -90,6 +90,9 @@ class Zones(Protocol):
     def read(self, body: int) -> Entity | None:
         """Return the entity that is stored under an ID, if any."""
 
+    def missing_map(self, body: int) -> str:
+        """Describe the undeclared map that hides an entity, or return ""."""
+
     def prepare(self, body: int) -> None:
         """Load the zone of a callback's target, if that is an entity."""
 

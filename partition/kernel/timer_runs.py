@@ -11,6 +11,7 @@ from math import inf
 from typing import ClassVar, Final
 
 from connserver.cluster.feature_levels import FeatureLevel
+from connserver.errors import ClientError
 from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import pack
 from connserver.protocol.records import replace
@@ -83,6 +84,8 @@ class TimerRuns:
         # The key includes the version, so that a fixed plugin may run the timer again.
         key = key_of("timer", format_oid(timer.oid), method.plugin, method.version)
         invocation.error = invocation.error or guarded(guard, key, name, method.plugin, method.version)
+        if invocation.error is None and dispatcher.plugins.worlds:
+            invocation.error = self._missing_map(timer)
         if (outcome := self.attempt(timer, invocation, failures)) is None:
             return
         # Undo expects a timer to be consumed in the first transaction of its action.
@@ -92,6 +95,12 @@ class TimerRuns:
         self._outcomes.apply(outcome, SYSTEM_CALLER)
         if outcome.error is not None and timer.target in dispatcher.store:
             dispatcher.report_unheard(name, timer.target, SYSTEM_CALLER, outcome.error)
+
+    def _missing_map(self, timer: Timer) -> ClientError | None:
+        zones = self.dispatcher.zones
+        if zones is None or not (reason := zones.missing_map(timer.target)):
+            return None
+        return ClientError("unknown_method", f"{reason}; the timer waits until that map returns")
 
     def attempt(self, timer: Timer, invocation: Invocation, failures: int) -> Outcome | None:
         """Like `Executor.execute`. The timer is consumed if its handler has come to an end."""
@@ -146,7 +155,7 @@ class TimerRuns:
 
     @property
     def held(self) -> int:
-        """How many timers are parked because their method is missing, has changed or is quarantined."""
+        """How many timers are parked because their map or method is missing, changed or quarantined."""
         entries = self._outcomes.executor.retries.entries.values()
         return sum(
             type(each.work) is _DueTimer and each.failure.error.error in UNAVAILABLE for each in entries

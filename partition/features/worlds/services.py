@@ -95,7 +95,7 @@ class WorldServices:
                 yield len(images)
         if count:
             self._dispatcher.report(
-                f"world {world.name} no longer has the map {map_name!r}, on which this group stores "
+                f"{world.declared.describe_missing_map(map_name)}, on which this group stores "
                 f"{counted(count, 'object')}; they stay stored, and return if the map does"
             )
 

@@ -14,8 +14,9 @@ from connserver.cluster.messages.clocks import STEP_S
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import partition_of
 from connserver.protocol.routes import Route, read_route
-from connserver.world import Entity, WorldState
+from connserver.world import Avatar, Entity, WorldState
 from connserver.world.intents import WALK
+from connserver.world.places import split_place
 from connserver.world.world import avatar_id
 from partition.callbacks.effects import Caller
 from partition.callbacks.world_table import Classes, EntityKind, WorldKind
@@ -275,11 +276,21 @@ class ZoneRegistry:
 
     # --- for callbacks ---
 
+    def _read_if_entity(self, body: int) -> Entity | None:
+        image = self._store.image(body)
+        return self.read(body) if image is not None and image.kind in self._entity_kinds else None
+
+    def missing_map(self, body: int) -> str:
+        """Describe the undeclared map that hides an entity, or return "". Avatars go to the start instead."""
+        entity = self._read_if_entity(body)
+        if entity is None or isinstance(entity, Avatar):
+            return ""
+        world, stored = entity.DECLARATION.world, split_place(entity.place)[0]
+        return "" if stored in world.maps else world.describe_missing_map(stored)
+
     def prepare(self, body: int) -> None:
         """Bring the zone of a callback's target up to date. Queries, which can be interrupted, do not."""
-        image = self._store.image(body)
-        is_entity = image is not None and image.kind in self._entity_kinds
-        entity = self.read(body) if is_entity else None
+        entity = self._read_if_entity(body)
         if entity is not None and entity.zone and entity.zone not in self.awake:
             zone = self.get(entity.zone)
             if zone is not None:

@@ -116,11 +116,28 @@ class MapChanges:
         counts = Counter(_map_of(each.get("zone", "")) for kind in self._new.kinds for each in read(kind))
         counts.update(split_place(chunk["place"])[0] for chunk in read(chunk_kind(self._name)))
         for stored in removed or counts.keys() - {"", *self._new.maps}:
-            text = (
-                f"Removing {self._label(stored)} hides {{}} (entities and chunks of tiles) until it returns. "
+            text = self._describe_orphans(stored)
+            yield Impact(text, "object", counts[stored], is_partial=self._census.is_partial)
+
+    def _describe_orphans(self, stored: str) -> str:
+        hides = "hides {} (entities and chunks of tiles)"
+        name = self._old.maps[stored].name if stored in self._old.maps else stored
+        successor = next((first for first, new in self._new.maps.items() if new.name == name), None)
+        if successor is None:
+            return (
+                f"Removing {self._label(stored)} {hides} until it returns. "
                 f'If you renamed it, add world.migrate(maps={{"{stored}": "NEW NAME"}}).'
             )
-            yield Impact(text, "object", counts[stored], is_partial=self._census.is_partial)
+        if name != stored:
+            return (
+                f'This version lacks world.migrate(maps={{"{stored}": "{name}"}}), which {hides} of '
+                f"{self._label(stored)}. Keep that call in all later versions."
+            )
+        return (
+            f"Renaming the map {successor} to {name} in world {self._name} {hides} stored as {name} before "
+            "that migration, because two maps cannot be merged. To keep both, declare another map and write "
+            f'world.migrate(maps={{"{successor}": "{name}", "{name}": "OTHER MAP"}}).'
+        )
 
     # --- tiles ---
 
@@ -176,7 +193,15 @@ def _describe_tile(layer: str, stored: int, old: TilesOutline, new: TilesOutline
     state = "solid" if is_solid else "walkable"
     if old_id != new_id:
         remark = "" if was_solid == is_solid else f", which is {state},"
-        return f"the ID {old_id} becomes {new_id}{remark} in {{}}"
+        change, first_id = f"the ID {old_id} becomes {new_id}{remark} in {{}}", stored & old.id_mask
+        if old_id == first_id:
+            return change
+        if new_id == first_id:
+            return (
+                f"{change}, because this version lacks or reverses an earlier renumbering. Unless you "
+                f"intend that, keep world.migrate(tiles={{{new_id}: {old_id}}}) in all later versions"
+            )
+        return f"{change}. Unless you intend that, restore all earlier calls of world.migrate(tiles=…)"
     if was_solid != is_solid:
         return (
             f"the ID {old_id} becomes {state} in {{}}. If you renumbered it, add "

@@ -111,7 +111,35 @@ def test_orphans_are_counted(farms: Farms, edits: dict[str, str], expected: str)
 
 def test_losing_a_tile_migration_is_reported(farms: Farms) -> None:
     world = farms.settled("land.migrate(tiles={5: 11})")
-    assert "the ID 11 becomes 5, which is walkable, in 3 stored tiles" in warned(world, farms.version())
+    text = warned(world, farms.version())
+    assert "the ID 11 becomes 5, which is walkable, in 3 stored tiles, because this version lacks" in text
+    assert "keep world.migrate(tiles={5: 11})" in text
+
+
+def test_losing_the_second_tile_migration_is_reported(farms: Farms) -> None:
+    first = "land.migrate(tiles={5: 6})\n"
+    world = farms.settled(first + "land.migrate(tiles={6: 11})")
+    assert "restore all earlier calls" in warned(world, farms.version(added=first))
+
+
+def test_losing_a_map_migration_is_reported(farms: Farms) -> None:
+    world = farms.settled('land.migrate(maps={"plot": "farm"})')
+    assert 'lacks world.migrate(maps={"plot": "farm"})' in warned(world, farms.version())
+
+
+def test_timers_wait_for_a_map_that_a_late_migration_hides(farms: Farms) -> None:
+    world = farms.settled()
+    text = warned(world, farms.version(added='land.migrate(maps={"plot": "farm"})'))
+    assert "stored as farm before that migration" in text and "Removing" not in text
+    assert '{"plot": "farm", "farm": "OTHER MAP"}' in text
+    world.advance(300)
+    assert [crop["days"] for crop in world.all("crop").values()] == [1, 1, 1]
+    assert str(world.parked).count("the timer waits until that map returns") == 3
+
+    attic = {"land = World": 'maps["attic"] = maps["farm"]\nland = World', ": inf}": ': inf, "attic": inf}'}
+    warned(world, farms.version(attic, 'land.migrate(maps={"plot": "farm", "farm": "attic"})'))
+    world.advance(5)
+    assert [crop["days"] for crop in world.all("crop").values()] == [2, 2, 2]
 
 
 @pytest.mark.parametrize("edits", [{'"w.': '".w'}, {'"well", 3': '"well", 4'}])
