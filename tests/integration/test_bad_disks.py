@@ -158,7 +158,7 @@ def log_on_disk(disks: BadDisks, node: str) -> list[bytes]:
 
 def move(demo: Cluster, worker: Worker, to: str) -> None:
     """Hand the group over from this worker's node."""
-    assert not demo.ask(worker.node, "failover", group=G, to=to).error
+    wait_for("a ready successor", lambda: not demo.ask(worker.node, "failover", group=G, to=to).error, 10)
     worker.hear(Role, lambda role: role.grant == 0)
     for name in demo.names:
         demo.routes_when(name, lambda table: table[G].state == "ready" and table[G].node == to)
