@@ -205,7 +205,7 @@ def _default(cls: type[Object], name: str) -> Any:
 
 
 def names_in_migrations(plugin: Plugin, declared: KindDeclaration) -> set[type[Object] | str]:
-    """What a migration can call a kind. Those that were written before a rename have an earlier name."""
+    """The names by which migrations can refer to a kind, including its names before a rename."""
     former = set(plugin.renamed_kinds.former.get(declared.name, ())) - {kind.name for kind in plugin.kinds}
     return {declared.name, declared.cls, *former}
 

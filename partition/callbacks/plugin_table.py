@@ -295,7 +295,7 @@ class PluginTable(Struct, kw_only=True, eq=False):
     warnings: list[str] = field(default_factory=list)
     """What `SourceLine.warn` has reported while the table was built, as "file:line: text"."""
     retentions: list[Retention] = field(default_factory=list)
-    """Those that parts declare."""
+    """The retention limits that parts declare."""
     with_renames: set[str] = field(default_factory=set)
     """The plugins that declare a rename, which the previous release cannot load."""
     renamed_kinds: Renames = field(default_factory=lambda: Renames("kind"))

@@ -25,7 +25,7 @@ class Census:
         self._deadline = time.monotonic() + limit_s
 
     def read(self, kind: str, containing: str = "") -> Iterator[dict[str, Any]]:
-        """Yield the stored fields of a kind's objects. Those that lack a string are not even decoded."""
+        """Yield the stored fields of a kind's objects. Objects without `containing` are skipped."""
         return (fields for _, fields in readable(self._images(kind, containing.encode())))
 
     def _images(self, kind: str, containing: bytes) -> Iterator[Image]:

@@ -52,7 +52,7 @@ class MapChanges:
     # --- spawn points ---
 
     def removed_entities(self) -> Iterator[Impact]:
-        """Count the entities whose spawn points are gone. Those that the game has changed need consent."""
+        """Count the entities whose spawn points are gone. Deleting a changed entity needs consent."""
         for stored, new in self._new.maps.items():
             for kind in self._kinds_at_risk(stored, new):
                 counts = Counter(self._without_point(stored, kind))
