@@ -156,7 +156,7 @@ def to_plain(value: Any) -> Any:
     if type(value) in _PLAIN_SCALARS:
         return value
     if type(value) is list:
-        return [*map(to_plain, value)]
+        return value.copy() if _PLAIN_SCALARS.issuperset(map(type, value)) else [*map(to_plain, value)]
     if type(value) is not dict:
         value = plain_outer(value)
     if isinstance(value, (dict, Mapping)):
