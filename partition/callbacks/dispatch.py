@@ -24,7 +24,6 @@ from connserver.cluster.messages import Image
 from connserver.errors import ClientError, InvalidName
 from connserver.limits import SLOW_CALLBACK_MS, STEP_CREDIT_S
 from connserver.plugin.results import Result
-from connserver.plugin.unfinished import finished
 from connserver.plugin.values import outgoing
 from connserver.protocol.ids import format_oid
 from connserver.protocol.model import Value
@@ -436,8 +435,6 @@ class Dispatcher:
         outcome = Outcome(effects, transaction.partition)
         outcome.has_stored_cause = policy.is_stored
         if value is not None:
-            if type(value) is not float:  # as from most AI updates
-                finished(value)
             outcome.result, outcome.error, outcome.deferred = read_return_value(value, context, caller.http)
         demand = None
         if effects:
