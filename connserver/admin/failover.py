@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from msgspec import field
 
 from connserver.admin.client import Admin
 from connserver.admin.following import follow_operations
-from connserver.admin.operations import Effect, Group, Name, Progress, operation
+from connserver.admin.operations import Effect, Group, Name, Progress, ignore, operation
 from connserver.admin.pauses import probe
 from connserver.admin.polling import retry, until
 from connserver.admin.roles import OPERATOR
@@ -76,9 +77,11 @@ class PartlyBalanced(ClusterError):
 
 
 @operation("failover", OPERATOR, Effect.DISRUPTS)
-def fail_over(admin: Admin, group: Group, to: Name | None = None) -> Handoff:
+def fail_over(
+    admin: Admin, group: Group, to: Name | None = None, *, show: Callable[[str], None] = ignore
+) -> Handoff:
     """Move a group's primary to the node `to`, or to any backup. Raises `WrongPrimary`."""
-    handoff = hand_off(admin, group, to)
+    handoff = hand_off(admin, group, to, show)
     if to is not None and handoff.to_node != to:
         raise WrongPrimary(handoff, to)
     return handoff
@@ -97,7 +100,7 @@ def balance(admin: Admin, *, progress: Progress) -> Balanced:
             _require_served(route)
             preferred = route.replicas[0]
             if route.node != preferred and preferred in alive:
-                handoff = fail_over.function(admin, route.group, preferred)
+                handoff = fail_over.function(admin, route.group, preferred, show=progress.show)
                 result.moved.append(handoff)
                 progress.say(str(handoff))
         except ClusterError as error:
@@ -109,14 +112,18 @@ def balance(admin: Admin, *, progress: Progress) -> Balanced:
     return result
 
 
-def hand_off(admin: Admin, group: int, to: str | None) -> Handoff:
+def hand_off(admin: Admin, group: int, to: str | None, show: Callable[[str], None] = ignore) -> Handoff:
     """Move a group's primary, and wait until another node serves the group, which need not be `to`."""
     before = route_of(admin, group)
     _require_served(before)
 
     def start() -> float:
         now = admin.clock.monotonic()
-        admin.call(HandOff(group=group, to=to))
+        try:
+            admin.call(HandOff(group=group, to=to))
+        except Retryable:
+            show(f"group {group}: waiting for a ready worker on {to or 'another node'}")
+            raise
         return now
 
     started_at = retry(admin.clock, start, (Retryable,), READY_TIMEOUT_S, READY_POLL_S)

@@ -25,12 +25,13 @@ def failover_command(context: click.Context, group: int, target: str | None, as_
       cs-cluster failover 0
       cs-cluster failover 2 --to n3
     """
-    with admin(context) as cluster:
-        try:
-            _print_handoff(fail_over(cluster, group, target), as_json)
-        except WrongPrimary as error:
-            _print_handoff(error.handoff, as_json)
-            raise
+    try:
+        with admin(context) as cluster, TerminalProgress(quiet=as_json) as progress:
+            handoff = fail_over(cluster, group, target, show=progress.show)
+    except WrongPrimary as error:
+        _print_handoff(error.handoff, as_json)
+        raise
+    _print_handoff(handoff, as_json)
 
 
 def _print_handoff(handoff: Handoff, as_json: bool) -> None:

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 
+from connserver.admin.failover import READY_TIMEOUT_S
+from connserver.admin.polling import retry
+from connserver.errors import Retryable
 from tests.failures.faults import FAULT_TIMEOUT_S, Fault
 from tests.failures.nodes import World, until
 from tests.support.cluster import wait_for
@@ -24,7 +28,8 @@ class HandOver(Fault):
 
     def strike(self, world: World) -> None:
         with world.nodes[self._from].admin() as admin:
-            admin.ask("failover", group=self.target_group, to=self._to)
+            hand_over = partial(admin.ask, "failover", group=self.target_group, to=self._to)
+            retry(admin.clock, hand_over, (Retryable,), READY_TIMEOUT_S)
 
     def why_ineffective(self, world: World) -> str:
         leads = until("a new primary", lambda: self._moved(world), FAULT_TIMEOUT_S)

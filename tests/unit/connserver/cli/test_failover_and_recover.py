@@ -10,12 +10,13 @@ from unittest.mock import ANY
 import pytest
 from click.testing import CliRunner, Result
 
+from connserver.admin.failover import fail_over
 from connserver.cli import confirmation, group
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.recovery import GroupLoans, OrphanedLoan
 from connserver.cluster.admin_api.status import WorkerUsage
 from connserver.cluster.feature_levels import FeatureLevel
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, Retryable
 from tests.support.admin import FakeAdmin, VirtualClock
 from tests.support.status import NODES, cluster_status, group_status, node_status, route
 
@@ -97,6 +98,16 @@ def run(*arguments: str, typed: str | None = None) -> Result:
 
 
 class TestFailover:
+    def test_it_shows_that_it_waits_for_its_target(self, cluster: FakeCluster) -> None:
+        def move_when_ready(group: int, to: str) -> Any:
+            if len(cluster.requests("failover")) < 3:
+                raise Retryable("not ready")
+            return cluster.move(group, to)
+
+        cluster.on["failover"], shown = move_when_ready, set()
+        assert fail_over(cluster, 0, "n2", show=shown.add).to_node == "n2"
+        assert shown == {"group 0: waiting for a ready worker on n2"}
+
     def test_it_waits_for_the_new_primary_and_names_it(self, cluster: FakeCluster) -> None:
         cluster.on["failover"] = lambda group: cluster.move(group, "n3")
         result = run("failover", "2")
