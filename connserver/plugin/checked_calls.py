@@ -9,6 +9,7 @@ ID. Such a parameter can only be detected by its position, and mypy needs one ov
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
 from connserver.plugin.rooms import RoomObject
@@ -101,9 +102,9 @@ class CheckedTimer(Protocol):
         self,
         f: Callable[Concatenate[Any, Any, P], Any],
         /,
-        after_s: float | None = None,
-        at: float | None = None,
-        every_s: float | None = None,
+        after_s: float | timedelta | None = None,
+        at: float | datetime | None = None,
+        every_s: float | timedelta | None = None,
         *_: P.args,
         **kw: P.kwargs,
     ) -> None: ...
@@ -112,9 +113,9 @@ class CheckedTimer(Protocol):
         self,
         f: Callable[Concatenate[Context, P], Any],
         /,
-        after_s: float | None = None,
-        at: float | None = None,
-        every_s: float | None = None,
+        after_s: float | timedelta | None = None,
+        at: float | datetime | None = None,
+        every_s: float | timedelta | None = None,
         *_: P.args,
         **kw: P.kwargs,
     ) -> None: ...

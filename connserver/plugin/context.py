@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping
+from datetime import datetime, timedelta
 from random import Random
 from typing import Any, TypeVar, overload
 
@@ -601,15 +602,16 @@ class Timer(ABC):
         callback: Callback,
         /,
         *,
-        after_s: float | None = None,
-        at: float | None = None,
-        every_s: float | None = None,
+        after_s: float | timedelta | None = None,
+        at: float | datetime | None = None,
+        every_s: float | timedelta | None = None,
         **arguments: Any,
     ) -> None:
         """Schedule an internal method to run on the object in `after_s` seconds, or at the Unix time `at`.
 
         This replaces any previous schedule of the timer. In a room, the callback can be one of the room's own
-        methods: `ctx.timer("bell").set(self.ring, after_s=3)`.
+        methods: `ctx.timer("bell").set(self.ring, after_s=3)`. Durations can be a `timedelta`, and `at` a
+        `datetime` with a time zone.
 
         With `every_s`, the timer repeats until it is cancelled or replaced. Its first run is one period from
         now, unless `after_s` or `at` is given. The shortest period is 0.1 seconds. After an outage, or after

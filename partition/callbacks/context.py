@@ -8,7 +8,7 @@ the traceback of an error points to the plugin's line.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from math import inf, isfinite, isnan
+from math import isnan
 from random import Random
 from typing import Any, TypeVar, cast
 from uuid import NAMESPACE_OID, uuid5
@@ -22,10 +22,9 @@ from connserver.limits import (
     CALLBACK_SENDS_BYTES,
     JOB_ID_CHARS,
     MAX_REWIND_S,
-    MIN_TIMER_PERIOD_S,
     USER_NAME_CHARS,
 )
-from connserver.plugin.checked_calls import checked_call, checked_timer
+from connserver.plugin.checked_calls import checked_call
 from connserver.plugin.context import Bot, Callback, Context, Log, Objects, Room, Target, Timer
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member, RoomObject
@@ -42,6 +41,7 @@ from partition.callbacks.borrowing import cannot_borrow
 from partition.callbacks.context_entities import RunEntities
 from partition.callbacks.context_objects import RunObjects
 from partition.callbacks.context_rooms import RunBot, RunRoom, checked_room_name
+from partition.callbacks.context_timers import RunTimer
 from partition.callbacks.context_views import (
     checked_follow,
     checked_smoothing,
@@ -60,7 +60,6 @@ from partition.callbacks.effects import (
     Follow,
     Kick,
     RoomJoin,
-    SetTimer,
     SetView,
     StartJob,
     Tell,
@@ -70,7 +69,7 @@ from partition.callbacks.effects import (
 from partition.callbacks.environment import CallbackEnvironment, OnLog, People, TileUse
 from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
-from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable
+from partition.callbacks.plugin_table import DurableFunction, Method, PluginTable, take_option
 from partition.objects.decoded_fields import encode_fields
 from partition.objects.references import oid_of
 from partition.objects.transaction import Transaction
@@ -403,9 +402,7 @@ class RunContext(Context):
             raise TypeError(f"{callee.name} has a parameter `result`: it can only be used as `then`")
         continuation = self.continuation(then)
         missing_ok = (
-            _take_option("missing_ok", arguments, callee, continuation)
-            if "missing_ok" in arguments
-            else False
+            take_option("missing_ok", arguments, callee, continuation) if "missing_ok" in arguments else False
         )
         hidden = {name: value.default for name, value in arguments.items() if isinstance(value, Sensitive)}
         packed = self.checked_arguments(callee, continuation, arguments | hidden)
@@ -654,61 +651,6 @@ class RunContext(Context):
         self.transaction.refuse_changes(f"{NOTHING_ELSE}: this one also changes objects")
 
 
-class RunTimer(Timer):
-    """`ctx.timer(name)`."""
-
-    __slots__ = ("_context", "_name", "_oid")
-
-    def __init__(self, context: RunContext, oid: int, name: str) -> None:
-        self._context = context
-        self._oid = oid
-        self._name = name
-
-    @checked_timer
-    def set(
-        self,
-        callback: Callback,
-        /,
-        *,
-        after_s: float | None = None,
-        at: float | None = None,
-        **arguments: Any,
-    ) -> None:
-        method = self._context.plugins.internal_of(callback)
-        every_s = _take_option("every_s", arguments, method)
-        if every_s is not None:
-            if not MIN_TIMER_PERIOD_S <= (every_s := float(every_s)) < inf:
-                raise ValueError(
-                    f"timer {self._name!r}: every_s must be finite and at least {MIN_TIMER_PERIOD_S}, not "
-                    f"{every_s!r}; use a periodic task for more frequent work"
-                )
-            if after_s is None and at is None:
-                after_s = every_s
-        if every_s or method.signature.borrows:
-            self._context.require_level(FeatureLevel.RETRIES)
-        if (after_s is None) == (at is None):
-            raise ValueError(f"timer {self._name!r}: give either after_s=… or at=…")
-        due = self._context.now + max(0.0, float(after_s)) if after_s is not None else float(cast(float, at))
-        if not isfinite(due):
-            raise ValueError(f"timer {self._name!r}: the time must be finite, not {due!r}")
-        packed = self._context.checked_arguments(method, None, arguments)
-        self._context.add(
-            SetTimer(
-                oid=self._oid,
-                name=self._name,
-                method=method.name,
-                due=due,
-                arguments=packed,
-                every_s=every_s or 0.0,
-            )
-        )
-
-    def cancel(self) -> None:
-        self._context.add(
-            SetTimer(oid=self._oid, name=self._name, method="", due=0.0, arguments={}, cancel=True)
-        )
-
-
 class RunLog(Log):
     """`ctx.log`."""
 
@@ -729,10 +671,3 @@ class RunLog(Log):
 
     def error(self, text: str, /, **facts: Any) -> None:
         self._on_log("error", self._plugin, text, facts)
-
-
-def _take_option(name: str, arguments: dict[str, Any], *methods: Method | None) -> Any:
-    """Remove and return an option. It remains an argument for released games that have such a parameter."""
-    if name not in arguments or any(method and method.signature.takes(name) for method in methods):
-        return None
-    return arguments.pop(name)

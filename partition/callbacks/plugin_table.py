@@ -417,3 +417,10 @@ class PluginTable(Struct, kw_only=True, eq=False):
                     kind.migrations(schema)
                 except PluginLoadError as error:
                     raise PluginLoadError(f"{error}; nothing was changed") from None
+
+
+def take_option(name: str, arguments: dict[str, Any], *methods: Method | None) -> Any:
+    """Remove and return an option. It remains an argument for released games that have such a parameter."""
+    if name not in arguments or any(method and method.signature.takes(name) for method in methods):
+        return None
+    return arguments.pop(name)

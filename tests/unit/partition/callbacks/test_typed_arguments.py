@@ -1,7 +1,7 @@
 """Arguments and results with classes, and the constraints of other libraries."""
 
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from random import Random
 from typing import Annotated, get_type_hints
@@ -287,3 +287,25 @@ def test_a_returned_map_with_typed_keys_is_the_result_even_if_empty():
 def test_typescript_arguments_can_omit_members_with_defaults():
     text = write_typescript(_Reader(relay(list[Order], [])._cluster.plugins).read(), "types")
     assert "value: { count: number; price?: number }[]" in text and "  price: number;" in text
+
+
+def test_timers_take_durations_and_aware_times():
+    plugin, rung = Plugin("game", "1"), []
+
+    @plugin.internal
+    def ring(ctx: Context, me: Object):
+        rung.append(round(ctx.now - start))
+
+    @plugin.method("game.set")
+    def set_alarms(ctx: Context, me: Object, when: datetime):
+        ctx.timer("once").set(ring, at=when)
+        ctx.timer("often").set(ring, after_s=timedelta(seconds=2), every_s=timedelta(minutes=1))
+
+    world = TestWorld([plugin])
+    ann, start = world.login("ann"), world.now
+    moment = datetime.fromtimestamp(start + 30, UTC)
+    ann.call("game.set", when=moment)
+    world.advance(70)
+    assert rung == [2, 30, 62]
+    ann.call("game.set", when=moment.replace(tzinfo=None))
+    assert "`at` has no time zone" in str(world.incidents)
