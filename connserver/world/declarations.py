@@ -60,7 +60,15 @@ class WorldDeclaration:
         """Return the map of a place for the running handler."""
         if self.editable:
             return running.get().terrain(self.name, place)
-        return self.maps[place.partition("/")[0]]
+        return self.map_of(place)
+
+    def map_of(self, place: str) -> TileMap:
+        """Return the declared map of a place. Raises KeyError if a reload has removed it."""
+        if (tiles := self.maps.get(stored := place.partition("/")[0])) is None:
+            raise KeyError(
+                f"{self.describe_missing_map(stored)}; declare it again, or use world.migrate(maps=…)"
+            )
+        return tiles
 
     def describe_missing_map(self, stored: str) -> str:
         """Say why no map has this stored name."""

@@ -184,7 +184,7 @@ class Entity(Object):
         world = self.DECLARATION.world
         if world.editable:
             return running.get().terrain(world.name, self.place)
-        return world.maps.get(self.place) or world.named_maps[self.map]
+        return world.maps.get(self.place) or world.map_of(self.place)
 
     def distance_to(self, other: Position) -> float:
         """Return the straight distance to an entity or to a point `(x, y)`."""

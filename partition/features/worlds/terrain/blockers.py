@@ -39,10 +39,8 @@ STALE_BLOCKERS_LOCAL: Final = 0xD_0001
 
 def footprint(entity: Entity) -> dict[ChunkKey, Blocker]:
     """Return the tiles that an entity covers, by chunk: those of its unit square."""
-    (x, y), n = (
-        read_route(entity.route).destination,
-        entity.DECLARATION.world.named_maps[entity.map].resolution,
-    )
+    x, y = read_route(entity.route).destination
+    n = entity.DECLARATION.world.map_of(entity.place).resolution
     key, first = locate(int(x) * n, int(y) * n)
     indexes = [first + row * CHUNK_TILES + column for row in range(n) for column in range(n)]
     return {key: (entity.DECLARATION.stored_name, indexes)}

@@ -45,10 +45,8 @@ class StandIns:
         """Store the chunks in `unsaved`. This must not happen within a handler."""
         unsaved, self.unsaved = self.unsaved, []
         for terrain, key, tiles in unsaved:
-            oid, record = (
-                self._id_of(terrain, key),
-                StandIn(tiles.pack_as_ground(terrain.layers, terrain.ids)),
-            )
+            oid = self._id_of(terrain, key)
+            record = StandIn(tiles.pack_as_ground(terrain.layers, terrain.ids))
             if self._core.objects.get(oid, StandIn) != record:
                 self._core.objects.put(oid, record)
 

@@ -31,7 +31,6 @@ from connserver.world.maps.chunks import (
 )
 from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Grid
 from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap, in_tiles, in_units
-from connserver.world.places import split_place
 from partition.callbacks.world_table import WorldKind
 from partition.features.worlds.terrain.replicas import ChunkData
 
@@ -66,7 +65,7 @@ class Terrain(TileMap):
     def __init__(self, terrains: Terrains, world: WorldKind, place: str) -> None:
         from connserver.world.maps.pathfinding import Pathfinder
 
-        vars(self).update(vars(in_tiles(world.declared.maps[split_place(place)[0]])))
+        vars(self).update(vars(in_tiles(world.declared.map_of(place))))
         area = self.width * self.height
         self._cells = [bytearray(area) if area <= SMALL_MAP_AREA else mmap(-1, area) for _ in range(2)]
         self._solid, self._opaque = (Grid(self.width, self.height, cells) for cells in self._cells)

@@ -127,6 +127,23 @@ def test_losing_a_map_migration_is_reported(farms: Farms) -> None:
     assert 'lacks world.migrate(maps={"plot": "farm"})' in warned(world, farms.version())
 
 
+def test_call_that_needs_a_removed_map_names_it(farms: Farms) -> None:
+    world = farms.settled()
+    added = """
+from connserver import Ref
+
+@plugin.method("acres.tend")
+def tend(ctx: Context, me: Object, crop: Ref[Crop]) -> Reply:
+    return ctx.call(crop, Crop.grow)
+"""
+    edits = {'"farm"': '"ranch"', "self.days += 1": "self.days += self.tiles.width"}
+    warned(world, farms.version(edits, added))
+    world.login("ann").call("acres.tend", crop=next(iter(world.all("crop"))))
+    assert "no longer has the map 'farm'; declare it again" in str([*world.incidents.values()]).replace(
+        "\\", ""
+    )
+
+
 def test_timers_wait_for_a_map_that_a_late_migration_hides(farms: Farms) -> None:
     world = farms.settled()
     text = warned(world, farms.version(added='land.migrate(maps={"plot": "farm"})'))
