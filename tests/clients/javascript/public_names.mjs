@@ -21,7 +21,8 @@ for (const path of declarations) {
   for (const node of ts.createSourceFile(path, readFileSync(path, "utf8"), ts.ScriptTarget.Latest, true).statements) {
     const flags = ts.getCombinedModifierFlags(node), isExported = flags & ts.ModifierFlags.Export;
     if (!isExported && !(flags & ts.ModifierFlags.Ambient)) continue;
-    for (const item of node.declarationList?.declarations ?? [node]) members(item, names[item.name.text] ??= []);
+    const items = ts.isModuleDeclaration(node) ? node.body.statements : node.declarationList?.declarations ?? [node];
+    for (const item of items) members(item, names[item.name.text] ??= []);
     if (isExported && ts.isClassDeclaration(node)) classes.push(node.name.text);
   }
 }
