@@ -551,9 +551,7 @@ class Cluster:
         """Replace a worker by one with the committed state, which sends the committed `outputs`."""
         for group, work, _ in self._background:
             if group == number and work.job:
-                self._attempt_job(
-                    number, work
-                )  # the worst case: it has had its effect, and the result is lost
+                self._attempt_job(number, work)  # the worst case: it takes effect, and its result is lost
         self._background = [work for work in self._background if work[0] != number]
         self._lose_globals()
         self._replace(number, self.groups[number].store.images())

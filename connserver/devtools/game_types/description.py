@@ -28,6 +28,7 @@ from connserver.protocol.annotations import (
 from connserver.protocol.constraints import is_pydantic_field
 from partition.callbacks.loader import load_plugins
 from partition.callbacks.world_table import EntityKind, WorldKind
+from partition.objects.kinds import Kind
 
 RESERVED_CLASS_NAMES: Final = frozenset(
     {"Any", "Client", "False", "Literal", "None", "NotRequired", "True", "TypedDict"}
@@ -149,12 +150,11 @@ class _Reader:
             avatar=avatar.declared.name,
             own=self._entity(avatar, "Own", (*avatar.public, *avatar.private)),
             methods=tuple(methods),
-            state=self._shared(
-                class_name(self._table.renamed_kinds.current(world.state.kind.name)), world.state.kind
-            )
-            if world.state
-            else "",
+            state=self._state(world.state.kind) if world.state else "",
         )
+
+    def _state(self, kind: Kind) -> str:
+        return self._shared(class_name(self._table.renamed_kinds.current(kind.name)), kind)
 
     def _entity(self, kind: EntityKind, suffix: str, fields: tuple[str, ...]) -> str:
         """Register the record of these fields of a kind of entity, and return its name."""

@@ -80,9 +80,7 @@ class GlobalsSnapshot:
         self._package = package
         self._modules = list(package.modules.values())
         self._references = None
-        with suppress(
-            Exception
-        ):  # a game's metaclass can raise anything, which must not stop it from loading
+        with suppress(Exception):  # a game's metaclass can raise anything, and must still load
             self._references = self._collect()
 
     def has_changed(self) -> bool:
