@@ -235,7 +235,12 @@ def test_the_documented_three_machine_setup_works(three: Machines) -> None:
     before = {"storage move": talk, "files publish": change_page, "config pull": apply_stale_file}
     run_blocks(three, runpy.run_path(str(ROOT / "scripts/readme-blocks")), before)
 
+    def are_routes_ready() -> bool:
+        status, output = three.run("fourth", "cs-cluster routes --json")
+        return status == 0 and all(route["state"] == "ready" for route in json.loads(output)["routes"])
+
     def last_place() -> int:
+        wait_for("ready routes", are_routes_ready)  # the last command ran on another machine
         status, output = three.run("fourth", "cs-cluster room list --json")
         assert status == 0, output
         (room,) = json.loads(output)["rooms"]
