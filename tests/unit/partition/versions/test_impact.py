@@ -139,9 +139,7 @@ def tend(ctx: Context, me: Object, crop: Ref[Crop]) -> Reply:
     edits = {'"farm"': '"ranch"', "self.days += 1": "self.days += self.tiles.width"}
     warned(world, farms.version(edits, added))
     world.login("ann").call("acres.tend", crop=next(iter(world.all("crop"))))
-    assert "no longer has the map 'farm'; declare it again" in str([*world.incidents.values()]).replace(
-        "\\", ""
-    )
+    assert "no longer has the map 'farm'; declare it again" in "".join(world.incidents.values())
 
 
 def test_timers_wait_for_a_map_that_a_late_migration_hides(farms: Farms) -> None:
