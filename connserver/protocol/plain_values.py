@@ -155,7 +155,7 @@ def to_plain(value: Any) -> Any:
     """Return a copy in plain form. Parts that have none are kept, for the caller's check to refuse."""
     if type(value) in _PLAIN_SCALARS:
         return value
-    if type(value) is list:
+    if type(value) is list:  # at some stack depths, CPython maps memory for every call, so avoid those
         return value.copy() if _PLAIN_SCALARS.issuperset(map(type, value)) else [*map(to_plain, value)]
     if type(value) is not dict:
         value = plain_outer(value)

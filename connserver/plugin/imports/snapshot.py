@@ -80,7 +80,7 @@ class GlobalsSnapshot:
         self._package = package
         self._modules = list(package.modules.values())
         self._references = None
-        with suppress(Exception):  # a game's metaclass can raise anything, and must still load
+        with suppress(Exception):  # a game must load even if one of its metaclasses raises
             self._references = self._collect()
 
     def has_changed(self) -> bool:
