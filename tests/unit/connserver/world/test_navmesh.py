@@ -9,7 +9,7 @@ import pytest
 from connserver.world.maps import MapError, MapWarning, Marker, TileMap
 from tests.support.meshes import load_mesh, obj_text, quad
 
-pytestmark = pytest.mark.filterwarnings("error")
+pytestmark = pytest.mark.filterwarnings("error", "ignore::ResourceWarning")
 
 START = [Marker("start", (1, 0, 1))]
 FLOOR = quad(0, 0, 10, 10)

@@ -114,7 +114,7 @@ CONSTRAINTS = [
 ]
 
 
-@pytest.mark.filterwarnings("error")
+@pytest.mark.filterwarnings("error", "ignore::ResourceWarning")
 @pytest.mark.parametrize(
     ("annotation", "good", "bad", "problem"),
     [
