@@ -8,11 +8,12 @@ it is paused or after it was killed.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
+
+from tests.support.tracing import tracing
 
 if TYPE_CHECKING:
     from tests.simulation.machines import Node
@@ -64,12 +65,8 @@ class Process:
         if self.failing is None:
             self.run(handle._run)
             return
-        before = sys.gettrace()
-        sys.settrace(self.failing.trace)
-        try:
+        with tracing(self.failing.trace):
             self.run(handle._run)
-        finally:
-            sys.settrace(before)
 
     def run(self, action: Callable[[], object]) -> None:
         """Execute something as this process."""

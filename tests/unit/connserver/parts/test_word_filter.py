@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import re
-import sys
 from typing import Any
 from unicodedata import normalize
 
@@ -13,6 +12,7 @@ import pytest
 from connserver.parts import WordFilter
 from connserver.parts.visible_text import visible_text
 from tests.support.docs import DOCS
+from tests.support.tracing import count_lines
 
 WORDS = WordFilter(
     ["ass", "hell", "shit", "penis", "whore", "god", "cop", "bilge rat", "drat*", "*dolt*", "coño",
@@ -112,21 +112,7 @@ def test_an_unusable_list_is_rejected(words: Any) -> None:
 
 
 def executed_lines(text: str) -> int:
-    """A measure of work that does not depend on the machine."""
-    count = 0
-
-    def trace(*_: object) -> Any:
-        nonlocal count
-        count += 1
-        return trace
-
-    previous = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        WORDS.mask(visible_text(text))
-    finally:
-        sys.settrace(previous)
-    return count
+    return count_lines(lambda: WORDS.mask(visible_text(text)), within="")
 
 
 @pytest.mark.parametrize("unit", ["!", "s ", "$h!", "dolt", "1|", "a\u0301", "\u200d", "\ufdfa", "笨"])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import tracemalloc
 from typing import Any
 
@@ -13,6 +12,7 @@ from connserver.errors import ClientError
 from connserver.limits import Limits
 from connserver.protocol.encodings import Encoding, decode, encode
 from connserver.protocol.model import Siblings, pack, unpack
+from tests.support.tracing import count_lines
 
 LIMITS = Limits()
 CLASSIC, XML, JSON, MSGPACK = Encoding
@@ -456,18 +456,7 @@ def test_long_strings_are_not_processed_character_by_character_in_python(
     encoding: Encoding, around: tuple[bytes, bytes], unit: bytes
 ) -> None:
     """All clients of a gateway wait while it decodes a message."""
-    lines = 0
-
-    def count(*event: object) -> Any:
-        nonlocal lines
-        lines += 1
-        return count
-
     begin, end = around
     data = begin + unit * (65_000 // len(unit)) + end
-    sys.settrace(count)
-    try:
-        message = decode(encoding, data, LIMITS)
-    finally:
-        sys.settrace(None)
-    assert len(str(message["a"])) > 10_000 and lines < 1_000
+    assert len(str(decode(encoding, data, LIMITS)["a"])) > 10_000
+    assert count_lines(lambda: decode(encoding, data, LIMITS), within="") < 1_000

@@ -23,7 +23,7 @@ from partition.group import Group
 from partition.kernel import scans
 from partition.testing import TestWorld
 from partition.testing.invariants import TrackingStore
-from tests.support.line_counts import count_lines
+from tests.support.tracing import count_lines
 
 FEW, MANY = 4, 24
 KEPT_S = 1_000

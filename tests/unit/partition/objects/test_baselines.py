@@ -7,8 +7,7 @@ import random
 import sys
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable
-from pathlib import Path
-from types import FrameType
+from functools import partial
 from typing import Any, Literal, NotRequired, TypedDict
 from unittest.mock import patch
 
@@ -27,6 +26,7 @@ from partition.objects.small_values import LARGE_LIST_ITEMS, LARGE_MAP_BYTES
 from partition.objects.stored_entries import BLOCK_ENTRIES
 from partition.objects.transaction import Transaction
 from partition.objects.watched_maps import WatchedMap
+from tests.support.tracing import count_calls
 from tests.unit.partition.stages import ANN, HERE, Stage
 
 plugin = Plugin("stage", version="1")
@@ -387,20 +387,9 @@ def test_a_rollback_returns_to_transient_fields_that_a_snapshot_has_restored() -
     assert table.stage.fields()["pawns"] == units(1)
 
 
-def count_calls(table: Table, change: Callable[[Any], Any]) -> int:
+def transaction_calls(table: Table, change: Callable[[Any], Any]) -> int:
     """The number of Python calls in a transaction, apart from those that pack and unpack each Ref."""
-    calls = 0
-
-    def count(frame: FrameType, event: str, argument: object) -> None:
-        nonlocal calls
-        calls += event == "call" and Path(frame.f_code.co_filename).stem not in ("exact_form", "__init__")
-
-    sys.setprofile(count)
-    try:
-        table.run(change)
-    finally:
-        sys.setprofile(None)
-    return calls
+    return count_calls(partial(table.run, change), ignored=("exact_form.py", "__init__.py"))
 
 
 @pytest.mark.slow(after=12)
@@ -408,6 +397,8 @@ def count_calls(table: Table, change: Callable[[Any], Any]) -> int:
 def test_the_number_of_calls_does_not_grow_with_a_map(size: int) -> None:
     table = Table(size)
     assert isinstance(table.stage.fields()["pawns"], WatchedMap) == (size >= FIRST_WATCHED)
-    assert count_calls(table, lambda player: player.units["u0"]["hp"]) <= 25
-    assert count_calls(table, lambda player: player.pawns["u0"].update(hp=2)) <= 35
-    assert count_calls(table, lambda player: [pawn.update(hp=3) for pawn in player.pawns.values()]) <= 45
+    assert transaction_calls(table, lambda player: player.units["u0"]["hp"]) <= 25
+    assert transaction_calls(table, lambda player: player.pawns["u0"].update(hp=2)) <= 35
+    assert (
+        transaction_calls(table, lambda player: [pawn.update(hp=3) for pawn in player.pawns.values()]) <= 45
+    )

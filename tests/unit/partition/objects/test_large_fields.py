@@ -29,6 +29,7 @@ from partition.objects.large_lists import BLOCK_ITEMS
 from partition.objects.shared_change import SharedChange, combined, shared_state
 from partition.objects.small_values import LARGE_LIST_ITEMS
 from partition.objects.watched_maps import WatchedMap
+from tests.support.tracing import tracing
 from tests.support.values import exactly
 from tests.unit.partition.stages import ANN, Stage, caller
 
@@ -533,16 +534,15 @@ def test_a_callback_that_runs_out_of_memory_changes_nothing() -> None:
             before = repr(run.stage.fields()), run.stage.store.image(ANN)
             acts["now"] = lambda ctx, me, line=line: change(me) or sys.settrace(fail_at(line))
             try:
-                outcome = run.stage.run.attempt(
-                    Invocation(
-                        policies.USER_METHOD, run.stage.run.plugins.methods["stage.do"], ANN, caller(), {}
-                    ),
-                    1.0,
-                )
+                with tracing(None):  # the handler starts the trace
+                    outcome = run.stage.run.attempt(
+                        Invocation(
+                            policies.USER_METHOD, run.stage.run.plugins.methods["stage.do"], ANN, caller(), {}
+                        ),
+                        1.0,
+                    )
             except MemoryError:
                 break  # the store has changed in part: the process ends
-            finally:
-                sys.settrace(None)
             run.stage.store.check_invariants()
             assert outcome.error is not None, line
             assert (repr(run.stage.fields()), run.stage.store.image(ANN)) == before, line

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import sys
 import tracemalloc
 from typing import Any, ClassVar
 
@@ -21,6 +20,7 @@ from partition.objects.indexes import LARGE_OBJECT_BYTES, MARKED_OBJECTS
 from partition.objects.kinds import TRANSIENT, Kinds
 from partition.objects.live_objects import IDLE_OBJECT_BYTES
 from partition.objects.store import Store
+from tests.support.tracing import tracing
 
 plugin = Plugin("stage", version="1")
 
@@ -131,15 +131,12 @@ def test_an_interrupted_lookup_continues_where_it_was(
     index, attempts = store.index(PET), 0
     while True:
         attempts += 1
-        before = sys.gettrace()
-        sys.settrace(interrupt)
         try:
-            holders = index.holders("colour", "1", 3)
+            with tracing(interrupt):
+                holders = index.holders("colour", "1", 3)
             break
         except TimeoutError:
             assert attempts < 100
-        finally:
-            sys.settrace(before)
     assert attempts > 3 and holders == {oid(number) for number in range(1, 30, 3)}
     store.check_invariants()
 

@@ -1,7 +1,5 @@
 """A `TestWorld` checks only what can have changed, and still notices a fault at the call that causes it."""
 
-import sys
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -11,6 +9,7 @@ from connserver.world import Avatar, Entity, TileMap, World
 from partition.features.worlds.zone import Zone
 from partition.objects.indexes import KindIndex
 from partition.testing import TestWorld
+from tests.support.tracing import count_calls
 
 
 class Quarry:
@@ -63,20 +62,9 @@ class Quarry:
             assert self.view.call("land.craft")["status"] == 0
 
 
-def function_calls(action: Callable[[], object]) -> int:
-    events: list[str] = []
-    previous = sys.getprofile()
-    sys.setprofile(lambda frame, event, argument: events.append(event))
-    try:
-        action()
-    finally:
-        sys.setprofile(previous)
-    return events.count("call")
-
-
 def test_calls_and_ticks_do_no_work_for_untouched_entities() -> None:
     def work(quarry: Quarry) -> int:
-        return function_calls(lambda: (quarry.craft(3), quarry.world.advance(0.3)))
+        return count_calls(lambda: (quarry.craft(3), quarry.world.advance(0.3)))
 
     assert work(Quarry(12)) <= 1.1 * work(Quarry(1))
 

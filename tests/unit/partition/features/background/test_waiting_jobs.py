@@ -19,8 +19,8 @@ from partition.objects.memory import MemoryLimit
 from partition.report import JOBS_LATE_S, TIMERS_LATE_S, backlogs
 from partition.testing import TestWorld
 from tests.support.job_game import Service, job_game
-from tests.support.line_counts import count_lines
 from tests.support.operator import operator
+from tests.support.tracing import count_lines
 
 
 class Backlog:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
-from types import FrameType
 from typing import Any
 
 import pytest
@@ -13,6 +11,7 @@ from connserver import Object, Plugin, Ref, Refused
 from connserver.plugin import Member, RoomObject, every, method, shared
 from connserver.plugin.context import Context
 from partition.testing import Client, TestWorld
+from tests.support.tracing import count_calls
 
 
 class Player(Object):
@@ -523,25 +522,14 @@ def test_a_room_whose_wait_ends_while_its_plugin_is_not_attached_starts_when_it_
 def test_ticks_skip_idle_rooms() -> None:
     def calls(rooms: int) -> int:
         """The Python functions that two seconds of ticks call while there are so many rooms."""
-        world, found = TestWorld([game()], partitions=1), 0
+        world = TestWorld([game()], partitions=1)
         ann = world.login("ann")
         for number in range(rooms):
             ann.call("room.join", room=f"match:{number}")
             ann.call("room.leave", room=f"match:{number}")
         world.advance(1)
         group, now = world._cluster.groups[0], world._cluster.now
-
-        def count(frame: FrameType, event: str, argument: object) -> None:
-            nonlocal found
-            found += event == "call"
-
-        sys.setprofile(count)
-        try:
-            for tick in range(1, 21):
-                group.tick(now + tick / 10)
-        finally:
-            sys.setprofile(None)
-        return found
+        return count_calls(lambda: [group.tick(now + tick / 10) for tick in range(1, 21)])
 
     assert calls(30) == calls(1)
 

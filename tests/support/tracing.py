@@ -1,0 +1,51 @@
+"""Traces code, and measures work in lines or calls, which unlike time do not depend on the machine."""
+
+import gc
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import Any
+
+
+@contextmanager
+def tracing(trace: Callable[[FrameType, str, Any], Any] | None) -> Iterator[None]:
+    """Set a trace function, and pause the garbage collector.
+
+    A collection would close the generators that earlier tests left suspended, and they would be traced too.
+    """
+    previous, thresholds = sys.gettrace(), gc.get_threshold()
+    gc.set_threshold(0)  # unlike `gc.disable`, this holds when the traced code calls `gc.enable`
+    sys.settrace(trace)
+    try:
+        yield
+    finally:
+        sys.settrace(previous)
+        gc.set_threshold(*thresholds)
+
+
+def count_lines(
+    action: Callable[[], object], ignored: tuple[str, ...] = (), within: str = "/partition/"
+) -> int:
+    """Count the lines that run in files whose path contains `within`, except in the `ignored` files."""
+    lines = 0
+
+    def trace(frame: FrameType, event: str, argument: object) -> Any:
+        nonlocal lines
+        if within not in (file := frame.f_code.co_filename) or file.endswith(ignored):
+            return None
+        lines += 1
+        return trace
+
+    with tracing(trace):
+        action()
+    return lines
+
+
+def count_calls(action: Callable[[], object], ignored: tuple[str, ...] = ()) -> int:
+    """Count the calls of Python functions, except those in the `ignored` files."""
+    files: list[str] = []
+    with tracing(lambda frame, event, argument: files.append(frame.f_code.co_filename)):
+        action()
+        called = files.copy()  # without the calls that end the tracing
+    return sum(not file.endswith(ignored) for file in called)
