@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -28,11 +29,17 @@ class Link:
             "publisher": asyncio.Event(),
         }
 
-    async def open(self, up: str) -> str:
-        """Start proxying to this publisher, and return the endpoint for the subscriber."""
+    @asynccontextmanager
+    async def open(self, up: str) -> AsyncIterator[str]:
+        """Proxy to this publisher, and yield the endpoint for the subscriber."""
         self._up = up
         server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
-        return f"tcp://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        try:
+            yield f"tcp://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        finally:
+            server.close()
+            for writer in self._writers:
+                writer.transport.abort()
 
     def cut(self) -> None:
         """Silence all existing connections. New ones still work."""
@@ -91,13 +98,14 @@ def test_both_ends_drop_a_broken_connection_and_reconnect(
 
     async def story() -> None:
         link = Link()
-        subscriber = sockets.subscriber(context, await link.open(up), [b"t"])
-        await heard(subscriber, b"before")
-        await link.pinged.wait()
-        link.cut()
-        await link.given_up["publisher"].wait()
-        await link.given_up["subscriber"].wait()
-        await heard(subscriber, b"after")
+        async with link.open(up) as endpoint:
+            subscriber = sockets.subscriber(context, endpoint, [b"t"])
+            await heard(subscriber, b"before")
+            await link.pinged.wait()
+            link.cut()
+            await link.given_up["publisher"].wait()
+            await link.given_up["subscriber"].wait()
+            await heard(subscriber, b"after")
 
     asyncio.run(asyncio.wait_for(story(), 30))
 
