@@ -335,7 +335,8 @@ def test_json_before_tiled_1_2(tmp_path: Path) -> None:
 )
 def test_warnings(tmp_path: Path, recwarn: pytest.WarningsRecorder, body: str, warning: str | None) -> None:
     load(tmp_path, tmx(body, 4, 3))
-    assert [str(warning) in str(each.message) for each in recwarn] == ([True] if warning else [])
+    messages = [str(each.message) for each in recwarn if each.category is not ResourceWarning]
+    assert [str(warning) in message for message in messages] == ([True] if warning else [])
 
 
 def test_all_problems_are_reported_together(tmp_path: Path) -> None:

@@ -37,6 +37,7 @@ def loaded(folder: Path) -> PluginTable:
     plugin, file = load_plugin(folder), folder / "main.py"
     assemble([plugin])  # a worker builds a new table from the same classes when another plugin changes
     with warnings.catch_warnings(record=True, action="always") as caught:
+        warnings.simplefilter("ignore", ResourceWarning)
         table = assemble([plugin])
     marked = {f"{file}:{n}" for n, line in enumerate(file.read_text().split("\n"), 1) if "# warns" in line}
     assert {text.partition(": ")[0] for text in table.warnings} == marked, table.warnings

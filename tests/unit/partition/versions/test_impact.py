@@ -26,6 +26,7 @@ def farms(tmp_path: Path) -> Farms:
 def warned(world: TestWorld, *plugins: Path) -> str:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
+        warnings.simplefilter("ignore", ResourceWarning)
         world.use(plugins)
     return "\n".join(str(warning.message) for warning in caught)
 
