@@ -49,7 +49,8 @@ class EarlyFailures:
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.failed:
-            errors = [line[:300] for line in report.longreprtext.splitlines() if line.startswith("E ")]
+            lines = [line[:300] for line in report.longreprtext.splitlines()]
+            errors = [line for line in lines if line.startswith("E ")] or lines
             self._config.get_terminal_writer().line("\n".join(["", f"FAILED {report.nodeid}", *errors[:5]]))
 
 
