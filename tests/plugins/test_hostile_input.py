@@ -40,6 +40,7 @@ from tests.plugins.declared_replies import check_deferred_reply
 from tests.plugins.hostile_games import STAGES, Stage, every_part
 from tests.plugins.hostile_values import ANYTHING, LIMITS, SPACE, TEXTS, accents, hostile_values
 from tests.support.identity_provider import IdentityProvider
+from tests.support.tracing import paused_collector
 
 SLOW_S: Final = 0.1
 """CPU time of this thread. Linear work on the largest message takes a fraction of it."""
@@ -76,6 +77,7 @@ class Target:
     is_sampled: bool = False
 
 
+@paused_collector()
 def copying_s() -> float:
     """Measure the machine's present speed, which on a shared host varies by more than a factor of two."""
     largest, began = [[] for _ in range(SPACE // len("[],"))], time.thread_time()
@@ -108,6 +110,7 @@ class Attack:
         is_running = any(group.dispatcher.running for group in self.stage.cluster.groups)
         return is_running and time.thread_time() - self._started > 10 * SLOW_S
 
+    @paused_collector()  # each reset discards a world
     def timed(self, action: Callable[[], bool]) -> tuple[bool, float]:
         """Whether an action succeeds, and its CPU time. A handler that does not end is interrupted."""
         self._is_pristine, self._started = False, time.thread_time()

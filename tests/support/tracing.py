@@ -9,19 +9,26 @@ from typing import Any
 
 
 @contextmanager
-def tracing(trace: Callable[[FrameType, str, Any], Any] | None) -> Iterator[None]:
-    """Set a trace function, and pause the garbage collector.
-
-    A collection would close the generators that earlier tests left suspended, and they would be traced too.
-    """
-    previous, thresholds = sys.gettrace(), gc.get_threshold()
-    gc.set_threshold(0)  # unlike `gc.disable`, this holds when the traced code calls `gc.enable`
-    sys.settrace(trace)
+def paused_collector() -> Iterator[None]:
+    """Keep the garbage of earlier work out of a measurement."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(0)  # unlike `gc.disable`, this holds when the measured code calls `gc.enable`
     try:
         yield
     finally:
-        sys.settrace(previous)
         gc.set_threshold(*thresholds)
+
+
+@contextmanager
+def tracing(trace: Callable[[FrameType, str, Any], Any] | None) -> Iterator[None]:
+    """Set a trace function. It does not see the suspended generators that a collection would close."""
+    previous = sys.gettrace()
+    with paused_collector():
+        sys.settrace(trace)
+        try:
+            yield
+        finally:
+            sys.settrace(previous)
 
 
 def count_lines(
