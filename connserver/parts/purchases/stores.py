@@ -10,6 +10,7 @@ from typing import Any, Literal, get_args
 from connserver.plugin.providers import Provider
 
 PaymentState = Literal["pending", "paid", "cancelled"]
+SandboxAccess = Literal["nobody", "testers", "everyone"]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,6 +31,10 @@ class Product:
     title: str = ""
     prices: Mapping[str, int] = field(default_factory=dict)
 
+    def currency_for(self, wallet: str) -> str:
+        """Return the key in `prices` for a wallet's currency: itself, or else USD, or else the first."""
+        return next((code for code in (wallet, "USD", *self.prices) if code in self.prices), "")
+
 
 @dataclass(frozen=True, kw_only=True)
 class Transaction:
@@ -45,6 +50,9 @@ class Transaction:
     * `at`: when it was bought, in Unix seconds. `Purchases` needs it for `not_before`.
     * `is_sandbox`: it is a test purchase, for which nobody has paid.
     * `token`: what `Store.acknowledge` receives instead of `id`, if the store needs something else.
+    * `is_shared`: it is a family member's copy, which unlocks the product but delivers no goods.
+    * `is_guessable`: the receipt was a bare number, so only the player of its `account` can redeem it.
+    * `buyer`: in an `OrderingStore`, the `buyer` of the `Order`.
     """
 
     id: str
@@ -57,6 +65,9 @@ class Transaction:
     at: float | None = None
     is_sandbox: bool = False
     token: str = ""
+    is_shared: bool = False
+    is_guessable: bool = False
+    buyer: str = ""
 
     def __post_init__(self) -> None:
         if self.state not in get_args(PaymentState):
@@ -67,12 +78,17 @@ class Transaction:
 class Refund:
     """The store has taken back the money for the `Transaction` with this `id`.
 
-    `quantity` is the total number of units refunded so far, or None for all.
+    * `quantity`: the total number of units refunded so far, or None for all.
+    * `at`: when it happened, in Unix seconds. A store that can reverse refunds sets it in all of them, and
+      reports a reversal with the `quantity` 0.
+    * `buyer`: as in `Transaction`.
     """
 
     id: str
     reason: Literal["refund", "chargeback"] = "refund"
     quantity: int | None = None
+    at: float | None = None
+    buyer: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,16 +112,23 @@ class Store(Provider, ABC):
     """A store for `Purchases`. To add your own, implement at least `verify` and `refunds`.
 
     After a crash or a timeout, any method can be called again. `Provider` describes threads and errors.
+
+    `sandbox_access` says who can make [test purchases](purchases.md#test-purchases): `"nobody"`, `"testers"`
+    or `"everyone"`.
     """
 
     role = "store"
+    sandbox_access: SandboxAccess | None = None
 
     def check_product(self, product_id: str, product: Product) -> None:
         """Raise `ValueError` if the store cannot sell a product. Runs when the plugin is loaded."""
 
     @abstractmethod
     def verify(self, receipt: str, sandbox: bool) -> Transaction:
-        """Ask the store about a receipt. Raise `Refused("bad_receipt")` if it is invalid or another app's.
+        """Ask the store about a receipt.
+
+        Clients discard it after `Refused("bad_receipt")`. If somebody may have paid for it, raise
+        `Refused("unknown_receipt")` or `Refused("unsupported_receipt")` instead.
 
         `sandbox` says whether the player may make test purchases. `Purchases` checks the result's player,
         product, state and environment.
@@ -121,6 +144,14 @@ class Store(Provider, ABC):
         `page` is empty for the first page, and after the last. Duplicates and earlier refunds are harmless.
         """
 
+    def list_sales(self, since: float, until: float, page: str) -> tuple[Sequence[Transaction], str]:
+        """Return a page of the real, paid purchases, like `refunds`. It finds those that a restore lost."""
+        return (), ""
+
+    def find_order(self, order_number: str) -> Sequence[Transaction]:
+        """Return the real purchases with this number on their invoice, or this ID. It must not charge."""
+        return ()
+
 
 class OrderingStore(Store):
     """A store in which the server begins each purchase, as on Steam.
@@ -132,3 +163,7 @@ class OrderingStore(Store):
     @abstractmethod
     def create_order(self, order: Order) -> None:
         """Ask the player to approve an order. If this fails, the order is cancelled."""
+
+    def wallet_currency(self, buyer: str, sandbox: bool) -> str:
+        """Return the currency in which a buyer pays, or "" if it is unknown."""
+        return ""
