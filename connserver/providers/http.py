@@ -11,11 +11,13 @@ import io
 import logging
 import socket
 import time
+from collections.abc import Callable
 from contextvars import ContextVar
 from math import isfinite
 from typing import Any, Final
 
 import requests
+from requests import Response as Response
 from requests.adapters import HTTPAdapter
 
 from connserver.plugin.providers import ProviderUnavailable
@@ -40,13 +42,17 @@ class HttpService:
         self.timeout_s = timeout_s
         self._paused_until = 0.0
 
-    def request(self, method: str, url: str, **options: Any) -> requests.Response:
+    def request(
+        self, method: str, url: str, *, is_per_user: Callable[[Response], bool] | None = None, **options: Any
+    ) -> Response:
         """Send a request with the `options` of `requests.request`. The caller handles client errors."""
         if (wait_s := self._paused_until - time.monotonic()) > 0:
             raise ProviderUnavailable(self.title, "is limiting this server's requests", wait_s)
         response = self._send(method, url, options)
         if response.status_code == 429:
             wait_s = self.retry_after_s(response)
+            if is_per_user is not None and is_per_user(response):
+                raise ProviderUnavailable(self.title, "is limiting this player's requests", wait_s)
             # Services ban clients that keep sending. Another thread may have been told to wait longer.
             self._paused_until = max(self._paused_until, time.monotonic() + wait_s)
             raise ProviderUnavailable(self.title, "is limiting this server's requests", wait_s)
