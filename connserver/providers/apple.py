@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import time
 from base64 import b64decode
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache
 from hashlib import sha256
 from math import ceil
@@ -21,7 +23,7 @@ from appstoreserverlibrary.signed_data_verifier import SignedDataVerifier, Verif
 
 from connserver import telemetry
 from connserver.errors import Refused
-from connserver.parts.purchases.stores import Refund, Store, Transaction
+from connserver.parts.purchases.stores import Refund, SandboxAccess, Store, Transaction
 from connserver.plugin.providers import ProviderError, ProviderUnavailable
 from connserver.plugin.secrets import secret
 from connserver.providers.http import MAX_RETRY_S, RETRY_S, TIMEOUT_S, HttpService
@@ -35,9 +37,11 @@ RETRYABLE: Final = (
     APIError.ACCOUNT_NOT_FOUND_RETRYABLE,
     APIError.APP_NOT_FOUND_RETRYABLE,
     APIError.ORIGINAL_TRANSACTION_ID_NOT_FOUND_RETRYABLE,
-    APIError.TRANSACTION_ID_NOT_FOUND,  # Apple has signed the transaction, so its API is lagging
     APIError.PAGINATION_TOKEN_EXPIRED,  # the next poll starts from the first page
 )
+ONE_TIME_TYPES: Final = ("Consumable", "Non-Consumable")
+REFUND_KINDS: Final = ("REFUND", "REVOKE", "REFUND_REVERSED")
+NOT_FOUND: Final = (APIError.TRANSACTION_ID_NOT_FOUND, APIError.INVALID_TRANSACTION_ID)
 MALFORMED: Final = (jwt.PyJWTError, LookupError, TypeError, ValueError)
 
 log = telemetry.get_logger(__name__)
@@ -49,6 +53,7 @@ class AppStore(Store):
     * `key_id`, `issuer_id`: identify an In-App Purchase key from App Store Connect.
     * `key_secret`: the name of the secret that holds the key's `.p8` file.
     * `roots`: the SHA-256 fingerprints of the trusted root certificates, in hexadecimal.
+    * `sandbox_access`: who can make test purchases; see `Store`.
     * `url`: a test server to use instead of Apple's, with its sandbox under `/sandbox`.
     """
 
@@ -61,6 +66,7 @@ class AppStore(Store):
         key_id: str,
         issuer_id: str,
         key_secret: str = "APP_STORE_KEY",
+        sandbox_access: SandboxAccess | None = None,
         roots: Sequence[str] = (APPLE_ROOT_CA_G3,),
         url: str = "",
         timeout_s: float = TIMEOUT_S,
@@ -69,6 +75,7 @@ class AppStore(Store):
         if {len(root) for root in self._roots} != {64}:
             raise ValueError("AppStore: roots must be a list of SHA-256 fingerprints in hexadecimal")
         self.secrets = (key_secret,)
+        self.sandbox_access = sandbox_access
         self._bundle_id, self._key_id, self._issuer_id = bundle_id, key_id, issuer_id
         self._url = url.rstrip("/")
         # Each endpoint has its own rate limit in each environment.
@@ -94,27 +101,60 @@ class AppStore(Store):
         return _transaction(current)
 
     def refunds(self, since: float, until: float, page: str, sandbox: bool) -> tuple[Sequence[Refund], str]:
+        records, page = self._history(REFUND_KINDS, since, until, page, sandbox)
+        refunds = []
+        for kind, at, transaction in self._read_notifications(records):
+            if kind == "REFUND_REVERSED":
+                refunds.append(Refund(transaction.id, quantity=0, at=at))
+            elif transaction.refunded:
+                refunds.append(Refund(transaction.id, quantity=transaction.refunded, at=at))
+        return refunds, page
+
+    def list_sales(self, since: float, until: float, page: str) -> tuple[Sequence[Transaction], str]:
+        records, page = self._history(("ONE_TIME_CHARGE",), since, until, page, sandbox=False)
+        return [transaction for _, _, transaction in self._read_notifications(records)], page
+
+    def find_order(self, order_number: str) -> Sequence[Transaction]:
+        number = order_number.strip().upper()
+        if not re.fullmatch("[0-9A-Z]{1,40}", number):
+            return []
+        if number.isdecimal():
+            reply = self._request("GET", f"transactions/{number}", False)
+            signed = self._decode(reply.get("signedTransactionInfo", ""))
+            return [_transaction(signed)] if signed else []
+        reply = self._request("GET", f"lookup/{number}", False)
+        items = filter(None, map(self._decode, reply.get("signedTransactions") or ()))
+        return [replace(_transaction(signed), order_number=number) for signed in items]
+
+    def _history(
+        self, kinds: Sequence[str], since: float, until: float, page: str, sandbox: bool
+    ) -> tuple[Sequence[Any], str]:
+        """Return a page of notifications. A query has one kind, so the pages go through `kinds` in turn."""
         now = time.time()
         since = min(max(since, now - (29.5 if sandbox else 179) * 86_400), now - 60)
         # A pagination token belongs to one query, so the page carries the query's dates.
-        page = page or f"REFUND {since * 1000:.0f} {max(until, now) * 1000:.0f} "
+        page = page or f"{kinds[0]} {since * 1000:.0f} {max(until, now) * 1000:.0f} "
         kind, start, end, token = page.split(" ", 3)
         query = {"notificationType": kind, "startDate": int(start), "endDate": int(end)}
-        params = {"paginationToken": token or None}
+        params = {"paginationToken": token} if token else {}
         reply = self._request("POST", "notifications/history", sandbox, params=params, json=query)
-        refunds = list(filter(None, map(self._refund, reply.get("notificationHistory") or ())))
+        records = reply.get("notificationHistory") or ()
         if reply.get("hasMore"):
-            return refunds, f"{kind} {start} {end} {reply['paginationToken']}"
-        return refunds, f"REVOKE {start} {end} " if kind == "REFUND" else ""
+            return records, f"{kind} {start} {end} {reply['paginationToken']}"
+        return records, "" if kind == kinds[-1] else f"{kinds[kinds.index(kind) + 1]} {start} {end} "
 
-    def _refund(self, record: Any) -> Refund | None:
-        """Read a notification. Only the transaction in it matters, which has its own signature."""
-        with suppress(*MALFORMED):
-            if signed := self._decode(_unverified(record["signedPayload"])["data"]["signedTransactionInfo"]):
-                transaction = _transaction(signed)
-                return Refund(transaction.id, quantity=transaction.refunded) if transaction.refunded else None
-        log.warning("purchases.refund_unreadable", store=self.name)
-        return None
+    def _read_notifications(self, records: Sequence[Any]) -> Iterator[tuple[str, float, Transaction]]:
+        """Yield the kind, the time and the transaction of each notification about a one-time purchase."""
+        for record in records:
+            signed = None
+            with suppress(*MALFORMED):
+                notification = _unverified(record["signedPayload"])  # its transaction has its own signature
+                kind, at = notification["notificationType"], notification["signedDate"] / 1000
+                signed = self._decode(notification["data"]["signedTransactionInfo"])
+            if signed is None:
+                log.warning("purchases.refund_unreadable", store=self.name)
+            elif signed.rawType in ONE_TIME_TYPES:
+                yield kind, at, _transaction(signed)
 
     def _decode(self, jws: str, online: bool = False) -> Payload | None:
         """Verify a transaction. `online` is only for new ones, as it rejects an expired chain."""
@@ -136,6 +176,8 @@ class AppStore(Store):
         if response.status_code == 200:
             return reply
         code = reply["errorCode"] if isinstance(reply.get("errorCode"), int) else response.status_code
+        if code in NOT_FOUND:
+            return {}
         if code in RETRYABLE:
             raise ProviderUnavailable(TITLE, f"has failed with error {code}")
         remedy = f"check AppStore's bundle_id, key_id and issuer_id, and the secret {self.secrets[0]}"
@@ -187,4 +229,5 @@ def _transaction(signed: Payload) -> Transaction:
         account="" if is_shared else signed.appAccountToken or "",  # a family member is not the buyer
         at=signed.purchaseDate / 1000 if signed.purchaseDate else None,
         is_sandbox=is_sandbox,
+        is_shared=is_shared,
     )

@@ -17,7 +17,7 @@ from google.oauth2.service_account import Credentials
 from connserver import telemetry
 from connserver.errors import Refused
 from connserver.parts.purchases.kinds import digest
-from connserver.parts.purchases.stores import Refund, Store, Transaction
+from connserver.parts.purchases.stores import Refund, SandboxAccess, Store, Transaction
 from connserver.plugin.providers import ProviderError, ProviderUnavailable
 from connserver.plugin.secrets import secret
 from connserver.providers.http import TIMEOUT_S, HttpService
@@ -42,6 +42,7 @@ class GooglePlay(Store):
 
     * `package`: the app's package name.
     * `key_secret`: the name of the secret that holds a service account's JSON key.
+    * `sandbox_access`: who can make test purchases; see `Store`.
     * `url`: a test server to use instead of Google's, with its OAuth endpoint at `/token`.
     """
 
@@ -52,10 +53,12 @@ class GooglePlay(Store):
         package: str,
         *,
         key_secret: str = "GOOGLE_PLAY_KEY",
+        sandbox_access: SandboxAccess | None = None,
         url: str = "",
         timeout_s: float = TIMEOUT_S,
     ) -> None:
         self.secrets = (key_secret,)
+        self.sandbox_access = sandbox_access
         self._package = quote(package, safe="")
         self._url = url.rstrip("/")
         self._http = HttpService(TITLE, timeout_s)
@@ -77,7 +80,7 @@ class GooglePlay(Store):
 
     def acknowledge(self, transaction_id: str, product_id: str, permanent: bool) -> None:
         token, action = transaction_id, "acknowledge" if permanent else "consume"
-        path = f"products/{quote(product_id, safe='')}/tokens/{quote(token, safe='')}:{action}"
+        path = f"purchases/products/{quote(product_id, safe='')}/tokens/{quote(token, safe='')}:{action}"
         if self._request(self._http, "POST", path, json={} if permanent else None) is not None:
             return
         # Google can reject a repetition after a lost reply, with the same error as a premature request.
@@ -96,7 +99,7 @@ class GooglePlay(Store):
             "includeQuantityBasedPartialRefund": "true",
             "token": page or None,
         }
-        reply = self._request(self._voided_http, "GET", "voidedpurchases", params=params)
+        reply = self._request(self._voided_http, "GET", "purchases/voidedpurchases", params=params)
         if reply is None and page:  # the next poll starts from the first page
             raise ProviderUnavailable(TITLE, "has rejected a page token")
         if reply is None:
@@ -105,6 +108,15 @@ class GooglePlay(Store):
             )
         refunds = list(filter(None, map(self._refund, reply.get("voidedPurchases", ()))))
         return refunds, reply.get("tokenPagination", {}).get("nextPageToken", "")
+
+    def find_order(self, order_number: str) -> Sequence[Transaction]:
+        number = order_number.strip().upper()
+        order = self._request(self._http, "GET", f"orders/{number}") if is_token(number) else None
+        token = (order or {}).get("purchaseToken", "")
+        purchase = self._purchase(token)  # an order lacks the account token
+        if purchase is None or "testPurchaseContext" in purchase:
+            return []
+        return [_transaction(token, purchase)]
 
     def _refund(self, voided: dict[str, Any]) -> Refund | None:
         id, quantity = voided.get("orderId"), voided.get("voidedQuantity") or None
@@ -123,14 +135,18 @@ class GooglePlay(Store):
         )
 
     def _purchase(self, token: str) -> dict[str, Any] | None:
-        purchase = self._request(self._http, "GET", f"productsv2/tokens/{token}") if is_token(token) else None
+        purchase = (
+            self._request(self._http, "GET", f"purchases/productsv2/tokens/{token}")
+            if is_token(token)
+            else None
+        )
         if purchase is not None and not purchase.get("productLineItem"):
             raise ProviderUnavailable(TITLE, "has sent a purchase without a product")
         return purchase
 
     def _request(self, http: HttpService, method: str, path: str, **options: Any) -> dict[str, Any] | None:
         """Return the reply, or None if Google rejects the request's arguments."""
-        url = f"{self._url or API_URL}/androidpublisher/v3/applications/{self._package}/purchases/{path}"
+        url = f"{self._url or API_URL}/androidpublisher/v3/applications/{self._package}/{path}"
         for renew in (False, True):  # an access token can be revoked before it expires
             headers = {"Authorization": f"Bearer {self._access_token(renew)}"}
             response = http.request(method, url, headers=headers, **options)

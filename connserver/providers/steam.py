@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Final, Literal
 
@@ -11,6 +11,7 @@ import msgspec
 
 from connserver.errors import Refused
 from connserver.parts import Order, OrderingStore, Product, Refund, SignInProvider, Transaction
+from connserver.parts.purchases.stores import SandboxAccess
 from connserver.plugin.providers import ProviderError
 from connserver.providers.http import TIMEOUT_S
 from connserver.providers.steam_api import (
@@ -28,7 +29,9 @@ from connserver.providers.steam_api import (
 )
 
 MAX_QUANTITY: Final = 2**15 - 1
-MAX_REFUNDS: Final = 1_000
+PAGE_SIZE: Final = 1_000
+WALLET_TIMEOUT_S: Final = 2.0
+"""A shop screen waits for the currency, and can open without it."""
 REPORT_SIZES: Final = (1_000, 10_000, 50_000)
 LANGUAGES: Final = (
     "ar bg cs da de el en es es-419 fi fr hu id it ja ko nl no pl pt pt-BR ro ru sv th tr uk vi zh-CN zh-TW"
@@ -117,7 +120,7 @@ class SteamStore(OrderingStore):
     """Sells products for money from the player's Steam wallet. See [Steam](steam.md).
 
     Each `Product` needs a `title`, `prices` and a number of your choice in `ids`. `key_secret` is the name of
-    the secret with your publisher Web API key.
+    the secret with your publisher Web API key. With `sandbox_access="testers"`, testers' orders are free.
 
     Example:
 
@@ -130,10 +133,20 @@ class SteamStore(OrderingStore):
     name = "steam"
 
     def __init__(
-        self, app_id: int, *, key_secret: str = "STEAM_KEY", url: str = URL, timeout_s: float = TIMEOUT_S
+        self,
+        app_id: int,
+        *,
+        key_secret: str = "STEAM_KEY",
+        sandbox_access: SandboxAccess | None = None,
+        url: str = URL,
+        timeout_s: float = TIMEOUT_S,
     ) -> None:
+        self.sandbox_access = sandbox_access
         self.secrets = [key_secret]
         self._api = WebApi(app_id, key_secret, "Microtransactions", url, timeout_s)
+        self._quick_api = WebApi(
+            app_id, key_secret, "Microtransactions", url, min(timeout_s, WALLET_TIMEOUT_S)
+        )
 
     def development_settings(self) -> list[str]:
         return self._api.development_settings()
@@ -179,20 +192,33 @@ class SteamStore(OrderingStore):
             raise Refused("bad_receipt", "Steam does not know this order")
         if order.status == "Approved":
             order = self._finalize(order, sandbox)
-        if order.status not in STATES:
-            raise ProviderError(f"Steam reports the unknown status {order.status!r}; upgrade ConnServer")
-        return Transaction(
-            id=receipt,
-            product=str(order.items[0].itemid),
-            state=STATES[order.status],
-            quantity=sum(item.qty for item in order.items),
-            refunded=order.refunded,
-            order_number=str(order.transid),
-            at=order.second,
-            is_sandbox=sandbox,
-        )
+        return _transaction(order, sandbox)
+
+    def wallet_currency(self, buyer: str, sandbox: bool) -> str:
+        if not is_unsigned(buyer, 64):
+            return ""
+        wallet = self._quick_api.call("GET", _path("GetUserInfo/v2", sandbox), {"steamid": buyer}, Wallet)
+        return "" if isinstance(wallet, Failure) else wallet.currency
 
     def refunds(self, since: float, until: float, page: str, sandbox: bool) -> tuple[Sequence[Refund], str]:
+        orders, page = self._list_orders(since, until, page, sandbox, lambda order: order.refunded > 0)
+        return [order.refund() for order in orders], page
+
+    def list_sales(self, since: float, until: float, page: str) -> tuple[Sequence[Transaction], str]:
+        orders, page = self._list_orders(
+            since, until, page, False, lambda order: STATES.get(order.status) == "paid"
+        )
+        return [_transaction(order, False) for order in orders], page
+
+    def find_order(self, order_number: str) -> Sequence[Transaction]:
+        if not is_unsigned(number := order_number.strip(), 64):
+            return []
+        order = self._query(number, False, by="transid") or self._query(number, False)
+        return [_transaction(order, False)] if order and order.orderid and order.items else []
+
+    def _list_orders(
+        self, since: float, until: float, page: str, sandbox: bool, matches: Callable[[SteamOrder], bool]
+    ) -> tuple[Sequence[SteamOrder], str]:
         # A page is a second, and the last order ID that has been returned of that second.
         second, last_id = map(int, page.split(":")) if page else (int(since), 0)
         orders = sorted(self._report(second, sandbox), key=lambda order: order.position)
@@ -200,11 +226,10 @@ class SteamStore(OrderingStore):
             return [], ""
         next_page = max(orders[-1].second, second + 1), 0  # a report may end within its last second
         unread = [order for order in orders if (second, last_id) < order.position < next_page]
-        refunded = [order for order in unread if order.orderid and order.refunded]
-        if len(refunded) > MAX_REFUNDS:
-            next_page = refunded[MAX_REFUNDS - 1].position
-        page = "{}:{}".format(*next_page) if next_page[0] <= until else ""
-        return [order.refund() for order in refunded[:MAX_REFUNDS]], page
+        matching = [order for order in unread if order.orderid and order.items and matches(order)]
+        if len(matching) > PAGE_SIZE:
+            next_page = matching[PAGE_SIZE - 1].position
+        return matching[:PAGE_SIZE], "{}:{}".format(*next_page) if next_page[0] <= until else ""
 
     def _initiate(self, order: Order) -> Failure | None:
         buyer = {"steamid": order.buyer}
@@ -213,8 +238,7 @@ class SteamStore(OrderingStore):
             return wallet
         if wallet.status.startswith("Locked"):
             return Failure(Code.NOT_ALLOWED)
-        prices = order.product.prices
-        currency = next(code for code in (wallet.currency, "USD", *prices) if code in prices)
+        currency = order.product.currency_for(wallet.currency)
         languages = (order.language, order.language.partition("-")[0], "en")
         arguments = buyer | {
             "orderid": order.id,
@@ -223,14 +247,14 @@ class SteamStore(OrderingStore):
             "itemcount": 1,
             "itemid[0]": order.product_id,
             "qty[0]": order.quantity,
-            "amount[0]": prices[currency] * order.quantity,
+            "amount[0]": order.product.prices[currency] * order.quantity,
             "description[0]": order.product.title,
         }
         reply = self._api.call("POST", _path("InitTxn/v3", order.is_sandbox), arguments, Accepted)
         return reply if isinstance(reply, Failure) else None
 
-    def _query(self, order_id: str, sandbox: bool) -> SteamOrder | None:
-        reply = self._api.call("GET", _path("QueryTxn/v3", sandbox), {"orderid": order_id}, SteamOrder)
+    def _query(self, order_id: str, sandbox: bool, by: str = "orderid") -> SteamOrder | None:
+        reply = self._api.call("GET", _path("QueryTxn/v3", sandbox), {by: order_id}, SteamOrder)
         if not isinstance(reply, Failure):
             return reply
         if reply.errorcode == Code.INVALID_PARAMETER:  # no other error may make a paid order look unknown
@@ -258,11 +282,27 @@ class SteamStore(OrderingStore):
             arguments = {"type": "SETTLEMENT", "time": start, "maxresults": size}
             reply = self._api.call("GET", _path("GetReport/v5", sandbox), arguments, Report)
             if isinstance(reply, Failure):
-                raise reply.exception("list refunds")
+                raise reply.exception("list orders")
             orders = reply.orders
             if not orders or any(order.second > second for order in orders):
                 break
         return orders
+
+
+def _transaction(order: SteamOrder, sandbox: bool) -> Transaction:
+    if order.status not in STATES:
+        raise ProviderError(f"Steam reports the unknown status {order.status!r}; upgrade ConnServer")
+    return Transaction(
+        id=str(order.orderid),
+        product=str(order.items[0].itemid),
+        state=STATES[order.status],
+        quantity=sum(item.qty for item in order.items),
+        refunded=order.refunded,
+        order_number=str(order.transid),
+        at=int((order.timecreated or order.time).timestamp()),
+        is_sandbox=sandbox,
+        buyer=order.buyer,
+    )
 
 
 def _path(method: str, sandbox: bool) -> str:

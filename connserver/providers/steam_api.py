@@ -133,13 +133,19 @@ class _Item(msgspec.Struct):
 
 
 class SteamOrder(msgspec.Struct):
-    """`orderid` is 0 for a sale that began in the Steam store."""
+    """`orderid` is 0 for a sale that began in the Steam store. In a report, `time` is its last change."""
 
     orderid: int
     transid: int
     status: str
     time: Annotated[datetime, msgspec.Meta(tz=True)]
     items: tuple[_Item, ...] = ()
+    steamid: int = 0
+    timecreated: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
+
+    @property
+    def buyer(self) -> str:
+        return str(self.steamid or "")
 
     @property
     def second(self) -> int:
@@ -155,7 +161,12 @@ class SteamOrder(msgspec.Struct):
 
     def refund(self) -> Refund:
         quantity = None if self.status in REVERSED else self.refunded
-        return Refund(str(self.orderid), "chargeback" if self.status == "Chargedback" else "refund", quantity)
+        return Refund(
+            str(self.orderid),
+            "chargeback" if self.status == "Chargedback" else "refund",
+            quantity,
+            buyer=self.buyer,
+        )
 
 
 class Report(msgspec.Struct):

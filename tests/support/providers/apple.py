@@ -74,6 +74,8 @@ class AppleServer(ProviderServer):
         self.leaf = Signer(self.url, Signer(self.url, root, INTERMEDIATE_OID), LEAF_OID)
         self.options: dict[str, Any] = {"bundle_id": BUNDLE_ID, "key_id": KEY_ID, "issuer_id": ISSUER_ID}
         self.options |= {"url": self.url, "roots": [root.certificate.fingerprint(SHA256()).hex()]}
+        self.options["sandbox_access"] = "everyone"  # as in the setup guide
+        self._notified_ms = 0
         self.secrets: dict[str, str] = {}
         self.retry_after_s = 1
         self.transactions: dict[str, dict[str, Any]] = {}
@@ -111,7 +113,14 @@ class AppleServer(ProviderServer):
                 **({"appAccountToken": account} if account else {}),
                 **fields,
             }
-            return self.leaf.sign(self.transactions[id])
+            receipt = self.leaf.sign(transaction := self.transactions[id])
+            if transaction["originalTransactionId"] == id:
+                self.notify("ONE_TIME_CHARGE", receipt, transaction["environment"])
+            return receipt
+
+    def order_number(self, receipt: str) -> str:
+        """Return the order ID on the buyer's invoice."""
+        return f"M{claims(receipt)['originalTransactionId']}"
 
     def restore(self, receipt: str) -> str:
         """Return the receipt that another device gets for the same purchase."""
@@ -131,10 +140,18 @@ class AppleServer(ProviderServer):
             kind = "REVOKE" if is_shared else "REFUND"
             self.notify(kind, self.leaf.sign(signed | revocation), signed["environment"])
 
+    def reverse_refund(self, receipt: str) -> None:
+        with self.lock:
+            transaction = self.transactions[claims(receipt)["originalTransactionId"]]
+            for field in ("revocationDate", "revocationType", "revocationPercentage"):
+                del transaction[field]
+            self.notify("REFUND_REVERSED", self.leaf.sign(transaction), transaction["environment"])
+
     def notify(self, kind: str, transaction: str, environment: str = "Production") -> None:
         data = {"bundleId": BUNDLE_ID, "environment": environment, "signedTransactionInfo": transaction}
         payload = {"notificationType": kind, "notificationUUID": str(uuid4()), "version": "2.0", "data": data}
         with self.lock:
+            payload["signedDate"] = self._notified_ms = max(self._notified_ms + 1, now_ms())
             self.notifications.append((environment, kind, now_ms(), self.leaf.sign(payload)))
 
     def answer(self, request: Request) -> Reply:
@@ -149,6 +166,11 @@ class AppleServer(ProviderServer):
                 if self.transactions.get(id, {}).get("environment") != environment:
                     return error(4040010 if id.isdecimal() else 4000006)
                 return Reply({"signedTransactionInfo": self.leaf.sign(self.transactions[id])})
+            case "GET", ["lookup", number] if environment == "Production":
+                transaction = self.transactions.get(number[1:], {})
+                if transaction.get("environment") != environment:
+                    return Reply({"status": 1})
+                return Reply({"status": 0, "signedTransactions": [self.leaf.sign(transaction)]})
             case "POST", ["notifications", "history"]:
                 return self._history(
                     environment, json.loads(request.body), request.query.get("paginationToken")

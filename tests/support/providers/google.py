@@ -132,18 +132,33 @@ class GoogleServer(ProviderServer):
             return self._grant(request.form)
         if self.access_tokens.get(request.headers["Authorization"].removeprefix("Bearer "), 0) < time.time():
             return error(401, "authError")
-        prefix, _, path = request.path.partition("/purchases/")
-        if prefix != f"/androidpublisher/v3/applications/{PACKAGE}":
+        package, _, path = request.path.removeprefix("/androidpublisher/v3/applications/").partition("/")
+        if package != PACKAGE:
             return error(404, "applicationNotFound")
         match request.method, [unquote(segment).lower() for segment in re.split("[/:]", path)]:
-            case "GET", ["voidedpurchases"]:
+            case "GET", ["purchases", "voidedpurchases"]:
                 return self._list_voided(request.query)
-            case "GET", ["productsv2", "tokens", token]:
+            case "GET", ["purchases", "productsv2", "tokens", token]:
                 # The copy is sent after the lock is released.
                 return self._token_error(token) or Reply(json.loads(json.dumps(self.purchases[token])))
-            case "POST", ["products", product, "tokens", token, "consume" | "acknowledge" as action]:
+            case "POST", [
+                "purchases",
+                "products",
+                product,
+                "tokens",
+                token,
+                "consume" | "acknowledge" as action,
+            ]:
                 return self._token_error(token) or self._acknowledge(token, product, action)
+            case "GET", ["orders", number]:
+                return self._order(number.upper())
         return Reply(status=404)
+
+    def _order(self, number: str) -> Reply:
+        for token, purchase in self.purchases.items():
+            if purchase.get("orderId") == number and token not in self._foreign:
+                return Reply({"orderId": number, "purchaseToken": token})
+        return error(404, "notFound")
 
     def _grant(self, form: dict[str, str]) -> Reply:
         if form.get("grant_type") != "urn:ietf:params:oauth:grant-type:jwt-bearer":

@@ -190,7 +190,7 @@ class SteamServer(ProviderServer):
         return success(**order.ids())
 
     def _query(self, fields: dict[str, str], sandbox: bool) -> Reply:
-        order = self.orders.get(fields["orderid"])
+        order = self.orders.get(fields.get("orderid") or str(2**64 - 1 - int(fields["transid"])))
         return success(**order.json()) if order and order.is_sandbox == sandbox else failure(3)
 
     def _finalize(self, fields: dict[str, str], sandbox: bool) -> Reply:

@@ -65,7 +65,7 @@ def all_refunds(store: SteamStore, until: float = NOW + 100, sandbox: bool = Fal
     page = ""
     for _ in range(100):
         batch, page = store.refunds(NOW + 0.5, until, page, sandbox)
-        assert len(batch) <= module.MAX_REFUNDS
+        assert len(batch) <= module.PAGE_SIZE
         refunds += batch
         if not page:
             return refunds
@@ -160,11 +160,13 @@ def test_a_purchase_stays_in_its_environment(steam: SteamServer, store: SteamSto
     store.create_order(replace(ORDER, is_sandbox=sandbox))
     assert store.verify(ID, sandbox).state == "pending"
     steam.approve(ID)
-    paid = Transaction(id=ID, product="7", quantity=3, order_number=str(2**63), at=NOW, is_sandbox=sandbox)
+    paid = Transaction(
+        id=ID, product="7", quantity=3, order_number=str(2**63), at=NOW, is_sandbox=sandbox, buyer=ANN
+    )
     assert store.verify(ID, sandbox) == store.verify(ID, sandbox) == paid
     assert [order.amount for order in steam.charged(ANN)] == ([] if sandbox else [597])
     steam.refund(ID)
-    assert all_refunds(store, sandbox=sandbox) == [Refund(ID)]
+    assert all_refunds(store, sandbox=sandbox) == [Refund(ID, buyer=ANN)]
     assert all(("Sandbox" in request.path) == sandbox for request in steam.requests)
     assert outcome(store.verify, ID, not sandbox) == outcome(store.verify, "gems", sandbox) == "bad_receipt"
 
@@ -279,11 +281,11 @@ def test_an_unknown_status_is_an_incident(steam: SteamServer, store: SteamStore)
 @pytest.mark.parametrize(
     ("status", "refund"),
     [
-        ("Refunded", Refund(ID)),
-        ("RefundedSuspectedFraud", Refund(ID)),
-        ("RefundedFriendlyFraud", Refund(ID)),
-        ("Chargedback", Refund(ID, "chargeback")),
-        ("PartialRefund", Refund(ID, quantity=2)),
+        ("Refunded", Refund(ID, buyer=ANN)),
+        ("RefundedSuspectedFraud", Refund(ID, buyer=ANN)),
+        ("RefundedFriendlyFraud", Refund(ID, buyer=ANN)),
+        ("Chargedback", Refund(ID, "chargeback", buyer=ANN)),
+        ("PartialRefund", Refund(ID, quantity=2, buyer=ANN)),
     ],
 )
 @pytest.mark.usefixtures("approved")
@@ -314,7 +316,7 @@ def test_pages_have_every_refund_once(
     report_limit: int,
 ) -> None:
     monkeypatch.setattr(module, "REPORT_SIZES", [size // scale for size in module.REPORT_SIZES])
-    monkeypatch.setattr(module, "MAX_REFUNDS", max(module.MAX_REFUNDS // scale, 25))
+    monkeypatch.setattr(module, "PAGE_SIZE", max(module.PAGE_SIZE // scale, 25))
     steam.report_limit = report_limit
     chance = random.Random(1)
     for second, count in enumerate(per_second):
@@ -328,6 +330,6 @@ def test_pages_have_every_refund_once(
 def test_paging_skips_store_sales_and_stops_at_the_end(steam: SteamServer, store: SteamStore) -> None:
     steam.orders = {str(n): SteamOrder(str(n), ANN, NOW + 1 + n, status="Refunded") for n in range(9)}
     steam.report_limit = 2
-    assert all_refunds(store, until=NOW + 3) == [Refund("1"), Refund("2")]
+    assert all_refunds(store, until=NOW + 3) == [Refund("1", buyer=ANN), Refund("2", buyer=ANN)]
     steam.fail_next(Fault(failure(4)))
     assert outcome(all_refunds, store) == "provider_unavailable"
