@@ -10,28 +10,25 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from concurrent.futures import wait as wait_for
 from contextlib import ExitStack, contextmanager, suppress
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Final
 from urllib.parse import urljoin, urlsplit
-from urllib.request import ProxyHandler, Request, getproxies, proxy_bypass
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from connserver import __version__, telemetry
+from connserver import telemetry
 from connserver.auth.identity import Undecided
 from connserver.auth.keys import Key, matching_keys, parse_jwks
 from connserver.errors import ClientError
+from connserver.runtime.http_client import Request, TimedOut, TooLarge, Unreachable, find_proxy, send
 from connserver.util.addresses import is_loopback
 from connserver.util.backoff import Backoff
-from connserver.util.resolver import RESOLVER, is_address
 from connserver.util.text_file import decode_text
 
 REFRESH_INTERVAL_S: Final = 600.0
@@ -47,9 +44,8 @@ MAX_ABSENT_KEYS: Final = 256
 FETCH_WINDOW_S: Final = 600.0
 MAX_FETCHES: Final = 20
 """Maximum number of fetches by all gateways of a host in FETCH_WINDOW_S, whatever tokens they receive."""
-CONNECT_TIMEOUT_S: Final = 3.0
-RESPONSE_TIMEOUT_S: Final = 3.0
-"""Timeout for the whole response, once the connection is open."""
+RESPONSE_TIMEOUT_S: Final = 6.0
+"""Timeout for a whole fetch, including the DNS lookup."""
 KEY_WAIT_TIMEOUT_S: Final = 4.0
 """How long a login waits for keys. By default, a client has 5 s to log in."""
 MAX_RESPONSE_BYTES: Final = 262_144
@@ -220,70 +216,37 @@ class NoAnswer(ValueError):
 
 def fetch(address: str) -> str:
     """Get the JWKS at this address, and check it; ValueError says why it cannot be used."""
-    connection, target, timed_out = _connection(address), urlsplit(address), threading.Event()
-    path = (target.path or "/") + (f"?{target.query}" if target.query else "")
-    headers = {"User-Agent": f"ConnServer/{__version__}", "Accept": "application/json"}
+    headers = {"Accept": "application/json"}
+    request = Request("GET", address, headers, RESPONSE_TIMEOUT_S, MAX_RESPONSE_BYTES, proxy=_proxy(address))
     try:
-        if not is_address(connection.host):
-            # `connect` would resolve it without a timeout
-            RESOLVER.look_up(connection.host).result(CONNECT_TIMEOUT_S)
-        connection.connect()
-        # The timeout of a socket is for each of its reads, and a server could send one byte at a time.
-        watchdog = threading.Timer(RESPONSE_TIMEOUT_S, _interrupt, (connection.sock, timed_out))
-        watchdog.daemon = True
-        watchdog.start()
-        try:
-            connection.request("GET", path, headers=headers)
-            response = connection.getresponse()
-            content = response.read(MAX_RESPONSE_BYTES + 1) if response.status == 200 else b""
-        finally:
-            watchdog.cancel()
-        if timed_out.is_set():
-            raise TimeoutError
-    except (OSError, HTTPException) as error:
-        if timed_out.is_set() or isinstance(error, TimeoutError):
-            raise NoAnswer(f"{address} has not answered within {RESPONSE_TIMEOUT_S:g} s") from None
-        raise NoAnswer(f"{address} cannot be reached: {error or type(error).__name__}") from None
-    finally:
-        connection.close()
-    if 300 <= response.status < 400:
-        location = urljoin(address, response.getheader("Location", ""))
+        response, is_too_large = send(request), False
+    except TooLarge as error:
+        response, is_too_large = error.response, True
+    except TimedOut:
+        raise NoAnswer(f"{address} has not answered within {RESPONSE_TIMEOUT_S:g} s") from None
+    except Unreachable as error:
+        raise NoAnswer(f"{address} cannot be reached: {error}") from None
+    if 300 <= response.status_code < 400:
+        location = urljoin(address, response.headers.get("Location", ""))
         raise ValueError(f"{address} redirects to {location[:200]!a}; configure that address if you trust it")
-    if response.status != 200:
-        raise ValueError(f"{address} returned HTTP status {response.status}")
-    if len(content) > MAX_RESPONSE_BYTES:
+    if response.status_code != 200:
+        raise ValueError(f"{address} returned HTTP status {response.status_code}")
+    if is_too_large:
         raise ValueError(f"{address} sends more than {MAX_RESPONSE_BYTES} bytes, so it is not a JWKS")
     try:
-        parse_jwks(content)
+        parse_jwks(response.content)
     except ValueError as error:
         raise ValueError(f"the response from {address} cannot be used: {error}") from None
-    return decode_text(content)
+    return decode_text(response.content)
 
 
-def _connection(address: str) -> HTTPConnection:
-    """A connection to the server, through the proxy that HTTPS_PROXY names, if there is one."""
+def _proxy(address: str) -> str | None:
+    """Return the proxy in HTTPS_PROXY, if it applies. Like urllib, reach the proxy itself without TLS."""
     target = urlsplit(address)
-    host = target.hostname or ""
-    if target.scheme != "https":
-        return HTTPConnection(host, target.port, timeout=CONNECT_TIMEOUT_S)
-    proxy = getproxies().get("https")
-    if not proxy or is_loopback(host) or proxy_bypass(target.netloc):
-        return HTTPSConnection(host, target.port, timeout=CONNECT_TIMEOUT_S)
-    request = Request(address)
-    try:
-        ProxyHandler({}).proxy_open(request, proxy, "https")  # parses the URL as urllib does
-        connection = HTTPSConnection(request.host, timeout=CONNECT_TIMEOUT_S)
-    except (ValueError, HTTPException):  # without the error, which can contain the password
-        raise ValueError("HTTPS_PROXY must have the form http://user:password@host:port") from None
-    login = request.get_header("Proxy-authorization")
-    connection.set_tunnel(host, target.port, {"Proxy-Authorization": login} if login else {})
-    return connection
-
-
-def _interrupt(connected: socket.socket, timed_out: threading.Event) -> None:
-    timed_out.set()
-    with suppress(OSError):
-        socket.socket.shutdown(connected, socket.SHUT_RDWR)  # SSLSocket.shutdown would tear down TLS first
+    if target.scheme != "https" or is_loopback(target.hostname or ""):
+        return None
+    proxy = find_proxy(address, "https")
+    return proxy and proxy.replace("https://", "http://")
 
 
 @contextmanager

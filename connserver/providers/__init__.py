@@ -10,6 +10,6 @@ from connserver.util.extras import require_extra
 require_extra(
     "providers",
     "sign-in, mail and store providers",
-    ("requests", "appstoreserverlibrary", "email_validator", "google.auth"),
+    ("certifi", "jwt", "appstoreserverlibrary", "email_validator", "google.auth"),
     find_spec,  # which does not import them
 )

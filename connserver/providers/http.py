@@ -6,32 +6,27 @@ does. They can contain keys, and players see the reason of a refusal.
 
 from __future__ import annotations
 
-import http.client
-import io
-import logging
-import socket
+import os
 import time
-from collections.abc import Callable
-from contextvars import ContextVar
+from base64 import b64encode
+from collections.abc import Callable, Mapping
+from json import dumps
 from math import isfinite
 from typing import Any, Final
+from urllib.parse import urlencode, urlsplit
 
-import requests
-from requests import Response as Response
-from requests.adapters import HTTPAdapter
+import certifi
 
 from connserver.plugin.providers import ProviderUnavailable
+from connserver.runtime.http_client import Request, TooLarge, Unreachable, find_proxy, send
+from connserver.runtime.http_client import Response as Response
 
 TIMEOUT_S: Final = 8.0
-"""For connecting, and then for the whole reply."""
+"""For the whole request, from the DNS lookup to the last byte of the reply."""
 MAX_REPLY_BYTES: Final = 32 * 2**20
 """After decompression. Steam's largest report fits."""
 RETRY_S: Final = 5.0
 MAX_RETRY_S: Final = 3600.0
-
-_is_sending = ContextVar("is_sending", default=False)
-for _name in ("urllib3.connection", "urllib3.connectionpool"):  # they log URLs, with players' tickets
-    logging.getLogger(_name).addFilter(lambda record: not _is_sending.get())
 
 
 class HttpService:
@@ -45,7 +40,10 @@ class HttpService:
     def request(
         self, method: str, url: str, *, is_per_user: Callable[[Response], bool] | None = None, **options: Any
     ) -> Response:
-        """Send a request with the `options` of `requests.request`. The caller handles client errors."""
+        """Send a request with the `options` of `_prepare`. The caller handles client errors.
+
+        Status 429 pauses all requests to the service, unless `is_per_user` is true for that response.
+        """
         if (wait_s := self._paused_until - time.monotonic()) > 0:
             raise ProviderUnavailable(self.title, "is limiting this server's requests", wait_s)
         response = self._send(method, url, options)
@@ -61,7 +59,7 @@ class HttpService:
             raise ProviderUnavailable(self.title, problem, self.retry_after_s(response))
         return response
 
-    def json(self, response: requests.Response) -> dict[str, Any]:
+    def json(self, response: Response) -> dict[str, Any]:
         """Return the JSON object in a response. Anything else, such as a maintenance page, is an outage."""
         try:
             body = response.json()
@@ -71,7 +69,7 @@ class HttpService:
             raise ProviderUnavailable(self.title, f"has sent an invalid reply (HTTP {response.status_code})")
         return body
 
-    def retry_after_s(self, response: requests.Response) -> float:
+    def retry_after_s(self, response: Response) -> float:
         """Return how long the service asks to wait."""
         try:
             seconds = float(response.headers.get("Retry-After", ""))
@@ -79,68 +77,57 @@ class HttpService:
             return RETRY_S
         return min(max(seconds, 0.0), MAX_RETRY_S) if isfinite(seconds) else RETRY_S
 
-    def _send(self, method: str, url: str, options: dict[str, Any]) -> requests.Response:
-        _is_sending.set(True)
+    def _send(self, method: str, url: str, options: dict[str, Any]) -> Response:
         try:
-            with requests.Session() as session:
-                for scheme in ("http://", "https://"):
-                    session.mount(scheme, _DeadlineAdapter())
-                # Unlike `stream=True`, a hook also limits the body of a redirect.
-                session.hooks["response"].append(self._read_body)
-                return session.request(method, url, timeout=self.timeout_s, allow_redirects=False, **options)
-        except (requests.RequestException, ValueError) as error:  # a ValueError quotes an invalid header
+            return send(self._prepare(method, url, **options))
+        except TooLarge:
+            problem = f"has sent more than {MAX_REPLY_BYTES:,} bytes"
+        except Unreachable as error:
+            problem = f"cannot be reached ({error})"
+        except ValueError as error:  # it can quote what could not be encoded
             problem = f"cannot be reached ({type(error).__name__})"
-        finally:
-            _is_sending.set(False)
         raise ProviderUnavailable(self.title, problem)  # `from None` would keep the error as `__context__`
 
-    def _read_body(self, response: requests.Response, **options: Any) -> None:
-        body = bytearray()
-        with response:
-            for chunk in response.iter_content(65_536):
-                body += chunk
-                if len(body) > MAX_REPLY_BYTES:
-                    raise ProviderUnavailable(self.title, f"has sent more than {MAX_REPLY_BYTES:,} bytes")
-        response._content = bytes(body)
+    def _prepare(
+        self,
+        method: str,
+        url: str,
+        *,
+        params: Mapping[str, object] | None = None,
+        data: Mapping[str, object] | str | bytes | None = None,
+        json: object = None,
+        headers: Mapping[str, str] | None = None,
+        auth: tuple[str, str] | None = None,
+        verify: str | None = None,
+    ) -> Request:
+        """Encode a request. A mapping in `data` is a form, `auth` a Basic login, and `verify` a CA bundle."""
+        implied = {}
+        if query := _encode_form(params or {}):
+            url += f"{'&' if '?' in url else '?'}{query}"
+        if isinstance(data, Mapping):
+            data, implied["Content-Type"] = _encode_form(data), "application/x-www-form-urlencoded"
+        elif json is not None:
+            data, implied["Content-Type"] = dumps(json, allow_nan=False), "application/json"
+        if auth is not None:
+            implied["Authorization"] = f"Basic {b64encode(':'.join(auth).encode()).decode()}"
+        for name in headers or ():
+            implied.pop(name.title(), None)
+        scheme = urlsplit(url).scheme
+        try:
+            proxy = find_proxy(url, scheme, "all")
+        except ValueError as error:
+            raise Unreachable(str(error)) from None
+        return Request(
+            method,
+            url,
+            {**implied, **(headers or {})},
+            self.timeout_s,
+            MAX_REPLY_BYTES,
+            body=data.encode() if isinstance(data, str) else data,
+            proxy=proxy,
+            roots=verify or os.getenv("REQUESTS_CA_BUNDLE") or os.getenv("CURL_CA_BUNDLE") or certifi.where(),
+        )
 
 
-class _DeadlineAdapter(HTTPAdapter):
-    """Applies the timeout to a whole reply. `requests` restarts it whenever a byte arrives."""
-
-    def get_connection_with_tls_context(self, *arguments: Any, **options: Any) -> Any:
-        pool: Any = super().get_connection_with_tls_context(*arguments, **options)
-        connection_class = pool.ConnectionCls
-
-        def create_connection(**settings: Any) -> Any:
-            connection = connection_class(**settings)
-            connection.response_class = _DeadlineResponse
-            return connection
-
-        pool.ConnectionCls = create_connection
-        return pool
-
-
-class _DeadlineResponse(http.client.HTTPResponse):
-    def __init__(self, sock: socket.socket, *arguments: Any, **options: Any) -> None:
-        super().__init__(sock, *arguments, **options)
-        self.fp = io.BufferedReader(_DeadlineReader(sock, self.fp))
-
-
-class _DeadlineReader(io.RawIOBase):
-    def __init__(self, sock: socket.socket, file: io.BufferedReader) -> None:
-        self._socket = sock
-        self._file = file
-        self._deadline = time.monotonic() + (sock.gettimeout() or TIMEOUT_S)
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int | None:
-        if (remaining_s := self._deadline - time.monotonic()) <= 0:
-            raise TimeoutError
-        self._socket.settimeout(remaining_s)
-        return self._file.raw.readinto(buffer)
-
-    def close(self) -> None:
-        self._file.close()
-        super().close()
+def _encode_form(fields: Mapping[str, object]) -> str:
+    return urlencode({name: value for name, value in fields.items() if value is not None}, doseq=True)

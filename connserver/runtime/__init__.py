@@ -1,1 +1,1 @@
-"""What every process needs to run: lifecycle, signals, timers, rate limits and small web servers."""
+"""What processes need to run: lifecycle, signals, timers, rate limits, small web servers, an HTTP client."""

@@ -31,10 +31,20 @@ class IdentityProvider:
         self.hangs = threading.Event()
         self._released = threading.Event()
         self._count = 0
+        self._is_closed = False
         provider = self
 
         class Handler(BaseHTTPRequestHandler):
+            protocol_version = "HTTP/1.1"
+            disable_nagle_algorithm = True
+
+            def handle(self) -> None:
+                with contextlib.suppress(OSError):  # the gateway has given up
+                    super().handle()
+
             def do_GET(self) -> None:
+                if provider._is_closed:
+                    raise ConnectionAbortedError
                 provider.requests += 1
                 if provider.hangs.is_set():
                     provider._released.wait()
@@ -43,9 +53,8 @@ class IdentityProvider:
                 for name, value in headers.items():
                     self.send_header(name, value)
                 self.send_header("Content-Length", str(len(body)))
-                with contextlib.suppress(OSError):  # the gateway has given up
-                    self.end_headers()
-                    self.wfile.write(body)
+                self.end_headers()
+                self.wfile.write(body)
 
             def log_message(self, *arguments: Any) -> None:
                 pass
@@ -90,6 +99,7 @@ class IdentityProvider:
         self._released.set()
 
     def close(self) -> None:
+        self._is_closed = True
         self.go_on()
         self._server.shutdown()
         self._server.server_close()

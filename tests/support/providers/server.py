@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import json
+import socket
+import ssl
+import subprocess
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any, Literal, Self
 from urllib.parse import parse_qsl, urlsplit
+
+from tests.support.certificates import REQUEST_CERTIFICATE
 
 
 @dataclass(frozen=True)
@@ -42,8 +48,8 @@ class Reply:
 class Fault:
     """Replaces an answer. The request has its effect only if `after_effect` is set.
 
-    `reply` is a `Reply`, an HTTP status, "hang" until the client gives up, "drop" the connection, or raw
-    chunks to write to it.
+    `reply` is a `Reply`, an HTTP status, "hang" until the client gives up, "drop" the connection in the
+    middle of the reply, or raw chunks to write before closing it.
     """
 
     reply: Reply | int | Literal["hang", "drop"] | Iterable[bytes]
@@ -54,7 +60,8 @@ class ProviderServer(ThreadingHTTPServer):
     """Serves `answer` at `url` inside a `with` block.
 
     `answer` and `fault`, a hook that sees every request, run under `lock`. A subclass's controls take it too.
-    `quota` is how many more requests are answered before the rest get `rate_limited`.
+    `quota` is how many more requests are answered before the rest get `rate_limited`. `connections` has
+    every accepted socket; they are kept alive.
     """
 
     request_queue_size = 128
@@ -65,6 +72,7 @@ class ProviderServer(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.lock = threading.RLock()
         self.requests: list[Request] = []
+        self.connections: list[socket.socket] = []
         self.fault: Callable[[Request], Fault | None] = lambda request: None
         self.quota = float("inf")
         self._planned: list[tuple[str, Fault]] = []
@@ -76,6 +84,27 @@ class ProviderServer(ThreadingHTTPServer):
     def __exit__(self, *exception: object) -> None:
         self.shutdown()
         self.server_close()
+        self.close_connections()
+
+    def use_tls(self, folder: Path) -> Path:
+        """Serve HTTPS, and return the certificate's file. Call this before the `with` block."""
+        key, certificate = folder / "key", folder / "certificate"
+        command = ["openssl", *REQUEST_CERTIFICATE, "-keyout", str(key), "-out", str(certificate)]
+        subprocess.run(command, check=True, capture_output=True)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(certificate, key)
+        self.socket = context.wrap_socket(self.socket, server_side=True)
+        self.url = f"https://localhost:{self.server_port}"
+        return certificate
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        self.connections.append(request)
+        super().process_request(request, client_address)
+
+    def close_connections(self) -> None:
+        for connection in self.connections:
+            with suppress(OSError):
+                socket.socket.shutdown(connection, socket.SHUT_RDWR)  # leaves TLS to the handler's thread
 
     def answer(self, request: Request) -> Reply:
         return Reply({})
@@ -102,9 +131,11 @@ class ProviderServer(ThreadingHTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     server: ProviderServer
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
 
     def handle(self) -> None:
-        with suppress(ConnectionError):  # the client gave up, or was killed
+        with suppress(ConnectionError, ssl.SSLError):  # the client gave up, or was killed
             super().handle()
 
     def do_GET(self) -> None:
@@ -114,10 +145,14 @@ class _Handler(BaseHTTPRequestHandler):
             return
         query = dict(parse_qsl(url.query, keep_blank_values=True))
         reply = self.server.respond(Request(self.command, url.path, query, self.headers, body))
+        if not isinstance(reply, Reply) or "Content-Length" in reply.headers:
+            self.close_connection = True
         if isinstance(reply, Reply):
             self._send(reply)
         elif reply == "hang":
             self.rfile.read()
+        elif reply == "drop":  # without any reply, the client would repeat a GET
+            self._send(Reply(headers={"Content-Length": "1"}))
         elif not isinstance(reply, str):
             self.wfile.writelines(reply)
 

@@ -207,7 +207,7 @@ def test_a_provider_that_hangs_holds_nothing_up(
 def test_a_silent_dns_server_does_not_block_verification(monkeypatch: pytest.MonkeyPatch) -> None:
     names = FakeDns(monkeypatch)
     names.held["provider.test"] = Event()
-    monkeypatch.setattr(jwks, "CONNECT_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(jwks, "RESPONSE_TIMEOUT_S", 0.01)
     with pytest.raises(jwks.NoAnswer, match="has not answered"):
         jwks.fetch("https://provider.test/keys")
     names.held["provider.test"].set()
@@ -242,6 +242,7 @@ def test_the_certificate_of_the_provider_is_verified(tmp_path: Path, monkeypatch
     [
         (302, {"Location": "/other"}, b"", r"redirects to 'http://127.0.0.1:\d+/other'"),
         (404, {}, b"", "status 404"),
+        pytest.param(404, {}, b" " * 300_000, "status 404", id="large error page"),
         (200, {}, b"[" * 300_000, "more than 262144 bytes"),
         (200, {}, b"<html>", "no JSON"),
         (200, {}, b"[" * 200_000, "no JSON"),

@@ -6,6 +6,7 @@ import socket
 import ssl
 import subprocess
 import threading
+import traceback
 from base64 import b64encode
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler
@@ -15,6 +16,7 @@ from typing import Any
 import pytest
 
 from connserver.auth import jwks
+from connserver.providers.http import HttpService
 from tests.support.identity_provider import IdentityProvider
 
 NAME = "login.test"
@@ -80,6 +82,8 @@ def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxy]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(folder / "cert", folder / "key")
     with IdentityProvider(context) as provider, pytest.MonkeyPatch.context() as patch:
+        provider.answer = (200, {"Connection": "close"}, provider.jwks())  # each test opens its own tunnel
+        patch.setenv("REQUESTS_CA_BUNDLE", str(folder / "cert"))
         patch.setenv("SSL_CERT_FILE", str(folder / "cert"))
         for name in ("https_proxy", "NO_PROXY", "no_proxy", "REQUEST_METHOD"):
             patch.delenv(name, raising=False)
@@ -109,13 +113,20 @@ def test_a_proxy_can_be_written_in_every_usual_form(
     assert proxy.logins[-1] == login
 
 
+@pytest.mark.parametrize("variable", ["HTTPS_PROXY", "all_proxy"])
+def test_providers_use_the_proxy_too(proxy: Proxy, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
+    monkeypatch.delenv("HTTPS_PROXY", raising=False)
+    monkeypatch.setenv(variable, f"http://ann:p%2Fw%3A%40%25@{proxy.address}")
+    assert "key-1" in HttpService("Shop").request("GET", f"https://{NAME}/keys").text
+
+
 @pytest.mark.parametrize("exception", [NAME, f"{NAME}:443", ".test", "*"])
 def test_a_provider_in_no_proxy_is_reached_directly(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch, exception: str
 ) -> None:
     monkeypatch.setenv("HTTPS_PROXY", proxy.address)
     monkeypatch.setenv("NO_PROXY", exception)
-    assert jwks._connection(f"https://{NAME}:443/keys").host == NAME
+    assert jwks._proxy(f"https://{NAME}:443/keys") is None
 
 
 @pytest.mark.parametrize("form", ["http://ann:secret@{}", "http:/ann:secret@{}", "http://ann:secret@{}x"])
@@ -125,4 +136,4 @@ def test_a_proxy_that_cannot_be_used_is_reported_without_its_password(
     monkeypatch.setenv("HTTPS_PROXY", form.format(proxy.address))
     with pytest.raises(ValueError, match=r"407|HTTPS_PROXY must have the form") as error:
         jwks.fetch(f"https://{NAME}/keys")
-    assert "secret" not in str(error.value) and error.value.__suppress_context__
+    assert "secret" not in "".join(traceback.format_exception(error.value))

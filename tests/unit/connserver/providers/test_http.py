@@ -5,9 +5,9 @@ from __future__ import annotations
 import gzip
 import logging
 import ssl
-import subprocess
 import tracemalloc
 from collections.abc import Iterator
+from importlib import import_module
 from itertools import chain, repeat
 from pathlib import Path
 from time import sleep
@@ -19,7 +19,7 @@ import pytest
 from connserver.parts import ProviderUnavailable
 from connserver.providers import http
 from connserver.providers.http import HttpService
-from tests.support.certificates import REQUEST_CERTIFICATE
+from tests.support.certificates import issue
 from tests.support.ports import free_port
 from tests.support.providers.server import Fault, ProviderServer, Reply
 
@@ -104,6 +104,7 @@ def test_a_huge_reply_is_not_kept(server: ProviderServer, monkeypatch: pytest.Mo
         "compressed": (OK + b"Content-Encoding: gzip\r\n", gzip.compress(megabyte)),
     }[kind]
     server.fail_next(Fault(chain([start + b"\r\n"], repeat(chunk, 50))))
+    import_module("connserver.runtime.http_client.pool")
     tracemalloc.start()
     try:
         assert "more than 100,000 bytes" in outage(HttpService("Shop"), server.url).reason
@@ -129,21 +130,44 @@ def test_sends_nothing_while_rate_limited(
 
 
 def test_urls_are_not_logged(server: ProviderServer, caplog: pytest.LogCaptureFixture) -> None:
-    caplog.set_level(logging.DEBUG, "urllib3")
+    caplog.set_level(logging.DEBUG)
     server.fail_next(Fault([OK + b"an invalid header\r\n\r\n{}"]))
+    outage(HttpService("Shop"), server.url)
     HttpService("Shop").request("GET", server.url, params={"ticket": "hunter2"})
-    logging.getLogger("urllib3.connectionpool").debug("the game's own request")
-    assert caplog.messages == ["the game's own request"]
+    assert "hunter2" not in caplog.text
 
 
-def test_verifies_certificates(tmp_path: Path) -> None:
-    key, certificate = tmp_path / "key", tmp_path / "certificate"
-    subprocess.run(["openssl", *REQUEST_CERTIFICATE, "-keyout", key, "-out", certificate], check=True)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(certificate, key)
-    server = ProviderServer()
-    server.socket = context.wrap_socket(server.socket, server_side=True)
-    url = f"https://localhost:{server.server_port}"
+@pytest.mark.parametrize("variable", ["REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"])
+def test_verifies_certificates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
+    service, server, bundle = HttpService("Shop"), ProviderServer(), tmp_path / "bundle"
+    certificate = server.use_tls(tmp_path)
+    monkeypatch.delenv("REQUESTS_CA_BUNDLE", raising=False)
     with server:
-        assert "SSLError" in outage(HttpService("Shop"), url).reason
-        assert HttpService("Shop").request("GET", url, verify=str(certificate)).json() == {}
+        assert "certificate verify failed" in outage(service, server.url).reason
+        monkeypatch.setenv(variable, str(bundle))
+        assert "CA bundle is missing" in outage(service, server.url).reason
+        bundle.write_bytes(certificate.read_bytes())
+        for _ in range(3):
+            assert HttpService("Shop").request("GET", server.url).ok  # as after a reload of the plugin
+        assert len(server.connections) == 1
+        assert "mismatch" in outage(service, server.url.replace("localhost", "127.0.0.1")).reason
+        bundle.write_text(ssl.DER_cert_to_PEM_cert(issue(tmp_path, "another")))
+        assert "certificate verify failed" in outage(service, server.url).reason
+        assert service.request("GET", server.url, verify=str(certificate)).ok
+
+
+def test_a_limit_for_one_user_pauses_nobody(server: ProviderServer) -> None:
+    service = HttpService("Shop")
+    for scope in ("user", "global", "user"):
+        server.fail_next(Fault(Reply(status=429, headers={"Scope": scope, "Retry-After": "3600"})))
+        outage(service, server.url, is_per_user=lambda response: response.headers["scope"] == "user")
+    assert len(server.requests) == 2
+
+
+def test_encodes_options(server: ProviderServer) -> None:
+    options: dict[str, Any] = {"params": {"b": "+ &é", "c": None}, "json": {}, "auth": ("ann", "pw")}
+    HttpService("Shop").request("POST", f"{server.url}/x%3Ay%2F:z?a=1", **options)
+    (request,) = server.requests
+    assert (request.path, request.query, request.body) == ("/x%3Ay%2F:z", {"a": "1", "b": "+ &é"}, b"{}")
+    assert request.headers["Content-Type"] == "application/json"
+    assert request.headers["Authorization"] == "Basic YW5uOnB3"
