@@ -12,6 +12,7 @@ from graphlib import CycleError, TopologicalSorter
 from radon.visitors import ComplexityVisitor
 
 from connserver.console.operations import OPERATIONS
+from scripts.lint_dependencies import undeclared_imports
 from scripts.reference_tables import generated_pages
 from tests.compatibility.external_names import COLLECTORS, missing, recorded
 from tests.support.docs import DOCS, anchor_of, anchors
@@ -226,6 +227,7 @@ if __name__ == "__main__":
     checks = (
         import_cycles,
         imported_tests,
+        undeclared_imports,
         unportable_code,
         own_file_handling,
         complex_functions,
