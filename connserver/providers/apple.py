@@ -1,59 +1,52 @@
-"""In-app purchases on Apple's App Store."""
+"""In-app purchases on Apple's App Store.
+
+Invariant: transaction IDs can be guessed, so `verify` sets `is_guessable` unless the client has presented
+something that Apple signed and that contains this purchase.
+"""
 
 from __future__ import annotations
 
 import re
+import threading
 import time
-from base64 import b64decode
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache
-from hashlib import sha256
 from math import ceil
-from typing import Any, Final
-
-import jwt
-import requests
-from appstoreserverlibrary.api_client import APIError, BaseAppStoreServerAPIClient
-from appstoreserverlibrary.models.Environment import Environment
-from appstoreserverlibrary.models.JWSTransactionDecodedPayload import JWSTransactionDecodedPayload as Payload
-from appstoreserverlibrary.signed_data_verifier import SignedDataVerifier, VerificationException
+from typing import Any, Final, NoReturn
 
 from connserver import telemetry
 from connserver.errors import Refused
 from connserver.parts.purchases.stores import Refund, SandboxAccess, Store, Transaction
 from connserver.plugin.providers import ProviderError, ProviderUnavailable
-from connserver.plugin.secrets import secret
-from connserver.providers.http import MAX_RETRY_S, RETRY_S, TIMEOUT_S, HttpService
+from connserver.plugin.secrets import is_secret_name
+from connserver.providers.apple_api import TITLE, AppReceipt, NotReleased, ServerApi
+from connserver.providers.apple_signatures import MALFORMED, Payload, Signatures, unverified_claims
+from connserver.providers.http import TIMEOUT_S
+from connserver.providers.pasted import trim
+from connserver.providers.receipts import unwrap
+from connserver.runtime.rate_limits import Buckets
 
-TITLE: Final = "the App Store"
 APPLE_ROOT_CA_G3: Final = "63343abfb89a6a03ebb57e9b3f5fa7be7c4f5c756f3017b3a8c488c3653e9179"
-MAX_RECEIPT_CHARS: Final = 16_384
-ENVIRONMENTS: Final = {False: Environment.PRODUCTION, True: Environment.SANDBOX}
-"""By `sandbox`. Never add Xcode or LocalTesting, for which Apple's verifier skips the signature."""
-RETRYABLE: Final = (
-    APIError.ACCOUNT_NOT_FOUND_RETRYABLE,
-    APIError.APP_NOT_FOUND_RETRYABLE,
-    APIError.ORIGINAL_TRANSACTION_ID_NOT_FOUND_RETRYABLE,
-    APIError.PAGINATION_TOKEN_EXPIRED,  # the next poll starts from the first page
-)
 ONE_TIME_TYPES: Final = ("Consumable", "Non-Consumable")
 REFUND_KINDS: Final = ("REFUND", "REVOKE", "REFUND_REVERSED")
-NOT_FOUND: Final = (APIError.TRANSACTION_ID_NOT_FOUND, APIError.INVALID_TRANSACTION_ID)
-MALFORMED: Final = (jwt.PyJWTError, LookupError, TypeError, ValueError)
+UNPROVEN_BURST: Final = 60
+UNPROVEN_SPACING_S: Final = 2.0
 
+is_transaction_id: Final = re.compile(r"[0-9]{1,20}").fullmatch
+is_app_receipt: Final = re.compile(r"MI[A-Za-z0-9+/]{100,}=*").fullmatch
 log = telemetry.get_logger(__name__)
 
 
 class AppStore(Store):
-    """The store `"apple"`. A receipt is the `jwsRepresentation` of a StoreKit 2 transaction.
+    """The store `"apple"`. It accepts [receipts of StoreKit 1 and 2](app-store.md#the-client).
 
     * `key_id`, `issuer_id`: identify an In-App Purchase key from App Store Connect.
     * `key_secret`: the name of the secret that holds the key's `.p8` file.
+    * `sandbox_access`: who can make test purchases, by default testers. App Review needs `"everyone"`.
+    * `shared_secret`: the name of the secret that holds the app's shared secret. Apple requires it for
+      StoreKit 1 receipts that also contain a subscription.
     * `roots`: the SHA-256 fingerprints of the trusted root certificates, in hexadecimal.
-    * `sandbox_access`: who can make test purchases; see `Store`.
     * `url`: a test server to use instead of Apple's, with its sandbox under `/sandbox`.
     """
 
@@ -67,41 +60,45 @@ class AppStore(Store):
         issuer_id: str,
         key_secret: str = "APP_STORE_KEY",
         sandbox_access: SandboxAccess | None = None,
+        shared_secret: str = "",
         roots: Sequence[str] = (APPLE_ROOT_CA_G3,),
         url: str = "",
         timeout_s: float = TIMEOUT_S,
     ) -> None:
-        self._roots = {root.replace(":", "").lower() for root in roots}
-        if {len(root) for root in self._roots} != {64}:
-            raise ValueError("AppStore: roots must be a list of SHA-256 fingerprints in hexadecimal")
-        self.secrets = (key_secret,)
+        if shared_secret and (
+            not is_secret_name(shared_secret) or re.fullmatch("[0-9a-f]{32}", shared_secret)
+        ):
+            raise ValueError("AppStore: shared_secret must be the name of a secret, and not its value")
+        self.secrets = (key_secret, shared_secret) if shared_secret else (key_secret,)
         self.sandbox_access = sandbox_access
-        self._bundle_id, self._key_id, self._issuer_id = bundle_id, key_id, issuer_id
+        self._shared_secret = shared_secret
         self._url = url.rstrip("/")
-        # Each endpoint has its own rate limit in each environment.
-        self._http: dict[tuple[str, bool], HttpService] = defaultdict(lambda: _Service(TITLE, timeout_s))
+        self._api = ServerApi(bundle_id, key_id, issuer_id, key_secret, self._url, timeout_s)
+        self._signatures = Signatures(roots, timeout_s)
+        self._may_report_bundle_id = True  # until a purchase confirms it, or it has been reported
+        self._unproven, self._unproven_lock = Buckets[str](), threading.Lock()
 
     def development_settings(self) -> list[str]:
         return ["`url` is a test server; remove that option"] if self._url else []
 
     def verify(self, receipt: str, sandbox: bool) -> Transaction:
-        signed = self._decode(receipt)
-        if signed is None:
-            raise Refused("bad_receipt", "this is not a transaction that the App Store signed for this app")
-        is_sandbox = signed.environment == Environment.SANDBOX
-        if is_sandbox and not sandbox:
-            raise Refused("sandbox", "only testers can redeem test purchases")
-        if signed.rawType not in ("Consumable", "Non-Consumable"):
-            raise Refused("bad_receipt", "subscriptions are not supported")
-        # The receipt may have been signed before a refund. A restored copy has the state of its original.
-        reply = self._request("GET", f"transactions/{signed.originalTransactionId}", is_sandbox)
-        current = self._decode(reply.get("signedTransactionInfo", ""), online=True)
-        if current is None:  # the verifier reports most OCSP outages like an invalid signature
-            raise ProviderUnavailable(TITLE, "or its OCSP responder has not confirmed the purchase")
-        return _transaction(current)
+        fields = unwrap(receipt)
+        data = "".join((fields.get("jwsrepresentation") or fields["receipt"]).split())
+        if unverified_claims(data):
+            return self._verify_jws(data, sandbox)
+        transaction_id = fields.get("transactionid", data if is_transaction_id(data) else "")
+        if is_app_receipt(data) and (contents := self._api.verify_app_receipt(data, self._shared_secret)):
+            return self._verify_app_receipt(contents, transaction_id, fields.get("productid", ""), sandbox)
+        if is_transaction_id(transaction_id):
+            return self._verify_id(transaction_id, sandbox)
+        raise Refused(
+            "unsupported_receipt",
+            "this is not a signed transaction, a transaction ID or a StoreKit 1 receipt that the App Store "
+            "confirms; send the purchase plugin's receipt unchanged",
+        )
 
     def refunds(self, since: float, until: float, page: str, sandbox: bool) -> tuple[Sequence[Refund], str]:
-        records, page = self._history(REFUND_KINDS, since, until, page, sandbox)
+        records, page = self._api.notifications(REFUND_KINDS, since, until, page, sandbox)
         refunds = []
         for kind, at, transaction in self._read_notifications(records):
             if kind == "REFUND_REVERSED":
@@ -111,115 +108,170 @@ class AppStore(Store):
         return refunds, page
 
     def list_sales(self, since: float, until: float, page: str) -> tuple[Sequence[Transaction], str]:
-        records, page = self._history(("ONE_TIME_CHARGE",), since, until, page, sandbox=False)
+        records, page = self._api.notifications(("ONE_TIME_CHARGE",), since, until, page, sandbox=False)
         return [transaction for _, _, transaction in self._read_notifications(records)], page
 
     def find_order(self, order_number: str) -> Sequence[Transaction]:
-        number = order_number.strip().upper()
-        if not re.fullmatch("[0-9A-Z]{1,40}", number):
-            return []
-        if number.isdecimal():
-            reply = self._request("GET", f"transactions/{number}", False)
-            signed = self._decode(reply.get("signedTransactionInfo", ""))
-            return [_transaction(signed)] if signed else []
-        reply = self._request("GET", f"lookup/{number}", False)
-        items = filter(None, map(self._decode, reply.get("signedTransactions") or ()))
-        return [replace(_transaction(signed), order_number=number) for signed in items]
+        number = trim(order_number).upper()
+        if signed := self._look_up(number, False):
+            return [_transaction(self._original(signed))] if signed.rawType in ONE_TIME_TYPES else []
+        items = map(self._confirm, self._api.order(number) if re.fullmatch("[0-9A-Z]{1,40}", number) else ())
+        return [
+            replace(_transaction(item), order_number=number)
+            for item in items
+            if item.rawType in ONE_TIME_TYPES
+        ]
 
-    def _history(
-        self, kinds: Sequence[str], since: float, until: float, page: str, sandbox: bool
-    ) -> tuple[Sequence[Any], str]:
-        """Return a page of notifications. A query has one kind, so the pages go through `kinds` in turn."""
-        now = time.time()
-        since = min(max(since, now - (29.5 if sandbox else 179) * 86_400), now - 60)
-        # A pagination token belongs to one query, so the page carries the query's dates.
-        page = page or f"{kinds[0]} {since * 1000:.0f} {max(until, now) * 1000:.0f} "
-        kind, start, end, token = page.split(" ", 3)
-        query = {"notificationType": kind, "startDate": int(start), "endDate": int(end)}
-        params = {"paginationToken": token} if token else {}
-        reply = self._request("POST", "notifications/history", sandbox, params=params, json=query)
-        records = reply.get("notificationHistory") or ()
-        if reply.get("hasMore"):
-            return records, f"{kind} {start} {end} {reply['paginationToken']}"
-        return records, "" if kind == kinds[-1] else f"{kinds[kinds.index(kind) + 1]} {start} {end} "
+    def _verify_jws(self, jws: str, sandbox: bool) -> Transaction:
+        if unverified_claims(jws).get("environment") in ("Xcode", "LocalTesting"):
+            raise Refused("bad_receipt", "this is from StoreKit testing in Xcode; use the sandbox instead")
+        if not self._signatures.trusted_root(jws):  # Apple may have a new root
+            raise Refused(
+                "unsupported_receipt", "this transaction's root certificate is not in AppStore's roots"
+            )
+        if (signed := self._signatures.verify(jws)) is None:
+            raise Refused("bad_receipt", "this is not a transaction that the App Store has signed")
+        original_id, is_sandbox = str(signed.originalTransactionId), _is_sandbox(signed)
+        if signed.bundleId != self._api.bundle_id:
+            self._refuse_other_app(str(signed.bundleId), original_id, is_sandbox)
+        _check_accepted(signed, sandbox)
+        return _transaction(self._current(original_id, is_sandbox))  # it may have been refunded since
+
+    def _verify_id(self, transaction_id: str, sandbox: bool) -> Transaction:
+        self._count_unproven("transaction IDs")
+        signed = None
+        with suppress(NotReleased):
+            signed = self._look_up(transaction_id, False)
+        if signed is None and sandbox:
+            signed = self._look_up(transaction_id, True)
+        if signed is None:
+            raise Refused("unknown_receipt", f"the App Store does not know transaction {transaction_id} yet")
+        _check_accepted(signed, sandbox)
+        return replace(_transaction(self._original(signed)), is_guessable=True)
+
+    def _verify_app_receipt(
+        self, receipt: AppReceipt, transaction_id: str, product: str, sandbox: bool
+    ) -> Transaction:
+        originals = {item.original_transaction_id for item in receipt.in_app}
+        if receipt.bundle_id != self._api.bundle_id:
+            self._refuse_other_app(receipt.bundle_id, min(originals, default="0"), receipt.is_sandbox)
+        if transaction_id or product:
+            signed = self._find_purchase(receipt, transaction_id) or self._find_unlock(receipt, product)
+        elif len(originals) == 1:
+            signed = self._current(min(originals), receipt.is_sandbox)
+        else:
+            raise Refused(
+                "unsupported_receipt",
+                f"this StoreKit 1 receipt lists {len(originals)} purchases; send it with a transaction_id",
+            )
+        if signed is None:
+            raise Refused(
+                "unknown_receipt", "this StoreKit 1 receipt does not list that transaction; refresh it"
+            )
+        _check_accepted(signed, sandbox)
+        return replace(_transaction(signed), is_guessable=signed.originalTransactionId not in originals)
+
+    def _find_purchase(self, receipt: AppReceipt, transaction_id: str) -> Payload | None:
+        for item in receipt.in_app:
+            if transaction_id in (item.transaction_id, item.original_transaction_id):
+                return self._current(item.original_transaction_id, receipt.is_sandbox)
+        # Restoring creates a transaction whose ID the receipt need not list.
+        self._count_unproven("restored transactions")
+        signed = self._look_up(transaction_id, receipt.is_sandbox)
+        return self._original(signed) if signed else None
+
+    def _find_unlock(self, receipt: AppReceipt, product: str) -> Payload | None:
+        """Match by product. An earlier consumable must not match, or the client would finish a new one."""
+        for item in receipt.in_app:
+            if item.product_id == product and not item.cancellation_date:
+                signed = self._current(item.original_transaction_id, receipt.is_sandbox)
+                return signed if signed.rawType == "Non-Consumable" and not signed.revocationDate else None
+        return None
+
+    def _refuse_other_app(self, bundle_id: str, transaction_id: str, is_sandbox: bool) -> NoReturn:
+        """Tell a wrong `bundle_id` from a stranger's receipt, by the apps for which Apple accepts the key."""
+        self._count_unproven("other apps' receipts")
+        self._api.check_settings()
+        problem = f"this purchase is from {bundle_id}, but AppStore's bundle_id is {self._api.bundle_id}"
+        try:
+            is_same_developer = self._api.transaction(transaction_id, is_sandbox, bundle_id) is not None
+        except ProviderError:
+            raise Refused("bad_receipt", problem) from None
+        if is_same_developer and self._may_report_bundle_id:
+            self._may_report_bundle_id = False
+            raise ProviderError(f"{problem}; correct it, unless that app is not meant to use this server")
+        raise Refused("unsupported_receipt", problem)
+
+    def _count_unproven(self, what: str) -> None:
+        """Limit the look-ups that cost a client no purchase, so that they cannot use up Apple's quota."""
+        with self._unproven_lock:
+            now, capacity_s = time.monotonic(), UNPROVEN_BURST * UNPROVEN_SPACING_S
+            level = self._unproven.level(what, capacity_s, now) + UNPROVEN_SPACING_S
+            if level > capacity_s:
+                raise ProviderUnavailable(TITLE, f"is being asked about too many {what}")
+            self._unproven.fill(what, level, now)
+
+    def _original(self, signed: Payload) -> Payload:
+        """Return the purchase of which a transaction may be a restored copy. Only it shows a refund."""
+        if signed.transactionId == signed.originalTransactionId:
+            return signed
+        return self._current(str(signed.originalTransactionId), _is_sandbox(signed))
+
+    def _current(self, transaction_id: str, is_sandbox: bool) -> Payload:
+        """Look up a transaction that is known to exist."""
+        if signed := self._look_up(transaction_id, is_sandbox):
+            return signed
+        raise ProviderUnavailable(TITLE, "has signed this purchase, but does not list it yet")
+
+    def _look_up(self, transaction_id: str, is_sandbox: bool) -> Payload | None:
+        jws = self._api.transaction(transaction_id, is_sandbox) if is_transaction_id(transaction_id) else None
+        return None if jws is None else self._confirm(jws)
+
+    def _confirm(self, jws: str) -> Payload:
+        """Verify a transaction that the API has just signed."""
+        if unverified_claims(jws) and not self._signatures.trusted_root(jws):
+            raise ProviderError(f"{TITLE} signs with an unknown root certificate; add it to AppStore's roots")
+        signed = self._signatures.verify_online(jws)
+        if signed is None:  # the verifier reports most OCSP outages like an invalid signature
+            raise ProviderUnavailable(TITLE, "or its OCSP responder has not confirmed the purchase")
+        if signed.bundleId != self._api.bundle_id:
+            self._refuse_other_app(str(signed.bundleId), str(signed.transactionId), _is_sandbox(signed))
+        self._may_report_bundle_id = False
+        return signed
 
     def _read_notifications(self, records: Sequence[Any]) -> Iterator[tuple[str, float, Transaction]]:
         """Yield the kind, the time and the transaction of each notification about a one-time purchase."""
         for record in records:
             signed = None
             with suppress(*MALFORMED):
-                notification = _unverified(record["signedPayload"])  # its transaction has its own signature
+                notification = unverified_claims(record["signedPayload"])  # its transaction is signed too
                 kind, at = notification["notificationType"], notification["signedDate"] / 1000
-                signed = self._decode(notification["data"]["signedTransactionInfo"])
-            if signed is None:
+                signed = self._signatures.verify(notification["data"]["signedTransactionInfo"])
+            if signed is None or signed.bundleId != self._api.bundle_id:
                 log.warning("purchases.refund_unreadable", store=self.name)
             elif signed.rawType in ONE_TIME_TYPES:
                 yield kind, at, _transaction(signed)
 
-    def _decode(self, jws: str, online: bool = False) -> Payload | None:
-        """Verify a transaction. `online` is only for new ones, as it rejects an expired chain."""
-        with suppress(VerificationException, RecursionError, *MALFORMED):
-            if len(jws) > MAX_RECEIPT_CHARS:
-                return None
-            root = b64decode(jwt.get_unverified_header(jws)["x5c"][2])
-            if sha256(root).hexdigest() in self._roots:
-                sandbox = _unverified(jws)["environment"] == "Sandbox"
-                verifier = _verifier(root, self._bundle_id, sandbox, online)
-                return verifier.verify_and_decode_signed_transaction(jws)
-        return None
 
-    def _request(self, method: str, path: str, sandbox: bool, **options: Any) -> dict[str, Any]:
-        url, headers = self._endpoint(sandbox)
-        http = self._http[method, sandbox]
-        response = http.request(method, f"{url}/inApps/v1/{path}", headers=headers, **options)
-        reply = {} if response.status_code == 401 else http.json(response)  # a 401 is not JSON
-        if response.status_code == 200:
-            return reply
-        code = reply["errorCode"] if isinstance(reply.get("errorCode"), int) else response.status_code
-        if code in NOT_FOUND:
-            return {}
-        if code in RETRYABLE:
-            raise ProviderUnavailable(TITLE, f"has failed with error {code}")
-        remedy = f"check AppStore's bundle_id, key_id and issuer_id, and the secret {self.secrets[0]}"
-        raise ProviderError(f"{TITLE} has rejected a request with error {code}; {remedy}")
-
-    def _endpoint(self, sandbox: bool) -> tuple[str, dict[str, str]]:
-        """Return the API's URL and signed headers. Apple's client cannot be given another transport."""
-        name = self.secrets[0]
-        key, environment = secret(name).encode(), ENVIRONMENTS[sandbox]
-        with suppress(*MALFORMED):
-            client = BaseAppStoreServerAPIClient(
-                key, self._key_id, self._issuer_id, self._bundle_id, environment
-            )
-            url = self._url + ("/sandbox" if sandbox else "") if self._url else client._get_full_url("")
-            return url, client._get_headers()
-        raise ProviderError(
-            f"the secret {name} is not an App Store key; run `cs-cluster secret set {name} --file KEY.p8`"
+def _check_accepted(signed: Payload, sandbox: bool) -> None:
+    if _is_sandbox(signed) and not sandbox:
+        raise Refused("sandbox", "AppStore's sandbox_access does not let this player redeem test purchases")
+    if signed.rawType not in ONE_TIME_TYPES:
+        raise Refused(
+            "unsupported_receipt",
+            f"subscriptions are not supported (transaction {signed.transactionId} for {signed.productId})",
         )
 
 
-class _Service(HttpService):
-    def retry_after_s(self, response: requests.Response) -> float:
-        """Apple's Retry-After is a Unix time in milliseconds."""
-        value = response.headers.get("Retry-After", "")
-        return min(max(float(value) / 1000 - time.time(), 1.0), MAX_RETRY_S) if value.isdecimal() else RETRY_S
-
-
-@cache  # a verifier remembers OCSP results for 15 minutes
-def _verifier(root: bytes, bundle_id: str, sandbox: bool, online: bool) -> SignedDataVerifier:
-    # The app's numeric ID is a required argument, but transactions do not contain it.
-    return SignedDataVerifier([root], online, ENVIRONMENTS[sandbox], bundle_id, app_apple_id=0)
-
-
-def _unverified(jws: str) -> dict[str, Any]:
-    return jwt.decode(jws, options={"verify_signature": False})
+def _is_sandbox(signed: Payload) -> bool:
+    return signed.rawEnvironment == "Sandbox"
 
 
 def _transaction(signed: Payload) -> Transaction:
     assert signed.originalTransactionId and signed.productId
     quantity = signed.quantity or 1
     revoked = (signed.revocationPercentage or 100_000) if signed.revocationDate else 0  # in 0.001 %
-    is_sandbox = signed.environment == Environment.SANDBOX
+    is_sandbox = _is_sandbox(signed)
     is_shared = signed.rawInAppOwnershipType == "FAMILY_SHARED"
     return Transaction(
         id=("sandbox-" if is_sandbox else "") + signed.originalTransactionId,  # their numbers could collide

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import re
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
 from types import SimpleNamespace
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NoReturn
 from urllib.parse import quote
 
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
+from google.auth.crypt import RSASigner
 from google.oauth2.service_account import Credentials
 
 from connserver import telemetry
@@ -21,6 +23,8 @@ from connserver.parts.purchases.stores import Refund, SandboxAccess, Store, Tran
 from connserver.plugin.providers import ProviderError, ProviderUnavailable
 from connserver.plugin.secrets import secret
 from connserver.providers.http import TIMEOUT_S, HttpService
+from connserver.providers.pasted import read_json_key, read_private_key, trim
+from connserver.providers.receipts import unwrap
 
 TITLE: Final = "Google Play"
 API_URL: Final = "https://androidpublisher.googleapis.com"
@@ -28,6 +32,8 @@ OAUTH_URL: Final = "https://oauth2.googleapis.com"
 SCOPE: Final = "https://www.googleapis.com/auth/androidpublisher"
 HISTORY_S: Final = 30 * 86_400 - 3600
 """Google's limit, less a margin for clock skew."""
+MIN_TOKEN_CHARS: Final = 32
+"""Real tokens have over 100 characters."""
 CHARGEBACK: Final = "7"
 QUOTA_REASONS: Final = ("quotaExceeded", "dailyLimitExceeded", "rateLimitExceeded", "userRateLimitExceeded")
 STATES: Final[dict[str, Literal["paid", "cancelled"]]] = {"PURCHASED": "paid", "CANCELLED": "cancelled"}
@@ -37,12 +43,20 @@ is_token: Final = re.compile(r"[\w-][\w.-]{0,2047}", re.ASCII).fullmatch
 log = telemetry.get_logger(__name__)
 
 
+@dataclass(frozen=True)
+class _Rejection:
+    """Google does not accept the arguments of a request."""
+
+    status: int
+    reason: str
+
+
 class GooglePlay(Store):
-    """The store `"google"`. A receipt is a purchase token from the Play Billing Library.
+    """The store `"google"`. A receipt is a purchase token, or a [plugin's JSON](google-play.md#the-client).
 
     * `package`: the app's package name.
     * `key_secret`: the name of the secret that holds a service account's JSON key.
-    * `sandbox_access`: who can make test purchases; see `Store`.
+    * `sandbox_access`: who can make test purchases, by default testers.
     * `url`: a test server to use instead of Google's, with its OAuth endpoint at `/token`.
     """
 
@@ -59,7 +73,8 @@ class GooglePlay(Store):
     ) -> None:
         self.secrets = (key_secret,)
         self.sandbox_access = sandbox_access
-        self._package = quote(package, safe="")
+        self._package = quote(trim(package), safe="")
+        self._may_report_package = True  # until a purchase confirms it, or it has been reported
         self._url = url.rstrip("/")
         self._http = HttpService(TITLE, timeout_s)
         self._voided_http = HttpService(TITLE, timeout_s)  # its small quota must not pause purchases
@@ -69,23 +84,31 @@ class GooglePlay(Store):
         return ["`url` is a test server; remove that option"] if self._url else []
 
     def verify(self, receipt: str, sandbox: bool) -> Transaction:
-        purchase = self._purchase(receipt)
-        if purchase is None:
-            raise Refused("bad_receipt", "Google Play has no one-time purchase with this token in this app")
-        if len(purchase["productLineItem"]) > 1 or _offer(purchase).get("rentOfferDetails") is not None:
+        fields = unwrap(receipt)
+        token = fields.get("purchasetoken") or fields["receipt"]
+        if not is_token(token) or token.startswith("GPA."):
             raise Refused(
-                "bad_receipt", "rentals and purchases of several products at once are not supported"
+                "unsupported_receipt",
+                "this contains no Google Play purchase token; send the token, or the purchase as JSON",
             )
-        return _transaction(receipt, purchase)
+        purchase = self._purchase(token)
+        if isinstance(purchase, _Rejection):
+            self._refuse(token, fields.get("packagename", self._package), purchase)
+        self._may_report_package = False
+        return _supported_transaction(token, purchase)
 
     def acknowledge(self, transaction_id: str, product_id: str, permanent: bool) -> None:
         token, action = transaction_id, "acknowledge" if permanent else "consume"
         path = f"purchases/products/{quote(product_id, safe='')}/tokens/{quote(token, safe='')}:{action}"
-        if self._request(self._http, "POST", path, json={} if permanent else None) is not None:
+        if isinstance(self._request(self._http, "POST", path, json={} if permanent else None), dict):
             return
         # Google can reject a repetition after a lost reply, with the same error as a premature request.
         purchase = self._purchase(token)
-        if purchase is None or _transaction(token, purchase).state == "cancelled":
+        if (
+            isinstance(purchase, _Rejection) and purchase.status == 404
+        ):  # Google would refund it if we gave up
+            raise ProviderUnavailable(TITLE, "does not list the purchase yet")
+        if isinstance(purchase, _Rejection) or _transaction(token, purchase).state == "cancelled":
             return
         is_acknowledged = purchase.get("acknowledgementState") == "ACKNOWLEDGEMENT_STATE_ACKNOWLEDGED"
         is_consumed = _offer(purchase).get("consumptionState") == "CONSUMPTION_STATE_CONSUMED"
@@ -100,9 +123,9 @@ class GooglePlay(Store):
             "token": page or None,
         }
         reply = self._request(self._voided_http, "GET", "purchases/voidedpurchases", params=params)
-        if reply is None and page:  # the next poll starts from the first page
+        if isinstance(reply, _Rejection) and page:  # the next poll starts from the first page
             raise ProviderUnavailable(TITLE, "has rejected a page token")
-        if reply is None:
+        if isinstance(reply, _Rejection):
             raise ProviderError(
                 f"{TITLE} does not list refunds; check the package name and this machine's clock"
             )
@@ -110,19 +133,53 @@ class GooglePlay(Store):
         return refunds, reply.get("tokenPagination", {}).get("nextPageToken", "")
 
     def find_order(self, order_number: str) -> Sequence[Transaction]:
-        number = order_number.strip().upper()
+        number = trim(order_number).upper()
         order = self._request(self._http, "GET", f"orders/{number}") if is_token(number) else None
-        token = (order or {}).get("purchaseToken", "")
+        token = order.get("purchaseToken", "") if isinstance(order, dict) else ""
         purchase = self._purchase(token)  # an order lacks the account token
-        if purchase is None or "testPurchaseContext" in purchase:
+        if isinstance(purchase, _Rejection) or "testPurchaseContext" in purchase:
             return []
-        return [_transaction(token, purchase)]
+        return [_supported_transaction(token, purchase)]
+
+    def _refuse(self, token: str, package: str, rejection: _Rejection) -> NoReturn:
+        """Refuse a token that Google has rejected. `package` is the app that the client has named."""
+        if self._may_report_package and package != self._package and self._can_read(package, token):
+            self._may_report_package = False
+            raise ProviderError(
+                f"this purchase is from {package}, but GooglePlay's package is {self._package}; correct it, "
+                "unless that app is not meant to use this server"
+            )
+        if rejection.reason == "purchaseTokenDoesNotMatchPackageName":
+            raise Refused(
+                "unsupported_receipt", f"this purchase is not from {self._package}, GooglePlay's package"
+            )
+        if rejection.status == 404:
+            raise Refused("unknown_receipt", "Google Play does not know this purchase yet; try again later")
+        if rejection.status == 410:
+            raise Refused("unsupported_receipt", "Google Play no longer keeps this purchase")
+        if len(token) < MIN_TOKEN_CHARS:
+            raise Refused("bad_receipt", "Google Play has not issued this token")
+        raise Refused(
+            "unsupported_receipt",
+            "Google Play has no one-time purchase with this token; it may be damaged, or a subscription's",
+        )
+
+    def _can_read(self, package: str, token: str) -> bool:
+        """Whether a token is from another app to which the service account has access."""
+        if not is_token(package):
+            return False
+        url = self._app_url(package, f"purchases/productsv2/tokens/{token}")
+        headers = {"Authorization": f"Bearer {self._access_token(renew=False)}"}
+        return self._http.request("GET", url, headers=headers).status_code == 200
+
+    def _app_url(self, package: str, path: str) -> str:
+        return f"{self._url or API_URL}/androidpublisher/v3/applications/{package}/{path}"
 
     def _refund(self, voided: dict[str, Any]) -> Refund | None:
         id, quantity = voided.get("orderId"), voided.get("voidedQuantity") or None
         token = voided.get("purchaseToken", "")
         # voidedQuantity counts only this refund, and earlier ones may be outside the time window.
-        if (quantity or not id) and (purchase := self._purchase(token)):
+        if (quantity or not id) and isinstance(purchase := self._purchase(token), dict):
             current = _transaction(token, purchase)
             id = current.id
             if quantity and current.refunded < current.quantity:  # the last refund reports its own reason
@@ -134,19 +191,18 @@ class GooglePlay(Store):
             id, "chargeback" if str(voided.get("voidedReason")) == CHARGEBACK else "refund", quantity
         )
 
-    def _purchase(self, token: str) -> dict[str, Any] | None:
-        purchase = (
-            self._request(self._http, "GET", f"purchases/productsv2/tokens/{token}")
-            if is_token(token)
-            else None
-        )
-        if purchase is not None and not purchase.get("productLineItem"):
+    def _purchase(self, token: str) -> dict[str, Any] | _Rejection:
+        if not is_token(token):
+            return _Rejection(400, "invalid")
+        purchase = self._request(self._http, "GET", f"purchases/productsv2/tokens/{token}")
+        if isinstance(purchase, dict) and not purchase.get("productLineItem"):
             raise ProviderUnavailable(TITLE, "has sent a purchase without a product")
         return purchase
 
-    def _request(self, http: HttpService, method: str, path: str, **options: Any) -> dict[str, Any] | None:
-        """Return the reply, or None if Google rejects the request's arguments."""
-        url = f"{self._url or API_URL}/androidpublisher/v3/applications/{self._package}/{path}"
+    def _request(
+        self, http: HttpService, method: str, path: str, **options: Any
+    ) -> dict[str, Any] | _Rejection:
+        url = self._app_url(self._package, path)
         for renew in (False, True):  # an access token can be revoked before it expires
             headers = {"Authorization": f"Bearer {self._access_token(renew)}"}
             response = http.request(method, url, headers=headers, **options)
@@ -162,7 +218,7 @@ class GooglePlay(Store):
         if status == 409:
             raise ProviderUnavailable(TITLE, "is updating the purchase")
         if status in (400, 404, 410) and reason != "applicationNotFound":
-            return None
+            return _Rejection(status, reason)
         raise ProviderError(
             f"{TITLE} has denied access to {self._package} (HTTP {status}); check the package name, enable "
             f"the Google Play Android Developer API, and let the service account in {self.secrets[0]} view "
@@ -179,13 +235,14 @@ class GooglePlay(Store):
         return str(credentials.token)
 
     def _credentials(self, key: str) -> Any:
-        with suppress(LookupError, TypeError, ValueError):  # these can contain the key
-            file = json.loads(key)
-            # The file's other fields could direct the library to other hosts.
-            info = {field: file[field] for field in ("client_email", "private_key", "private_key_id")}
-            info["token_uri"] = f"{self._url or OAUTH_URL}/token"
-            return Credentials.from_service_account_info(info, scopes=[SCOPE])  # type: ignore[no-untyped-call]
-        raise self._key_error("is not a service account's JSON key")
+        file = read_json_key(key)
+        private_key, email = read_private_key(str(file.get("private_key"))), file.get("client_email")
+        if not (isinstance(private_key, RSAPrivateKey) and email):
+            raise self._key_error("is not a service account's JSON key")
+        # The file's other fields could direct the library to other hosts.
+        signer = RSASigner(private_key, file.get("private_key_id"))  # type: ignore[no-untyped-call]
+        token_url = f"{self._url or OAUTH_URL}/token"
+        return Credentials(signer, trim(email), token_url, scopes=[SCOPE])  # type: ignore[no-untyped-call]
 
     def _send_assertion(self, url: str, method: str, body: bytes, headers: Any, **_: Any) -> SimpleNamespace:
         """The transport of google-auth. It passes on only successes, as its errors quote replies."""
@@ -206,6 +263,16 @@ class GooglePlay(Store):
 
 def _offer(purchase: dict[str, Any]) -> Any:
     return purchase["productLineItem"][0].get("productOfferDetails", {})
+
+
+def _supported_transaction(token: str, purchase: dict[str, Any]) -> Transaction:
+    transaction = _transaction(token, purchase)
+    if len(purchase["productLineItem"]) > 1 or _offer(purchase).get("rentOfferDetails") is not None:
+        raise Refused(
+            "unsupported_receipt",
+            f"order {transaction.id} is a rental or has several products, which is not supported",
+        )
+    return transaction
 
 
 def _transaction(token: str, purchase: dict[str, Any]) -> Transaction:

@@ -14,6 +14,7 @@ from connserver.parts import Order, OrderingStore, Product, Refund, SignInProvid
 from connserver.parts.purchases.stores import SandboxAccess
 from connserver.plugin.providers import ProviderError
 from connserver.providers.http import TIMEOUT_S
+from connserver.providers.pasted import trim
 from connserver.providers.steam_api import (
     REVERSED,
     URL,
@@ -56,7 +57,7 @@ REFUSALS: Final = {
     Code.NOT_ALLOWED: ("cannot_buy", "your Steam account cannot make purchases; contact Steam Support"),
     104: ("cannot_buy", "Steam has declined the purchase; contact Steam Support"),
     105: ("no_funds", "your Steam account has no payment method; add one"),
-    107: ("order_pending", "you have another purchase open on Steam; finish or cancel it first"),
+    107: ("order_pending", "Steam has another purchase open; answer it in the Steam overlay, or try later"),
 }
 
 
@@ -211,7 +212,7 @@ class SteamStore(OrderingStore):
         return [_transaction(order, False) for order in orders], page
 
     def find_order(self, order_number: str) -> Sequence[Transaction]:
-        if not is_unsigned(number := order_number.strip(), 64):
+        if not is_unsigned(number := trim(order_number), 64):
             return []
         order = self._query(number, False, by="transid") or self._query(number, False)
         return [_transaction(order, False)] if order and order.orderid and order.items else []

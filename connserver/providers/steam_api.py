@@ -15,6 +15,7 @@ from connserver.parts import Refund
 from connserver.plugin.providers import ProviderError, ProviderUnavailable
 from connserver.plugin.secrets import is_secret_name, secret
 from connserver.providers.http import HttpService
+from connserver.providers.pasted import trim
 
 T = TypeVar("T")
 
@@ -41,11 +42,11 @@ class WebApi:
     """Calls the methods for one app. `permission` is the one that they require of the key."""
 
     def __init__(self, app_id: int, key_secret: str, permission: str, url: str, timeout_s: float) -> None:
-        if not is_unsigned(str(app_id), 32):
+        if not is_unsigned(trim(app_id), 32):
             raise ValueError("app_id is not a Steam app ID; use the number in the URL of your store page")
         if not is_secret_name(key_secret) or re.fullmatch("[0-9A-Fa-f]{32}", key_secret):
             raise ValueError('key_secret must be the name of a secret, such as "STEAM_KEY", and not the key')
-        self.app_id = int(app_id)
+        self.app_id = int(trim(app_id))
         self._key_secret = key_secret
         self._permission = permission
         self._url = url.rstrip("/")
@@ -61,11 +62,13 @@ class WebApi:
 
     def call(self, method: str, path: str, arguments: dict[str, Any], result: type[T]) -> T | Failure:
         """Return the `params` of the reply, or its error. 64-bit numbers arrive as strings."""
-        key = secret(self._key_secret).strip()
+        key = trim(secret(self._key_secret))
         attempt = hash((key, path.partition("/")[0]))  # a rejection by the sandbox must not stop real sales
         if not re.fullmatch("[!-~]+", key) or time.monotonic() < self._rejected_until.get(attempt, 0):
             raise self._key_error()
-        options = {"params" if method == "GET" else "data": {"appid": self.app_id, **arguments}}
+        options: dict[str, Any] = {
+            "params" if method == "GET" else "data": {"appid": self.app_id, **arguments}
+        }
         response = self._http.request(
             method, f"{self._url}/{path}/", headers={"x-webapi-key": key}, **options
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from base64 import b64encode
 from datetime import UTC, datetime, timedelta
@@ -75,6 +76,10 @@ class AppleServer(ProviderServer):
         self.options: dict[str, Any] = {"bundle_id": BUNDLE_ID, "key_id": KEY_ID, "issuer_id": ISSUER_ID}
         self.options |= {"url": self.url, "roots": [root.certificate.fingerprint(SHA256()).hex()]}
         self.options["sandbox_access"] = "everyone"  # as in the setup guide
+        self.apps = {BUNDLE_ID}  # those of the key's developer
+        self.is_released = True
+        self.shared_secret: str | None = None
+        self._app_receipts: dict[str, list[dict[str, Any]]] = {}
         self._notified_ms = 0
         self.secrets: dict[str, str] = {}
         self.retry_after_s = 1
@@ -118,6 +123,12 @@ class AppleServer(ProviderServer):
                 self.notify("ONE_TIME_CHARGE", receipt, transaction["environment"])
             return receipt
 
+    def app_receipt(self, *receipts: str) -> str:
+        """Return a StoreKit 1 receipt that lists these purchases. Only this server can read it."""
+        data = b64encode(b"\x30\x82" + os.urandom(5000 + 400 * len(receipts))).decode()
+        self._app_receipts[data] = [claims(receipt) for receipt in receipts]
+        return data
+
     def order_number(self, receipt: str) -> str:
         """Return the order ID on the buyer's invoice."""
         return f"M{claims(receipt)['originalTransactionId']}"
@@ -157,17 +168,21 @@ class AppleServer(ProviderServer):
     def answer(self, request: Request) -> Reply:
         if request.path == "/ocsp":
             return self._certificate_status(ocsp.load_der_ocsp_request(request.body))
+        if request.path in ("/verifyReceipt", "/sandbox/verifyReceipt"):
+            return self._verify_receipt(json.loads(request.body), "sandbox" in request.path)
         prefix, _, path = request.path.partition("/inApps/v1/")
         environment = {"": "Production", "/sandbox": "Sandbox"}[prefix]
-        if not self._is_authorized(request):
+        app = self._authorized_app(request)
+        if app not in self.apps or not (self.is_released or environment == "Sandbox"):
             return Reply(b"Unauthenticated", 401)
         match request.method, path.split("/"):
             case "GET", ["transactions", id]:
-                if self.transactions.get(id, {}).get("environment") != environment:
+                transaction = self.transactions.get(id, {})
+                if (transaction.get("environment"), transaction.get("bundleId")) != (environment, app):
                     return error(4040010 if id.isdecimal() else 4000006)
                 return Reply({"signedTransactionInfo": self.leaf.sign(self.transactions[id])})
             case "GET", ["lookup", number] if environment == "Production":
-                transaction = self.transactions.get(number[1:], {})
+                transaction = self.transactions.get(number.removeprefix("M"), {})
                 if transaction.get("environment") != environment:
                     return Reply({"status": 1})
                 return Reply({"status": 0, "signedTransactions": [self.leaf.sign(transaction)]})
@@ -177,16 +192,34 @@ class AppleServer(ProviderServer):
                 )
         return Reply(status=404)
 
-    def _is_authorized(self, request: Request) -> bool:
+    def _verify_receipt(self, body: dict[str, str], sandbox: bool) -> Reply:
+        if not (transactions := self._app_receipts.get(body["receipt-data"])):
+            return Reply({"status": 21003})
+        if (transactions[0]["environment"] == "Sandbox") != sandbox:
+            return Reply({"status": 21008 if sandbox else 21007})
+        if body.get("password") != self.shared_secret:
+            return Reply({"status": 21004})
+        items = [
+            {
+                "transaction_id": transaction["transactionId"],
+                "original_transaction_id": transaction["originalTransactionId"],
+                "product_id": transaction["productId"],
+                "quantity": str(transaction["quantity"]),
+            }
+            for transaction in transactions
+        ]
+        return Reply({"status": 0, "receipt": {"bundle_id": transactions[0]["bundleId"], "in_app": items}})
+
+    def _authorized_app(self, request: Request) -> str:
         token = request.headers.get("Authorization", "").removeprefix("Bearer ")
         try:
             payload = jwt.decode(
                 token, self._public_key, ["ES256"], audience="appstoreconnect-v1", issuer=ISSUER_ID
             )
         except jwt.PyJWTError:
-            return False
-        is_ours = (jwt.get_unverified_header(token)["kid"], payload["bid"]) == (KEY_ID, BUNDLE_ID)
-        return is_ours and payload["exp"] <= time.time() + 3600
+            return ""
+        is_valid = jwt.get_unverified_header(token)["kid"] == KEY_ID and payload["exp"] <= time.time() + 3600
+        return payload["bid"] if is_valid else ""
 
     def _history(self, environment: str, query: dict[str, Any], token: str | None) -> Reply:
         start, end = query["startDate"], min(query["endDate"], now_ms())

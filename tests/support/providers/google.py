@@ -50,7 +50,8 @@ class GoogleServer(ProviderServer):
         self.pages: dict[str, list[dict[str, Any]]] = {}  # the remaining records of each unexpired token
         self.access_tokens: dict[str, float] = {}  # with their expiry times
         self.token_lifetime_s = 3599
-        self._foreign: set[str] = set()
+        self.apps = {PACKAGE}  # those to which the service account has access
+        self._packages: dict[str, str] = {}
         self._key_number = self._paid_ms = 0
         self.replace_key()
 
@@ -85,8 +86,7 @@ class GoogleServer(ProviderServer):
                 **({"obfuscatedExternalAccountId": account} if account else {}),
                 **({"testPurchaseContext": {"fopType": "TEST"}} if sandbox else {}),
             }
-            if package != PACKAGE:
-                self._foreign.add(receipt)
+            self._packages[receipt] = package
             if not pending:
                 self.pay(receipt)
         return receipt
@@ -133,14 +133,16 @@ class GoogleServer(ProviderServer):
         if self.access_tokens.get(request.headers["Authorization"].removeprefix("Bearer "), 0) < time.time():
             return error(401, "authError")
         package, _, path = request.path.removeprefix("/androidpublisher/v3/applications/").partition("/")
-        if package != PACKAGE:
+        if package not in self.apps:
             return error(404, "applicationNotFound")
         match request.method, [unquote(segment).lower() for segment in re.split("[/:]", path)]:
             case "GET", ["purchases", "voidedpurchases"]:
                 return self._list_voided(request.query)
             case "GET", ["purchases", "productsv2", "tokens", token]:
                 # The copy is sent after the lock is released.
-                return self._token_error(token) or Reply(json.loads(json.dumps(self.purchases[token])))
+                return self._token_error(token, package) or Reply(
+                    json.loads(json.dumps(self.purchases[token]))
+                )
             case "POST", [
                 "purchases",
                 "products",
@@ -149,14 +151,14 @@ class GoogleServer(ProviderServer):
                 token,
                 "consume" | "acknowledge" as action,
             ]:
-                return self._token_error(token) or self._acknowledge(token, product, action)
+                return self._token_error(token, package) or self._acknowledge(token, product, action)
             case "GET", ["orders", number]:
                 return self._order(number.upper())
         return Reply(status=404)
 
     def _order(self, number: str) -> Reply:
         for token, purchase in self.purchases.items():
-            if purchase.get("orderId") == number and token not in self._foreign:
+            if purchase.get("orderId") == number and self._packages[token] == PACKAGE:
                 return Reply({"orderId": number, "purchaseToken": token})
         return error(404, "notFound")
 
@@ -176,8 +178,8 @@ class GoogleServer(ProviderServer):
         self.access_tokens[token] = time.time() + self.token_lifetime_s
         return Reply({"access_token": token, "expires_in": self.token_lifetime_s, "token_type": "Bearer"})
 
-    def _token_error(self, token: str) -> Reply | None:
-        if token in self._foreign:
+    def _token_error(self, token: str, package: str) -> Reply | None:
+        if self._packages.get(token, package) != package:
             return error(400, "purchaseTokenDoesNotMatchPackageName")
         return None if token in self.purchases else error(400, "invalid")
 

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import json
+import threading
 import time
+from base64 import b64encode
 from collections.abc import Iterator
+from dataclasses import replace
+from textwrap import fill
 from unittest.mock import ANY
 
 import jwt
@@ -23,7 +28,7 @@ from tests.support.providers.apple import (
     now_ms,
 )
 from tests.support.providers.checks import all_refunds, refused
-from tests.support.providers.server import Fault, Reply
+from tests.support.providers.server import Fault, Reply, Request
 
 OCSP_TRY_LATER = bytes.fromhex("30030a0103")
 
@@ -41,6 +46,19 @@ def store(apple: AppleServer) -> AppStore:
     return AppStore(**apple.options)
 
 
+def id_of(jws: str) -> str:
+    return claims(jws)["transactionId"]
+
+
+def godot_event(transaction_id: str, app_receipt: str, product: str = "gems") -> str:
+    event = {"type": "purchase", "result": "ok", "product_id": product, "transaction_id": transaction_id}
+    return json.dumps(event | {"receipt": {"receipt": app_receipt, "sdk": 18}})
+
+
+def unity_receipt(transaction_id: str, app_receipt: str) -> str:
+    return json.dumps({"Payload": app_receipt, "Store": "AppleAppStore", "TransactionID": transaction_id})
+
+
 def test_a_purchase_has_its_current_state(apple: AppleServer, store: AppStore) -> None:
     receipt = apple.buy("gems", account="abc", quantity=3, purchaseDate=1500)
     id = claims(receipt)["transactionId"]
@@ -56,31 +74,40 @@ def test_invalid_receipts_cost_no_request(apple: AppleServer, store: AppStore) -
     receipt = apple.buy("gems")
     fields, chain = claims(receipt), apple.leaf.chain
     stranger = Signer(apple.url, Signer(apple.url, Signer(apple.url), INTERMEDIATE_OID), LEAF_OID)
-    chains = (stranger.chain, [*stranger.chain[:2], chain[2]], chain, [], None, [1, 2, 3], "é" * 3)
-    for invalid in (
-        *("", "a.b.c", "\ud800", fields["transactionId"], receipt[:-8]),
+    chains = (stranger.chain, [], None, [1, 2, 3], "é" * 3)
+    for unreadable in (
+        *("", "a.b.c", "\ud800", "1/../2", "{", '{"receipt":' * 5000, '{"transaction_id": [1]}'),
         *(jwt.encode(fields, stranger.key, "ES256", {"x5c": x5c}) for x5c in chains),
+        apple.buy("gems" * 5000),
+    ):
+        with refused("unsupported_receipt"):
+            store.verify(unreadable, True)
+    for invalid in (
+        *(
+            jwt.encode(fields, stranger.key, "ES256", {"x5c": x5c})
+            for x5c in (chain, [*stranger.chain[:2], chain[2]])
+        ),
         *(
             jwt.encode(fields | {"environment": environment}, None, "none", {"x5c": chain})
             for environment in ("Production", "Sandbox", "Xcode", "LocalTesting")
         ),
         apple.buy("gems", environment="Xcode"),
-        apple.buy("gems", bundleId="com.example.other"),
-        apple.buy("gems" * 5000),
         apple.leaf.sign({"bundleId": fields["bundleId"], "environment": "Production"}),
     ):
         with refused("bad_receipt"):
             store.verify(invalid, True)
     for kind in ("Auto-Renewable Subscription", "Non-Renewing Subscription"):
-        with refused("bad_receipt", "subscriptions are not supported"):
+        with refused("unsupported_receipt", "subscriptions are not supported"):
             store.verify(apple.buy("pass", type=kind), True)
     assert not apple.requests
 
 
 def test_only_apples_root_is_trusted_by_default(apple: AppleServer) -> None:
     (root,) = apple.options.pop("roots")
-    with refused("bad_receipt"):
+    with refused("unsupported_receipt", "roots"):
         AppStore(**apple.options).verify(apple.buy("gems"), False)
+    with pytest.raises(ProviderError, match="roots"):
+        AppStore(**apple.options).verify(id_of(apple.buy("gems")), False)
     with pytest.raises(ValueError, match="list of SHA-256"):
         AppStore(**apple.options, roots=root)
 
@@ -109,7 +136,7 @@ def test_a_restored_purchase_keeps_its_id(apple: AppleServer, store: AppStore) -
 def test_family_sharing_is_granted_and_revoked(apple: AppleServer, store: AppStore) -> None:
     receipt = apple.buy("hat", account="buyer", type="Non-Consumable", inAppOwnershipType="FAMILY_SHARED")
     transaction = store.verify(receipt, False)
-    assert transaction.account == ""
+    assert transaction.account == "" and transaction.is_shared
     apple.refund(receipt)
     assert all_refunds(store) == [Refund(transaction.id, quantity=1, at=ANY)]
 
@@ -186,3 +213,154 @@ def test_a_wrong_key_is_named_but_not_shown(
             assert text not in repr(raised.value) + caplog.text
     apple.replace_key()
     assert store.verify(receipt, False).state == "paid"
+
+
+@pytest.mark.parametrize("sandbox", [False, True])
+def test_the_receipts_of_engine_plugins(apple: AppleServer, store: AppStore, sandbox: bool) -> None:
+    before, jws, after = (apple.buy("gems", sandbox=sandbox) for _ in range(3))
+    app_receipt, expected = apple.app_receipt(before, jws, after), store.verify(jws, sandbox)
+    for receipt in (
+        f" {jws}\r\n",
+        json.dumps({"jws_representation": jws, "transactionId": int(id_of(before))}),
+        godot_event(id_of(jws), app_receipt),
+        unity_receipt(id_of(jws), app_receipt),
+        json.dumps(unity_receipt(id_of(jws), app_receipt)),
+        fill(apple.app_receipt(jws), 64),
+    ):
+        assert store.verify(receipt, sandbox) == expected
+    with refused("unsupported_receipt", "lists 3 purchases"):
+        store.verify(app_receipt, sandbox)
+
+
+def test_an_id_is_guessable_unless_a_verified_receipt_lists_it(apple: AppleServer, store: AppStore) -> None:
+    jws, other = (apple.buy("gems", type="Non-Consumable") for _ in range(2))
+    id, expected = id_of(jws), replace(store.verify(jws, False), is_guessable=True)
+    for receipt in (
+        id,
+        id_of(apple.restore(jws)),
+        unity_receipt(id, ""),
+        godot_event(id, apple.app_receipt(jws)[:-8]),
+        godot_event(id, apple.app_receipt(other)),
+    ):
+        assert store.verify(receipt, True) == expected
+    same_number = apple.buy("gems", sandbox=True, transactionId=id, originalTransactionId=id)
+    with refused("provider_unavailable"):
+        store.verify(godot_event(id, apple.app_receipt(same_number)), True)
+
+
+def test_restoring_with_storekit_1(apple: AppleServer, store: AppStore) -> None:
+    hat, gems = apple.buy("hat", type="Non-Consumable"), apple.buy("gems")
+    copy, app_receipt = apple.restore(hat), apple.app_receipt(gems, hat)
+    for receipt in (
+        unity_receipt(id_of(copy), app_receipt),
+        unity_receipt(id_of(copy), apple.app_receipt(copy)),
+        godot_event("99", app_receipt, "hat"),
+        json.dumps({"product_id": "hat", "receipt": unity_receipt("99", app_receipt)}),
+    ):
+        assert store.verify(receipt, False) == store.verify(hat, False)
+    apple.refund(hat)
+    assert store.verify(unity_receipt(id_of(copy), app_receipt), False).refunded == 1
+    for product in ("gems", "hat"):  # a new purchase with a stale receipt is not the earlier one
+        with refused("unknown_receipt"):
+            store.verify(godot_event("99", app_receipt, product), False)
+
+
+def test_failures_of_verify_receipt(apple: AppleServer, store: AppStore) -> None:
+    receipt = apple.app_receipt(apple.buy("gems"))
+    for status in (21005, 21009, 21150, 0, None):
+        apple.fail_next(Fault(Reply({"status": status})))
+        with refused("provider_unavailable"):
+            store.verify(receipt, False)
+    with refused("unsupported_receipt", "subscriptions"):
+        store.verify(apple.app_receipt(apple.buy("pass", type="Non-Renewing Subscription")), False)
+    apple.shared_secret = apple.secrets["SHARED"] = "ab" * 16
+    with refused("unsupported_receipt", "shared_secret"):
+        store.verify(receipt, False)
+    assert AppStore(**apple.options, shared_secret="SHARED").verify(receipt, False).state == "paid"
+    with pytest.raises(ValueError, match="not its value"):
+        AppStore(**apple.options, shared_secret=apple.shared_secret)
+
+
+def test_the_sandbox_works_before_the_first_release(apple: AppleServer, store: AppStore) -> None:
+    apple.is_released = False
+    jws = apple.buy("gems", sandbox=True)
+    for receipt in (jws, id_of(jws), apple.app_receipt(jws)):
+        assert store.verify(receipt, True).is_sandbox
+    with refused("provider_unavailable", "first release"):
+        all_refunds(store)
+
+
+def test_unknown_ids_leave_quota_for_signed_receipts(
+    apple: AppleServer, store: AppStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("connserver.providers.apple.UNPROVEN_BURST", 2)
+    monkeypatch.setattr("connserver.providers.apple.UNPROVEN_SPACING_S", 3600)
+    for code in ("unknown_receipt", "unknown_receipt", "provider_unavailable"):
+        with refused(code):
+            store.verify("99", False)
+    assert len(apple.requests) == 2
+    assert store.verify(apple.app_receipt(apple.buy("gems")), False).state == "paid"
+
+
+@pytest.mark.parametrize("storekit", [1, 2])
+def test_only_a_wrong_bundle_id_is_an_incident(apple: AppleServer, store: AppStore, storekit: int) -> None:
+    apple.apps.add("com.example.beta")
+    receipts = (apple.buy("gems", bundleId=f"com.example.{app}") for app in ("game", "beta", "stranger"))
+    ours, beta, strangers = map(apple.app_receipt, receipts) if storekit == 1 else receipts
+    for bundle_id in ("com.example.Game", "com.example.beta"):
+        mistaken = AppStore(**apple.options | {"bundle_id": bundle_id})
+        with pytest.raises(ProviderError, match=bundle_id):
+            mistaken.verify(ours, False)
+    with refused("unsupported_receipt", "bundle_id"):
+        mistaken.verify(ours, False)
+    with refused("bad_receipt", "stranger"):
+        store.verify(strangers, False)
+    store.verify(ours, False)
+    with refused("unsupported_receipt", "beta"):
+        store.verify(beta, False)
+
+
+def test_a_reversal_is_dated_after_its_refund(apple: AppleServer, store: AppStore) -> None:
+    receipt = apple.buy("gems")
+    for change in (apple.refund, apple.reverse_refund, apple.refund):
+        change(receipt)
+    assert [refund.quantity for refund in sorted(all_refunds(store), key=lambda each: each.at)] == [1, 0, 1]
+
+
+def test_real_sales_are_listed_and_found(apple: AppleServer, store: AppStore) -> None:
+    receipt, test = apple.buy("gems", account="abc"), apple.buy("gems", sandbox=True)
+    subscription = apple.buy("pass", type="Non-Renewing Subscription")
+    sale, number = store.verify(receipt, False), apple.order_number(receipt)
+    assert store.list_sales(0, time.time() + 1, "") == ([sale], "")
+    assert store.find_order(sale.id) == [sale]
+    assert store.find_order(f" {number.lower()}\n") == [replace(sale, order_number=number)]
+    for unknown in ("", "../a", "M1", id_of(test), id_of(subscription), apple.order_number(subscription)):
+        assert store.find_order(unknown) == []
+
+
+@pytest.mark.slow
+def test_a_stalled_ocsp_responder_is_not_awaited(apple: AppleServer) -> None:
+    resumed = threading.Event()
+
+    def stall(request: Request) -> None:
+        if request.path == "/ocsp":
+            resumed.wait(10)
+
+    apple.fault = stall
+    with refused("provider_unavailable"):
+        AppStore(**apple.options, timeout_s=0.5).verify(apple.buy("gems"), False)
+    resumed.set()
+
+
+def test_keys_and_ids_work_as_pasted(apple: AppleServer) -> None:
+    apple.options["key_id"] = f"SubscriptionKey_{apple.options['key_id']}.p8"
+    ids = {name: f' "{apple.options[name]}"\u200b\n' for name in ("bundle_id", "key_id", "issuer_id")}
+    store, key = AppStore(**apple.options | ids), apple.secrets["APP_STORE_KEY"]
+    for pasted in (
+        *(key.replace("\n", line_break) for line_break in ("", " ", "\r\n", "\n  ", r"\r\n", r"\\n")),
+        json.dumps(key),
+        key.split("-----")[2],
+        b64encode(key.encode()).decode(),
+    ):
+        apple.secrets["APP_STORE_KEY"] = pasted
+        assert store.verify(apple.buy("gems"), False).state == "paid"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from base64 import b64encode
 from collections.abc import Iterator
 
 import pytest
@@ -68,16 +69,26 @@ def test_a_paid_purchase_has_one_id(google: GoogleServer, store: GooglePlay, pro
 
 def test_invalid_receipts(google: GoogleServer, store: GooglePlay) -> None:
     receipt, rental = google.buy("gems"), google.buy("gems")
-    suffixes = ("?a", "#", "/", "\n", " ", "%00", ":consume", "é", "a" * 3000)
-    for invalid in ("", ".", "..", f"a/../{receipt}", *(receipt + suffix for suffix in suffixes)):
-        with refused("bad_receipt"):
+    suffixes = ("?a", "#", "/", "\na", " a", "%00", ":consume", "é", "a" * 3000)
+    for invalid in (
+        "",
+        "GPA.1",
+        "{}",
+        ".",
+        "..",
+        f"a/../{receipt}",
+        *(receipt + suffix for suffix in suffixes),
+    ):
+        with refused("unsupported_receipt"):
             store.verify(invalid, False)
     assert not google.requests
     google.purchases[receipt]["productLineItem"] *= 2
     google.offer(rental)["rentOfferDetails"] = {}
-    for invalid in ("unknown", google.buy("gems", package="com.example.other"), receipt, rental):
-        with refused("bad_receipt"):
+    for invalid in (receipt[:-8], google.buy("gems", package="com.example.other"), receipt, rental):
+        with refused("unsupported_receipt"):
             store.verify(invalid, False)
+    with refused("bad_receipt"):
+        store.verify("unknown", False)
 
 
 @pytest.mark.parametrize("action", ["consume", "acknowledge"])
@@ -170,3 +181,62 @@ def test_a_wrong_configuration_is_named_without_keys(
     google.replace_key()
     google.secrets["GOOGLE_PLAY_KEY"] = old
     assert_fails(store, "GOOGLE_PLAY_KEY was rejected")
+
+
+def test_the_receipts_of_engine_plugins(google: GoogleServer, store: GooglePlay) -> None:
+    token = google.buy("gems")
+    original = json.dumps({"orderId": "GPA.0", "productId": "hat", "quantity": 9, "purchaseToken": token})
+    godot = {"order_id": None, "purchase_token": token, "original_json": original, "product_ids": ["hat"]}
+    payload = json.dumps({"json": original, "signature": "c2ln", "skuDetails": ["{}"]})
+    unity = {"Payload": payload, "Store": "GooglePlay", "TransactionID": token}
+    wrapped = {"product_id": "hat", "receipt": json.dumps(unity)}
+    for receipt in (f" {token}\r\n", original, payload, *map(json.dumps, (godot, unity, wrapped))):
+        assert store.verify(receipt, False) == store.verify(token, False)
+
+
+def test_a_lagging_api_loses_no_purchase(google: GoogleServer, store: GooglePlay) -> None:
+    token = google.buy("gems")
+    google.fault = lambda request: (
+        Fault(error(404, "purchaseTokenNotFound")) if token in request.path else None
+    )
+    with refused("unknown_receipt"):
+        store.verify(token, False)
+    with refused("provider_unavailable"):
+        store.acknowledge(token, "gems", False)
+
+
+def test_the_package_of_a_sibling_app_is_reported_once(google: GoogleServer, store: GooglePlay) -> None:
+    google.apps.add("com.example.beta")
+    ours, beta, strangers = (
+        json.dumps({"package_name": package, "purchase_token": google.buy("gems", package=package)})
+        for package in ("com.example.game", "com.example.beta", "com.example.stranger")
+    )
+    mistaken = GooglePlay("com.example.beta", url=google.url)
+    with refused("unsupported_receipt"):
+        mistaken.verify(strangers, False)
+    with pytest.raises(ProviderError, match="correct it"):
+        mistaken.verify(ours, False)
+    store.verify(ours, False)
+    for verifier, receipt in ((mistaken, ours), (store, beta)):
+        with refused("unsupported_receipt", "package"):
+            verifier.verify(receipt, False)
+
+
+def test_a_real_order_is_found_with_its_token(google: GoogleServer, store: GooglePlay) -> None:
+    sale, test = (
+        store.verify(google.buy("gems", account="abc", sandbox=each), True) for each in (False, True)
+    )
+    assert store.find_order(f" {sale.id.lower()}\n") == [sale]
+    for unknown in ("", "../a", "GPA.1", test.id):
+        assert store.find_order(unknown) == []
+
+
+def test_the_key_and_the_package_work_as_pasted(google: GoogleServer) -> None:
+    store = GooglePlay(" com.example.game\n", url=google.url)
+    key = json.dumps(json.loads(google.secrets["GOOGLE_PLAY_KEY"]), indent=2) + "\n"
+    for pasted in (
+        *(key.replace(r"\n", line_break) for line_break in ("\r\n", " ", r"\\n")),
+        *(f"'{key}'", f'"{key}"', json.dumps(key), b64encode(key.encode()).decode()),
+    ):
+        google.secrets["GOOGLE_PLAY_KEY"] = pasted
+        assert store.verify(google.buy("gems"), False).state == "paid"

@@ -87,7 +87,8 @@ def test_one_delivery_and_one_refund_despite_outages(game: Game) -> None:
 def test_receipts_that_deliver_nothing(game: Game) -> None:
     refunded, test = game.server.buy("gems"), game.server.buy("gems", sandbox=True)
     game.server.refund(refunded)
-    assert list(map(game.redeem, (refunded, test, "forged"))) == ["refunded", "sandbox", "bad_receipt"]
+    forged = game.server.buy("gems", environment="Xcode") if game.store == "apple" else "forged"
+    assert list(map(game.redeem, (refunded, test, forged))) == ["refunded", "sandbox", "bad_receipt"]
     assert game.ledger() == []
 
 

@@ -333,3 +333,32 @@ def test_paging_skips_store_sales_and_stops_at_the_end(steam: SteamServer, store
     assert all_refunds(store, until=NOW + 3) == [Refund("1", buyer=ANN), Refund("2", buyer=ANN)]
     steam.fail_next(Fault(failure(4)))
     assert outcome(all_refunds, store) == "provider_unavailable"
+
+
+def test_only_real_paid_orders_are_sales(steam: SteamServer, store: SteamStore) -> None:
+    for number, status in enumerate(("Succeeded", "Succeeded", "Refunded", "Init", "Approved", "Failed")):
+        steam.orders[str(number)] = SteamOrder(str(number), ANN, NOW, status=status)
+    steam.orders["9"] = SteamOrder("9", ANN, NOW, status="Succeeded", is_sandbox=True)
+    assert store.list_sales(NOW, NOW, "") == ([store.verify("1", False), store.verify("2", False)], "")
+    reported = steam.orders["2"].json() | {"timecreated": "1970-01-01T00:00:05Z"}
+    steam.fault = lambda request: Fault(success(orders=[reported]))
+    assert store.list_sales(NOW, NOW, "")[0][0].at == 5
+
+
+@pytest.mark.usefixtures("approved")
+def test_finding_an_order_does_not_charge(steam: SteamServer, store: SteamStore) -> None:
+    for number in steam.orders[ID].ids().values():
+        (order,) = store.find_order(f" {number}\n")
+        assert (order.id, order.state, order.buyer) == (ID, "pending", ANN)
+    assert store.find_order("5") == store.find_order("GPA.1") == steam.charged() == []
+
+
+def test_the_wallets_currency(steam: SteamServer, store: SteamStore) -> None:
+    steam.users[ANN].currency = "JPY"
+    steam.fail_next(Fault(failure(7)))
+    assert [store.wallet_currency(buyer, False) for buyer in (ANN, ANN, "ann")] == ["", "JPY", ""]
+
+
+def test_the_key_and_the_app_id_work_as_pasted(steam: SteamServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("STEAM_KEY", f' "{KEY}"\r\n')
+    assert SteamSignIn(f"{APP_ID}\r\n", url=steam.url).subject(steam.ticket(ANN)) == ANN
