@@ -32,8 +32,10 @@ from connserver.util.text_file import versions
 
 READ_IDLE_S: Final = 30.0
 """How long a connection for reads may be idle. NAT gateways silently forget one after a few minutes."""
-WRITE_IDLE_S: Final = 2.0
+WRITE_IDLE_S: Final = 4.0
 """How long a connection for writes may be idle. Apache and Node.js close one after 5 s, CDNs much later."""
+CLOSURE_ITERATIONS: Final = 6
+"""Twice the loop iterations in which a closure gets from the socket through TLS to aiohttp."""
 MAX_HEADER_BYTES: Final = 65_536
 _URL_PUNCTUATION: Final = "%!$&'()*+,/:;=?@[]"
 
@@ -55,6 +57,8 @@ class _Pool:
 
     async def exchange(self, request: Request, tls: ssl.SSLContext | None) -> Response:
         if request.method.upper() not in ("GET", "HEAD"):
+            for _ in range(CLOSURE_ITERATIONS):  # a closure may have arrived while this thread was waiting
+                await asyncio.sleep(0)
             return await self._attempt(request, tls, WRITE_IDLE_S)
         with suppress(_Disconnected):
             return await self._attempt(request, tls, READ_IDLE_S)

@@ -43,10 +43,13 @@ def test_keeps_connections_but_no_cookies(server: ProviderServer, method: str) -
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_replaces_a_connection_that_was_closed_while_idle(server: ProviderServer, method: str) -> None:
-    for _ in range(20):
-        assert call(server.url, method).ok
-        server.close_connections()
+def test_replaces_a_connection_that_was_closed_while_idle(tmp_path: Path, method: str) -> None:
+    server = ProviderServer()
+    certificate = str(server.use_tls(tmp_path))
+    with server:
+        for _ in range(20):
+            assert send(Request(method, server.url, {}, 30, 1000, roots=certificate)).ok
+            server.close_connections()
     assert len(server.requests) == 20
 
 
