@@ -18,7 +18,7 @@ from typing import Final, NoReturn
 from connserver import system, telemetry
 from connserver.config import GatewayConfig
 from connserver.errors import ConfigError, Fault
-from connserver.util.text_file import decode_text, versions
+from connserver.util.text_file import decode_text, restore_pem, versions
 
 RENEWAL_MARGIN: Final = timedelta(days=7)
 """A certificate should be renewed this long before it expires, or in the last quarter of a short lifetime."""
@@ -76,7 +76,7 @@ class Certificate:
 
     def _read_validity(self) -> tuple[datetime, datetime] | None:
         file = self._config.tls_certificate_file
-        return validity(decode_text(file.read_bytes())) if file else None
+        return validity(restore_pem(decode_text(file.read_bytes()))) if file else None
 
 
 def server_context(config: GatewayConfig) -> ssl.SSLContext | None:
@@ -142,16 +142,16 @@ def _as_pem(file: Path, kind: str) -> Iterator[str]:
     """The path of the file as OpenSSL can read it; ConfigError if it has no PEM block of this kind."""
     content = file.read_bytes()
     try:
-        text = decode_text(content)
+        text = restore_pem(decode_text(content))
     except UnicodeDecodeError:
         text = ""
     if f"{kind}-----" not in text:
         description = "certificate" if kind == "CERTIFICATE" else "private key"
         raise _fault(file, f"there is no {description} in PEM (-----BEGIN …) in this file")
-    if content.startswith(text[:10].encode()):
+    if content.strip() == text.replace("\n\n\n", "\n").strip().encode():
         yield str(file)
         return
-    # OpenSSL reads neither a byte order mark nor UTF-16. The converted key must not be left on disk.
+    # OpenSSL reads only well-formed PEM in ASCII. The converted key must not be left on disk.
     with system.anonymous_file("pem", text.encode()) as converted:
         yield system.descriptor_path(converted.fileno())
 
@@ -172,7 +172,7 @@ def _mismatch(certificate: Path, key: Path) -> str:
 
 
 def _pem(file: Path) -> bytes:
-    return decode_text(file.read_bytes()).encode()
+    return restore_pem(decode_text(file.read_bytes())).encode()
 
 
 def _fault(file: Path, message: str) -> ConfigError:

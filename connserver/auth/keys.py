@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import Any, Final, Protocol, TypeAlias
 
 from joserfc.errors import JoseError
@@ -18,7 +19,7 @@ from connserver import telemetry
 from connserver.config import AuthConfig
 from connserver.errors import ConfigError, Fault
 from connserver.transport.security import is_exposed
-from connserver.util.text_file import decode_text, secret_forms, versions
+from connserver.util.text_file import decode_text, restore_pem, secret_forms, versions
 
 MIN_SECRET_BYTES: Final = 32
 """Shortest HMAC secret: RFC 7518 requires as many bytes as the hash has."""
@@ -143,7 +144,7 @@ class FileKeys:
     def _read(self) -> tuple[Key, ...]:
         try:
             content = self._file.read_bytes()
-            if self._allows_jwks and isinstance(_parse_json(content), dict):
+            if self._allows_jwks and _is_meant_as_jwks(content):
                 keys = parse_jwks(content)
                 if not any(matching_keys(keys, name, None) for name in self._algorithms):
                     raise ValueError(f"none of its keys matches jwt_algorithms {list(self._algorithms)}")
@@ -159,9 +160,13 @@ def parse_jwks(content: bytes) -> tuple[Key, ...]:
 
     Google also publishes its keys as a map of `kid` to certificate, which is read, too.
     """
-    document = _parse_json(content)
+    try:
+        document = json.loads(decode_text(content))
+    except (ValueError, RecursionError) as error:
+        where = f" (line {error.lineno}: {error.msg})" if isinstance(error, json.JSONDecodeError) else ""
+        raise ValueError(f"it is not a JWKS, as it is no JSON{where}") from None
     if not isinstance(document, dict):
-        raise ValueError("it is not a JWKS but " + ("other JSON" if document is not None else "no JSON"))
+        raise ValueError("it is not a JWKS but other JSON")
     entries = document.get("keys")
     if isinstance(entries, list):
         keys = [_try_import(JWKRegistry.import_key, entry) for entry in entries[:MAX_KEYS]]
@@ -176,7 +181,9 @@ def parse_jwks(content: bytes) -> tuple[Key, ...]:
         raise ValueError('it is not a JWKS, which has the form {"keys": [...]}')
     usable = tuple(key for key in keys if key is not None and not _is_short(key))
     if not usable:
-        raise ValueError("it is a JWKS without a usable key")
+        raise ValueError(
+            "it is a JWKS without a usable key: each has an unknown `kty`, or a missing or invalid member"
+        )
     return usable
 
 
@@ -184,12 +191,13 @@ def _is_short(key: Key) -> bool:
     return isinstance(key, OctKey) and len(key.raw_value) < MIN_SECRET_BYTES
 
 
-def _parse_json(content: bytes) -> Any:
-    """Parse JSON; return None if it is invalid."""
+def _is_meant_as_jwks(content: bytes) -> bool:
+    """Whether a file is a JSON object, or a JWKS with a syntax error, which must not pass for a secret."""
     try:
-        return json.loads(decode_text(content))
+        text = decode_text(content)
+        return '"kty"' in text or isinstance(json.loads(text), dict)
     except (ValueError, RecursionError):
-        return None
+        return False
 
 
 def _try_import(read: Callable[..., Key], *arguments: Any) -> Key | None:
@@ -210,19 +218,27 @@ def _parse_single_key(content: bytes, algorithms: tuple[str, ...]) -> tuple[Key,
         raise ValueError(f"jwt_algorithms {list(algorithms)} need different kinds of keys, or an unknown one")
     forms = secret_forms(content)
     if "HS" not in kinds:
-        pem = next((form for form in forms if form.startswith(b"-----BEGIN")), forms[0])
-        imported = [_try_import(reader, pem) for reader in {_READERS[kind] for kind in kinds}]
-        keys = [key for key in imported if key is not None]
+        public = (*forms, *(restore_pem(form.decode("latin-1")).encode().strip() for form in forms))
+        imported = (_try_import(_READERS[kind], form) for kind in kinds for form in public)
+        keys = [*islice((key for key in imported if key is not None), 1)]
         if not any(matching_keys(keys, name, None) for name in algorithms):
-            raise ValueError(f"it has no public key for jwt_algorithms {list(algorithms)}")
+            raise ValueError(
+                f"it has no public key for jwt_algorithms {list(algorithms)}; save the whole key as PEM, "
+                "from -----BEGIN to the -----END line"
+            )
         return tuple(keys)
     if len(forms[0]) < MIN_SECRET_BYTES:
         raise ValueError(f"the secret must have at least {MIN_SECRET_BYTES} bytes")
-    if any(form.startswith(b"-----BEGIN") for form in forms):
+    if any(b"-----BEGIN" in form for form in forms):
         raise ValueError(
             'the file holds a PEM key, but HS… needs a shared secret; write jwt_algorithms = ["RS256"] or '
             "what the tokens are signed with"
         )
+    if min(map(len, forms)) < MIN_SECRET_BYTES:  # not refused, since tokens may be signed with the raw bytes
+        reason = (
+            f"without its file's encoding, name and quotes, the secret has under {MIN_SECRET_BYTES} bytes"
+        )
+        log.warning("auth.key_too_short", reason=f"{reason}, so its tokens are rejected; use a longer one")
     return tuple(OctKey.import_key(form) for form in forms if len(form) >= MIN_SECRET_BYTES)
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
@@ -12,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from connserver.cli.confirmation import at_terminal
 from connserver.cli.find import admin
 from connserver.cli.output import (
     Column,
@@ -23,7 +20,6 @@ from connserver.cli.output import (
     print_json,
     record_table,
 )
-from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
     from connserver.cluster.admin_api.plugins import SecretRow
@@ -75,10 +71,11 @@ def set_command(context: click.Context, name: str, file: Path | None, as_json: b
       cs-cluster secret set APP_STORE_KEY --file AuthKey.p8
     """
     from connserver.admin.plugin_secrets import require_feature_level, set_secret
+    from connserver.cli.secret_input import read_secret
 
     with admin(context) as cluster, TerminalProgress() as progress:
         require_feature_level(cluster, name)
-        value = _read_value(name, file)
+        value = read_secret(name, file)
         result = set_secret(cluster, name, value=value, show=progress.show, warn=partial(echo, err=True))
     if as_json:
         print_json(result)
@@ -130,24 +127,3 @@ def remove_command(context: click.Context, name: str, as_json: bool) -> None:
         print_json(result)
     else:
         echo(f"{name} is removed.")
-
-
-def _read_value(name: str, file: Path | None) -> str:
-    from connserver.plugin.secrets import MAX_SECRET_BYTES
-
-    if file is not None:
-        with file.open("rb") as stream:
-            data = stream.read(MAX_SECRET_BYTES + 1)
-    elif at_terminal():
-        data = os.fsencode(click.prompt(f"Value of {name}", hide_input=True, err=True))
-    else:
-        data = sys.stdin.buffer.read(MAX_SECRET_BYTES + 1)
-    if len(data) > MAX_SECRET_BYTES:
-        raise ClusterError(f"the value of {name} is too long: at most {MAX_SECRET_BYTES} bytes are allowed")
-    try:
-        value = data.decode("utf-8-sig").removesuffix("\n").removesuffix("\r")
-    except UnicodeDecodeError:
-        raise ClusterError(f"the value of {name} is not UTF-8 text; encode binary keys with Base64") from None
-    if not value:
-        raise ClusterError(f"the value of {name} is empty; pass it on standard input or with --file")
-    return value

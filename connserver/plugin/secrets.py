@@ -5,10 +5,13 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 
+from connserver import telemetry
 from connserver.errors import ConnServerError
 from connserver.telemetry.lines import hide
+from connserver.util.text_file import unquoted
 
 SecretSource = Callable[[str], str | None]
 """Returns the value of a secret, or None if it is not set. Raises `SecretUnavailable` if it is unreadable."""
@@ -17,7 +20,11 @@ MAX_SECRET_BYTES: Final = 8_192
 NAME_RULE: Final = "use at most 64 ASCII letters, digits and '_', not beginning with a digit"
 is_secret_name: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}\Z").match
 
+_UTF16_MARKS: Final = (os.fsdecode(b"\xff\xfe"), os.fsdecode(b"\xfe\xff"))
+
 _source: SecretSource | None = None
+
+log = telemetry.get_logger(__name__)
 
 
 class SecretUnavailable(ConnServerError):
@@ -45,7 +52,8 @@ def secret(name: str) -> str:
     """
     if not is_secret_name(name):
         raise ValueError(f"{name!r} is not a valid secret name: {NAME_RULE}")
-    value = (_source(name) if _source is not None else None) or os.environ.get(name)
+    stored = _source(name) if _source is not None else None
+    value = (stored or _from_environment(name, os.environ.get(name, ""))).removeprefix("\ufeff")
     if value:  # anybody could sign with an empty key
         hide(value)
         return value
@@ -58,6 +66,35 @@ def secret(name: str) -> str:
         f"the secret {name} is not set; run `cs-cluster secret set {name}`, or in a test pass "
         f"secrets={{{name!r}: …}} to TestWorld"
     )
+
+
+@lru_cache  # warns once
+def _from_environment(name: str, value: str) -> str:
+    if value.startswith(_UTF16_MARKS):  # `$(cat FILE)` drops the zeros of UTF-16, and keeps the CR
+        value = value[2:].rstrip("\r\n")
+    if problem := paste_problem(name, value.removeprefix("\ufeff")):
+        log.warning("plugin.suspicious_variable", reason=problem)
+    return value
+
+
+def paste_problem(name: str, value: str) -> str:
+    """Describe what was probably copied along with a secret, or return "".
+
+    It is not removed, because it can be part of a password or of a key that has already signed something.
+    """
+    if "\n" in value.strip():  # a document, whose parser judges it
+        return ""
+    if value != value.strip():
+        problem = "begins or ends with a space or a line break"
+    elif value != unquoted(value):
+        problem = "is enclosed in quotes"
+    elif re.match(rf"(export )?{name} *=", value):
+        problem = "begins with its own name"
+    elif not value.isprintable():
+        problem = "contains an invisible character"
+    else:
+        return ""
+    return f"the value of {name} {problem}, which counts as part of it; if that is a mistake, set it again"
 
 
 def use_secrets(source: SecretSource | None) -> SecretSource | None:

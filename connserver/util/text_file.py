@@ -15,6 +15,8 @@ from typing import Final
 _ASSIGNMENT: Final = re.compile(r"(?:export\s+)?\w*(?:dsn|url|uri)\s*[=:]\s*(.*)", re.IGNORECASE | re.DOTALL)
 """A line of an .env, TOML or YAML file. No option of PostgreSQL has a name that ends like these."""
 _DRIVER: Final = re.compile(r"(postgres(?:ql)?)\+\w+://")
+_SECRET_NAME: Final = re.compile(r"\A(?:export\s+)?[A-Z_]*(?:SECRET|KEY)[A-Z_]*\s*=")
+_PEM_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([A-Za-z0-9+/=\s]+)-----END \1-----")
 
 
 def decode_text(data: bytes) -> str:
@@ -40,14 +42,26 @@ def secret_forms(content: bytes) -> tuple[bytes, ...]:
     """Return the distinct ways in which programs interpret a secret file.
 
     In order: the stripped bytes, with which `cs-cluster` signs; the stripped text in UTF-8, which differs
-    only if an editor changed the encoding; and the whole file, including its trailing newline.
+    only if an editor changed the encoding; that text as a line of an .env file, without its name and quotes;
+    and the whole file, including its trailing newline.
     """
     forms = [content.strip()]
     try:
-        forms.append(decode_text(content).strip().encode())
+        text = decode_text(content).strip()
+        forms += [text.encode(), unquoted(_SECRET_NAME.sub("", text)).encode()]
     except UnicodeDecodeError:
         pass  # random bytes
     return tuple(dict.fromkeys([*forms, content]))
+
+
+def restore_pem(text: str) -> str:
+    """Restore the lines of PEM blocks that were indented, quoted, joined, or escaped as in JSON."""
+
+    def rewrap(block: re.Match[str]) -> str:
+        lines = re.findall(".{1,64}", "".join(block[2].split()))
+        return "\n".join(["", f"-----BEGIN {block[1]}-----", *lines, f"-----END {block[1]}-----", ""])
+
+    return _PEM_BLOCK.sub(rewrap, re.sub(r"\\[rn]", "\n", text))
 
 
 def unquoted(text: str) -> str:

@@ -13,7 +13,7 @@ from connserver import Context, HttpRequest, Plugin, Reply, secret
 from connserver.admin import plugin_secrets
 from connserver.admin.cluster_secret import create_secret_file, replace_secret_file
 from connserver.cli import keygen
-from connserver.cli.plugin_secrets import _read_value, set_command
+from connserver.cli.plugin_secrets import set_command
 from connserver.cluster.admin_api.plugins import SetSecret
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.config import load_cluster
@@ -239,12 +239,3 @@ def test_a_restore_into_any_number_of_groups_keeps_the_secrets(groups: int) -> N
 def test_a_value_is_never_taken_from_the_command_line() -> None:
     for arguments in (["PAY_SECRET=hunter2"], ["PAY_SECRET", "hunter2"]):
         assert CliRunner().invoke(set_command, arguments).exit_code == 2
-
-
-@pytest.mark.parametrize(
-    ("content", "problem"), [(b"\n", "is empty"), (b"\xff", "not UTF-8"), (b"x" * 9000, "too long")]
-)
-def test_unusable_values_are_refused(tmp_path: Path, content: bytes, problem: str) -> None:
-    (tmp_path / "value").write_bytes(content)
-    with pytest.raises(ClusterError, match=problem):
-        _read_value("A", tmp_path / "value")
