@@ -92,7 +92,8 @@ class Plugin:
         self.http_routes: list[HttpDeclaration] = []
         self.providers: list[Provider] = []
         self.user_callbacks: list[Callable[..., Any]] = []  # which parts call with (ctx, user object, …)
-        self.new_features: list[str] = []  # what its parts do that the previous release cannot
+        self.new_features: list[str] = []  # what its parts do that release 537f38ed cannot
+        self.newest_features: list[str] = []  # what they do that d01fa02a cannot
         self.folder = ""  # set by the loader
         self.package: PluginPackage | None = None  # set by the loader
         self.source = caller()

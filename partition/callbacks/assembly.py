@@ -85,6 +85,8 @@ def _build(
         table.retentions += plugin.retentions
         if plugin.new_features:
             table.new_features[plugin.name] = plugin.new_features[0]
+        if plugin.newest_features:
+            table.newest_features[plugin.name] = plugin.newest_features[0]
         for declared in plugin.kinds:
             add_kind(declared, plugin, kinds)
         report_mistakes(plugin, is_running=plugin.name in running, is_test=is_test)

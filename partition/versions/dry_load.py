@@ -233,6 +233,8 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
         if function.process_timeout_s:
             new_features[function.plugin] = f"{function.name} runs in a process"
             levels[function.plugin] = FeatureLevel.RETRIES
+    new_features |= table.newest_features
+    levels |= dict.fromkeys(table.newest_features, FeatureLevel.RETRIES)
     for name in table.with_renames:
         new_features[name] = f"plugin {name} renames a kind, a method, a map or tiles"
         levels[name] = FeatureLevel.RETRIES
