@@ -5,6 +5,7 @@ A player's list is an object in the partition of the user object, where the guar
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
 from connserver import Context, Object, Plugin, Refused, Reply
@@ -46,7 +47,8 @@ class Blocks(Part):
 
     A block ends a friendship of `Presence`, and prevents a new one. For contacts of your own, check the guard
     topic `"contact"` on the recipient, as in the example. It raises `Refused` with the code `blocked`,
-    which reveals the block to the sender unless you catch it.
+    which reveals the block to the sender unless you catch it. Pass the part to `Ranked` as `blocks` to keep
+    the two players out of each other's matches.
 
     A block outlasts the blocked player's erasure for a year, and applies again if the login name returns.
 
@@ -87,8 +89,11 @@ class Blocks(Part):
 
         def announce(self, ctx: Context, player: str, *, blocked: bool) -> None:
             ctx.tell(ctx.objects.user(self.player), f"{self.PART.name}.changed", name=player, blocked=blocked)
+            for listener in self.PART._listeners:
+                listener(ctx, self.player)
 
     def __init__(self, plugin: Plugin, name: str) -> None:
+        self._listeners: list[Callable[[Context, str], None]] = []  # get the player whose list has changed
         self._mentions = Mentions(plugin, name)
         super().__init__(plugin, name)
         self._mentions.track(self.BlockList)
@@ -99,6 +104,12 @@ class Blocks(Part):
     def _blocked(self, ctx: Context, me: Object) -> list[str]:
         block_list = self._block_list(ctx, me.named)
         return block_list.names if block_list else []
+
+    def _newest_pseudonyms(self, ctx: Context, player: str, count: int) -> list[str]:
+        """Return the pseudonyms of a player's last `count` blocks. Erased players count as oldest."""
+        if (block_list := self._block_list(ctx, player)) is None:
+            return []
+        return [*block_list.erased[-count:], *map(pseudonym_of, block_list.names[-count:])][-count:]
 
     @part.guard("reject-blocked", "contact")
     def _reject_blocked(self, ctx: Context, me: Object, sender: str) -> None:

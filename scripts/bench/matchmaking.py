@@ -31,7 +31,7 @@ MANIFEST = 'name = "game"\nversion = "1"\nlanguage = "python"\nentry = "main.py"
 PLUGIN = """
 import functools, time
 from connserver import Context, Object, Plugin
-from connserver.parts import Ranked, RankedMatch
+from connserver.parts import Blocks, Ranked, RankedMatch
 from connserver.parts.ranked.queues import Queues
 
 match_page, durations = Queues._match_page, []
@@ -46,7 +46,8 @@ def timed(*arguments, **keywords):
 
 Queues._match_page = timed
 plugin = Plugin("game", version="1")
-ranked = Ranked(plugin, "ranked", team_size=TEAM_SIZE, max_window=400)
+options = {"blocks": Blocks(plugin, "blocks"), "max_blocks": BLOCKS} if BLOCKS else {}
+ranked = Ranked(plugin, "ranked", team_size=TEAM_SIZE, max_window=400, **options)
 
 @ranked.room("arena")
 class Arena(RankedMatch):
@@ -59,6 +60,9 @@ def fill(ctx: Context, me: Object, first: int, end: int) -> None:
     for number in range(first, end):
         key, rating = f"{number:020}", 5000 + number * 401 / TEAM_SIZE
         entrant = {"record": me.ref, "search": key, "rating": rating, "online": True}
+        if BLOCKS:
+            entrant["player"], *avoided = (f"{number + step:016x}" for step in range(1 + BLOCKS))
+            entrant["avoided"] = " ".join(avoided)
         ctx.call(queue, ranked._queues.enqueue, key=key, size=1, entrant=entrant)
 
 @plugin.method("bench.longest")
@@ -131,12 +135,14 @@ def main() -> None:
     parser.add_argument("--waiting", type=int, default=10_000)
     parser.add_argument("--team-size", type=int, default=5)
     parser.add_argument("--arrivals", type=float, default=10, help="searches per second")
+    parser.add_argument("--blocks", type=int, default=0, help="neighbours that each waiting player blocks")
     parser.add_argument("--seconds", type=float, default=27, help="the length of each phase")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         Path(folder).chmod(0o755)
         (Path(folder) / "plugin.toml").write_text(MANIFEST)
-        (Path(folder) / "main.py").write_text(PLUGIN.replace("TEAM_SIZE", str(options.team_size)))
+        source = PLUGIN.replace("TEAM_SIZE", str(options.team_size)).replace("BLOCKS", str(options.blocks))
+        (Path(folder) / "main.py").write_text(source)
         with new_cluster(groups=1, plugins=[Path(folder)]) as cluster:
             cluster.up()
             asyncio.run(measure(cluster, options))

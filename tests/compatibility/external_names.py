@@ -146,7 +146,7 @@ def _plugin_with_every_part() -> Plugin:
     parts.Purchases(plugin, "purchases", verify=lambda user, receipt: {}, deliver=prize)
     catalog, stores = {"gems": parts.Product()}, [FakeStore("google")]
     parts.Purchases(plugin, "shop", catalog=catalog, stores=stores, deliver=prize, on_refund=prize)
-    parts.Ranked(plugin, "ranked").room("arena")(type("Arena", (parts.RankedMatch,), {}))
+    parts.Ranked(plugin, "ranked", rematches=1).room("arena")(type("Arena", (parts.RankedMatch,), {}))
     parts.Ranking(plugin, "ranking", season=daily, prize=prize, review_s=60)
     parts.Recurring(plugin, "recurring", daily, lambda ctx: None)
     parts.RoomList(plugin, "rooms", by="mode")

@@ -17,7 +17,8 @@ MANIFEST = 'name = "game"\nversion = "1.0"\nlanguage = "python"\nentry = "main.p
 
 async def reach(client, state):
     async for event in client.events():
-        if isinstance(event, DirectEvent) and event.fields["state"] != "searching":
+        is_change = isinstance(event, DirectEvent) and event.name.endswith(".changed")
+        if is_change and event.fields["state"] != "searching":
             assert event.fields["state"] == state, event
             return event.fields
     raise AssertionError("the session has ended")

@@ -111,7 +111,13 @@ def every_part(provider: IdentityProvider) -> tuple[Plugin, list[object]]:
     week = parts.Ranking(plugin, "week", keep="sum", season=weekly)
     matches = parts.RoomList(plugin, "matches", by="mode")
     daily = parts.Streak(plugin, "daily", weekly)
-    ranked = parts.Ranked(plugin, "ranked", team_size=3)
+    blocks = parts.Blocks(plugin, "blocks")
+    ranked = parts.Ranked(plugin, "ranked", team_size=3, blocks=blocks)
+
+    @parts.Ranked(plugin, "blitz", blocks=blocks, rematches=1).room("duel")
+    class Duel(parts.RankedMatch):
+        def on_start(self, ctx: Context) -> None:
+            self.finish(ctx)
 
     @ranked.room("arena")
     class Arena(parts.RankedMatch):
@@ -138,7 +144,7 @@ def every_part(provider: IdentityProvider) -> tuple[Plugin, list[object]]:
         parts.Accounts(plugin, "account", providers=[identities, steam], mailer=FakeMailer()),
         parts.Chat(plugin, "chat", channels=["trade"], blocked_words=RUDE),
         parts.WordFilter(RUDE),
-        parts.Blocks(plugin, "blocks"),
+        blocks,
         parts.Moderation(plugin, "moderation"),
         parts.Purchases(
             plugin, "store", verify=lambda receipt, player: {"id": f"#{receipt}"}, deliver=lambda *_: None
@@ -196,6 +202,8 @@ def _parts(folder: Path, provider: IdentityProvider) -> Stage:
     stage.do(stage.guest, "moderation.report", name=stage.bystander.user, because="rude")
     for player in (stage.staff, stage.guest):
         stage.do(player, "contacts.add", name=stage.bystander.user)
+        stage.do(player, "blitz.search")
+    stage.world.advance(1.5)  # their duel ends, and a rematch is on offer
     stage.offer("store", "steam", "kiosk")
     stage.offer("product", "gems")
     stage.offer("receipt", "kiosk-1")

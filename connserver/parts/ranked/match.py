@@ -16,6 +16,7 @@ from connserver import Context, Member, Object, Ref, Refused, Result, RoomObject
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts.board_rows import name_and_picture
 from connserver.parts.ranked.ratings import RatingModel, Skill, places_of
+from connserver.parts.ranked.record import digest
 
 START_TIMEOUT_S: Final = 15.0
 CLOSE_DELAY_S: Final = 10.0
@@ -58,6 +59,7 @@ class MatchRules:
     model: RatingModel
     begin: Callable[..., None]
     settle: Callable[..., None]
+    offer_rematch: Callable[[Context, str, list[tuple[Member, Seat]]], None]
 
 
 class RankedMatch(RoomObject):
@@ -88,7 +90,8 @@ class RankedMatch(RoomObject):
     queue: str = shared("")
     """The queue in which the players were matched."""
     teams: dict[str, int] = shared({})
-    """Each player's team, counted from 0, by member key."""
+    """Each player's team, counted from 0, by member key. The numbers are drawn at random. From `on_start` on,
+    the keys are ordered by team, and at random within one."""
     away: dict[str, float] = shared({}, deadline=True)
     """When each disconnected player forfeits, in Unix seconds, by member key."""
     places: list[int] = shared([])
@@ -171,6 +174,10 @@ class RankedMatch(RoomObject):
         if len(self.ranked_seats) == players and self.ranked_leavers:
             self._close_match(ctx, requeue=True)
         elif len(self.ranked_seats) == players:
+            # Players arrive in an order that depends on their partitions, and games take turns in this one.
+            self.teams = dict(
+                sorted(self.teams.items(), key=lambda item: (item[1], digest(self.named, item[0])))
+            )
             # No requeueing from here on, or an `on_start` that fails would match the same players forever.
             ctx.timer("ranked").set(self._close_match, after_s=START_TIMEOUT_S)
             with suppress(Refused):  # nobody is connected, so the start times out
@@ -283,6 +290,10 @@ class RankedMatch(RoomObject):
         self._rate_placed(ctx)
         if type(self).end_match is not RankedMatch.end_match:
             self._request_end(ctx)
+        seats = self.ranked_seats
+        present = [(member, seats[member.key]) for member in ctx.room().members() if member.key in seats]
+        if len(present) == len(seats) and not self.ranked_forfeits:
+            self.RULES.offer_rematch(ctx, self.queue, present)
         ctx.timer("ranked").set(self._close_match, after_s=CLOSE_DELAY_S)
 
     def _request_end(self, ctx: Context) -> None:

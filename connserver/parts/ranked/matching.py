@@ -3,13 +3,16 @@
 Each party, the longest-waiting first, is the *anchor* of an attempt to fill a match with the nearest parties
 inside its window. Only the anchor's window counts. If all had to agree, an outlier would starve in a busy
 queue, where nobody else waits long enough for a wide window.
+
+Parties that are in *conflict*, because of a block, never share a match. Finding a set without conflicts is
+the independent set problem, so the search is greedy, and can miss a match of more than two parties.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from functools import cache, lru_cache
 from itertools import combinations
 from math import inf
@@ -34,9 +37,16 @@ Shape = tuple[int, ...]
 
 
 class Pool:
-    """The parties that are not matched yet. None may be larger than a team."""
+    """The parties that are not matched yet. None may be larger than a team. `conflicts` is by ticket."""
 
-    def __init__(self, parties: Sequence[Party], teams: int, team_size: int) -> None:
+    def __init__(
+        self,
+        parties: Sequence[Party],
+        teams: int,
+        team_size: int,
+        conflicts: Mapping[int, Set[int]] | None = None,
+    ) -> None:
+        self._conflicts = conflicts or {}
         self._teams = teams
         self._team_size = team_size
         self._anchors = sorted(parties, key=lambda party: party.since)
@@ -72,13 +82,43 @@ class Pool:
             counts[size] = min(high - low, usable)
         if not _pack(tuple(counts), anchor.size, self._teams):
             return []
-        nearby.sort(key=lambda party: (party is not anchor, abs(party.rating - anchor.rating), party.since))
-        nearest: list[list[Party]] = [[] for _ in counts]
-        for party in nearby:
+        teams = self._fill(anchor, _by_distance(anchor, nearby))
+        return teams if teams or not self._conflicts else self._match_around_conflicts(anchor)
+
+    def _match_around_conflicts(self, anchor: Party) -> list[Team]:
+        """Try the whole window: the nearest parties first, and then those that exclude the fewest others."""
+        excluded = self._conflicts.get(anchor.ticket, ())
+        everyone = (party for parties in self._by_size.values() for party in parties)
+        low, high = anchor.rating - anchor.window, anchor.rating + anchor.window
+        _, *others = _by_distance(
+            anchor,
+            [party for party in everyone if low <= party.rating <= high and party.ticket not in excluded],
+        )
+        if teams := self._fill(anchor, [anchor, *others]):
+            return teams
+        others.sort(key=lambda party: len(self._conflicts.get(party.ticket, ())))
+        return self._fill(anchor, [anchor, *others])
+
+    def _fill(self, anchor: Party, candidates: Iterable[Party]) -> list[Team]:
+        """Take candidates in order, of which the anchor is the first, until they fill all teams."""
+        nearest: list[list[Party]] = [[] for _ in range(self._team_size + 1)]
+        excluded: set[int] = set()
+        free_seats = self._teams * self._team_size
+        for party in candidates:
+            if party.ticket in excluded or len(nearest[party.size]) == self._usable(party.size):
+                continue
+            excluded.update(self._conflicts.get(party.ticket, ()))
             nearest[party.size].append(party)
-            if shapes := _pack(tuple(map(len, nearest)), anchor.size, self._teams):
+            free_seats -= party.size
+            if free_seats <= 0 and (shapes := _pack(tuple(map(len, nearest)), anchor.size, self._teams)):
                 return [[nearest[size].pop(0) for size in shape] for shape in shapes]
         return []
+
+
+def _by_distance(anchor: Party, parties: list[Party]) -> list[Party]:
+    return sorted(
+        parties, key=lambda party: (party is not anchor, abs(party.rating - anchor.rating), party.since)
+    )
 
 
 @lru_cache(maxsize=4096)

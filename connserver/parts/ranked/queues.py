@@ -13,16 +13,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from random import Random
 from statistics import fmean
-from typing import Final, TypedDict
+from typing import Final
 
-from connserver import Context, Object, Plugin, Ref
+from connserver import Context, Object, Plugin
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner
 from connserver.parts.ordering import is_overtaken
 from connserver.parts.part import Part
+from connserver.parts.ranked.avoidance import find_conflicts
 from connserver.parts.ranked.matching import Party, Pool
+from connserver.parts.ranked.record import Entrant, Pairing
 
 SWEEP_INTERVAL_S: Final = 1.0
 PAGE_TICKETS: Final = 250
@@ -36,15 +39,6 @@ READY_TIMEOUT_S: Final = 30.0
 """How long a ticket waits for a player who is disconnected, or for the rest of a party."""
 
 
-class Entrant(TypedDict):
-    """A player in a ticket. `search` identifies one search of the player whose record is `record`."""
-
-    record: Ref[Object]
-    search: str
-    rating: float
-    online: bool
-
-
 @dataclass(frozen=True, slots=True)
 class QueueOptions:
     """The options of `Ranked` that decide who is matched."""
@@ -55,10 +49,11 @@ class QueueOptions:
     window: float
     widen_per_s: float
     max_window: float
+    respects_blocks: bool
 
 
 class Queues(Part):
-    """Stores tickets, and passes them to `on_match`, by team, or their players to `on_drop`."""
+    """Stores tickets, and passes their players to `on_match` or `on_drop`."""
 
     type_name = "Ranked"
 
@@ -86,7 +81,7 @@ class Queues(Part):
         plugin: Plugin,
         name: str,
         options: QueueOptions,
-        on_match: Callable[[Context, list[list[Queues.Ticket]]], None],
+        on_match: Callable[[Context, list[Pairing]], None],
         on_drop: Callable[[Context, Entrant, str], None],
     ) -> None:
         self.options = options
@@ -118,14 +113,23 @@ class Queues(Part):
 
     @part.internal("set-online", create=True)
     def set_online(
-        self, ctx: Context, me: Queue, key: str, search: str, online: bool, sent_at: float = 0.0
+        self,
+        ctx: Context,
+        me: Queue,
+        key: str,
+        search: str,
+        online: bool,
+        sent_at: float = 0.0,
+        avoided: str | None = None,
     ) -> None:
-        """Pause or resume a player's ticket, which keeps its waiting time."""
+        """Pause or resume a player's ticket, which keeps its waiting time, and update their blocks."""
         for ticket in ctx.objects.where(self.Ticket, key=key):
             if is_overtaken(ctx, sent_at, ticket.reported_at.get(search, 0.0)):
                 return
             ticket.reported_at[search] = sent_at
             for entrant in ticket.entrants:
+                if entrant["search"] == search and avoided is not None:
+                    entrant["avoided"] = avoided
                 if entrant["search"] == search and entrant["online"] != online:
                     entrant["online"] = online
                     self._update(ctx, me, ticket)
@@ -199,10 +203,13 @@ class Queues(Part):
             ticket.oid: ticket for ticket in (*earlier, *page) if ticket and ticket.queue == me.named
         }
         parties = [party for ticket in tickets.values() if (party := self._admit(ctx, ticket, me.clock))]
-        pool, players = Pool(parties, self.options.teams, self.options.team_size), 0
+        conflicts = {}
+        if self.options.respects_blocks:
+            conflicts = find_conflicts({party.ticket: tickets[party.ticket].entrants for party in parties})
+        pool, players = Pool(parties, self.options.teams, self.options.team_size, conflicts), 0
         for match in pool.matches():
             teams = [[tickets[party.ticket] for party in team] for team in match]
-            self._on_match(ctx, teams)
+            self._on_match(ctx, _draw_sides(ctx, teams))
             for ticket in (ticket for team in teams for ticket in team):
                 players += ticket.size
                 ctx.objects.delete(ticket)
@@ -228,6 +235,17 @@ class Queues(Part):
             return None
         window = options.window + options.widen_per_s * max(0.0, clock - ticket.since)
         return Party(ticket.rating, ticket.since, ticket.size, min(window, options.max_window), ticket.oid)
+
+
+def _draw_sides(ctx: Context, teams: list[list[Queues.Ticket]]) -> list[Pairing]:
+    """Number the teams at random. A search's ID is in the seed, because a game can seed `ctx.random`."""
+    random = Random(f"{ctx.random.random()} {teams[0][0].entrants[0]['search']}")
+    return [
+        Pairing(entrant, number, ticket.since)
+        for number, team in enumerate(random.sample(teams, len(teams)))
+        for ticket in team
+        for entrant in ticket.entrants
+    ]
 
 
 def _clock(ctx: Context, queue: Queues.Queue) -> float:

@@ -14,12 +14,24 @@ from connserver import Bounds, Context, Member, Object, Plugin, Ref, Refused, Re
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import ROOM_NAME_CHARS
 from connserver.parts import part
+from connserver.parts.blocks import Blocks
 from connserver.parts.lost_timers import restart_lost_timers
 from connserver.parts.part import Part
+from connserver.parts.ranked.avoidance import MAX_AVOIDED
 from connserver.parts.ranked.match import MATCH_HOOKS, PROBE_INTERVAL_S, MatchRules, RankedMatch, Rated, Seat
-from connserver.parts.ranked.queues import Entrant, QueueOptions, Queues
+from connserver.parts.ranked.queues import QueueOptions, Queues
 from connserver.parts.ranked.ratings import RatingModel
-from connserver.parts.ranked.record import RankedStatus, Record, begin_search, digest, status_of
+from connserver.parts.ranked.record import (
+    Entrant,
+    Pairing,
+    RankedStatus,
+    Record,
+    begin_search,
+    digest,
+    player_id,
+    status_of,
+)
+from connserver.parts.ranked.rematches import Rematches, RematchRules
 from connserver.parts.ranked.room_hooks import client_methods, run_before
 from connserver.parts.ranking import Ranking
 from connserver.plugin.declarations import as_names
@@ -56,8 +68,11 @@ class Ranked(Part):
     * `board`: the `Ranking` that lists the ratings, with `keep="latest"`. The default is one with this
       part's name, which clients read with `ranked.top` and `ranked.around`.
     * `min_matches`: how many matches a player needs to appear on the board.
+    * `blocks`, `max_blocks`: the plugin's `Blocks`, to keep players out of the matches of those whom they
+      have blocked, and how many of each player's newest blocks count, up to 100.
+    * `rematches`: how many rated rematches can follow a match. Above 0, clients can call `ranked.rematch`.
 
-    The stored kinds are `NAME-rating`, `NAME-queue`, `NAME-ticket` and those of the board.
+    The stored kinds are `NAME-rating`, `NAME-queue`, `NAME-ticket`, `NAME-offer` and those of the board.
     """
 
     @part.kind("rating", index=["player"], undo="skip")
@@ -78,6 +93,9 @@ class Ranked(Part):
         away_s: float = 30.0,
         board: Ranking | None = None,
         min_matches: int = 1,
+        blocks: Blocks | None = None,
+        max_blocks: int = 20,
+        rematches: int = 0,
     ) -> None:
         names, max_window = as_names(queues), inf if max_window is None else max_window
         if not (type(team_size) is int and 1 <= team_size <= MAX_TEAM_SIZE):
@@ -98,16 +116,35 @@ class Ranked(Part):
             raise ValueError(
                 f"ranked {name}: ratings can fall, so `board` must be a Ranking with keep='latest'"
             )
-        options = QueueOptions(names, teams, team_size, window, widen_per_s, max_window)
+        if blocks is not None and not (isinstance(blocks, Blocks) and blocks.plugin is plugin):
+            raise ValueError(
+                f"ranked {name}: `blocks` must be a part of this plugin: Blocks(plugin, 'blocks')"
+            )
+        if not (type(max_blocks) is int and 1 <= max_blocks <= MAX_AVOIDED):
+            raise ValueError(
+                f"ranked {name}: `max_blocks` must be from 1 to {MAX_AVOIDED}, not {max_blocks!r}"
+            )
+        if not (type(rematches) is int and rematches >= 0):
+            raise ValueError(f"ranked {name}: `rematches` must be a count, such as 0 or 2, not {rematches!r}")
+        options = QueueOptions(names, teams, team_size, window, widen_per_s, max_window, blocks is not None)
+        self._block_lists, self._max_blocks = blocks, max_blocks
         self._queues = Queues(plugin, name, options, self._announce_match, self._announce_drop)
         self._board = board or Ranking(plugin, name, keep="latest")
         self._min_matches = min_matches
         self._room_kind, self._room_class = "", RankedMatch
         self._party_classes: tuple[type[RoomObject], ...] = ()
         super().__init__(plugin, name)
-        self._rules = MatchRules(teams, away_s, RatingModel(), self._begin, self._settle)
+        rematch_rules = RematchRules(rematches, options, self._record, self._announce_match, self._settle)
+        self._offers = Rematches(plugin, name, rematch_rules)
+        self._rules = MatchRules(teams, away_s, RatingModel(), self._begin, self._settle, self._offers.open)
         restart_lost_timers(plugin, name, self._queues.Queue, self._restart_probes)
         plugin.new_features.append(f"{name} has ranked matches")
+        if blocks is not None:
+            blocks._listeners.append(self._note_block_change)
+            plugin.newest_features.append(f"{name} respects blocks")
+        if rematches:
+            self._declare_rematch()
+            plugin.newest_features.append(f"{name} has rematches")
 
     # --- for the game ---
 
@@ -172,7 +209,8 @@ class Ranked(Part):
         queue = queue or names[0]
         ctx.check("ranked", me, name=self.name, queue=queue)
         record = self._record(ctx, me.named) or ctx.objects.create(self._Record, near=me, player=me.named)
-        record.queue, record.may_requeue = queue, not party
+        self._offers.decline(ctx, record)
+        record.queue, record.may_requeue, record.rematches = queue, not party, 0
         begin_search(ctx, record)
         if not party:
             self._enqueue(ctx, record, record.search, 1)
@@ -187,11 +225,37 @@ class Ranked(Part):
             search=record.search,
         )
 
+    def _declare_rematch(self) -> None:
+        """Add the method. It exists only on request, because a game may have its own with this name."""
+
+        @self.plugin.method(f"{self.name}.rematch", rate_hz=2)
+        def rematch(ctx: Context, me: Object) -> None:
+            self._refuse_second_search(ctx, me)
+            record = self._record(ctx, me.named)
+            if record is None or record.offer is None:
+                raise Refused("no_rematch", "no rematch is on offer; search for a new match")
+            ctx.check("ranked", me, name=self.name, queue=record.offer_queue)
+            record.queue, record.may_requeue = record.offer_queue, False
+            record.rematches += 1
+            begin_search(ctx, record)
+            self._offers.report(ctx, record, self._entrant(ctx, record))
+            self._tell(ctx, record)
+
+    def _entrant(self, ctx: Context, record: _Record) -> Entrant:
+        online = ctx.online(ctx.objects.user(record.player))
+        entrant = Entrant(record=record.ref, search=record.search, rating=record.mu, online=online)
+        if self._block_lists is not None and ctx.level >= FeatureLevel.RETRIES:
+            avoided = self._block_lists._newest_pseudonyms(ctx, record.player, self._max_blocks)
+            entrant["player"], entrant["avoided"] = (
+                player_id(record.player),
+                " ".join(map(str.strip, avoided)),
+            )
+        return entrant
+
     def _enqueue(
         self, ctx: Context, record: _Record, key: str, size: int, since: float | None = None
     ) -> None:
-        record.ticket, online = key, ctx.online(ctx.objects.user(record.player))
-        entrant = Entrant(record=record.ref, search=record.search, rating=record.mu, online=online)
+        record.ticket, entrant = key, self._entrant(ctx, record)
         queue = ctx.objects.named(self._queues.Queue, record.queue)
         ctx.call(queue, self._queues.enqueue, key=key, size=size, entrant=entrant, since=since)
         self._tell(ctx, record)
@@ -213,6 +277,8 @@ class Ranked(Part):
         return result
 
     def _withdraw(self, ctx: Context, record: _Record, outcome: str, then: Any = None) -> Reply | None:
+        if record.offer:
+            return self._offers.decline(ctx, record, then)
         if record.state != "searching":
             return None
         record.may_requeue = False  # the ticket may just have been matched
@@ -223,8 +289,21 @@ class Ranked(Part):
 
     @part.hook("presence", "on_join", "on_leave", "on_expire", "on_lost", "on_back")
     def _report_presence(self, ctx: Context, me: Object) -> None:
-        if (record := self._record(ctx, me.named)) and record.ticket:
-            self._call_queue(ctx, record, self._queues.set_online, online=ctx.online(me), sent_at=ctx.now)
+        if (record := self._record(ctx, me.named)) and record.state == "searching":
+            entrant = self._entrant(ctx, record)
+            self._offers.report(ctx, record, entrant)
+            if record.ticket:
+                news = {key: value for key, value in entrant.items() if key in ("online", "avoided")}
+                self._call_queue(ctx, record, self._queues.set_online, sent_at=ctx.now, **news)
+
+    def _note_block_change(self, ctx: Context, player: str) -> None:
+        record = self._record(ctx, player)
+        if record and record.state == "searching" and ctx.level >= FeatureLevel.RETRIES:
+            ctx.call(ctx.objects.user(player), self._report_blocks, missing_ok=True)
+
+    @part.internal("report-blocks")
+    def _report_blocks(self, ctx: Context, me: Object) -> None:
+        self._report_presence(ctx, me)
 
     @part.hook("rejoin", "on_join")
     def _rejoin(self, ctx: Context, me: Object) -> None:
@@ -281,15 +360,12 @@ class Ranked(Part):
 
     # --- from the queue to the room ---
 
-    def _announce_match(self, ctx: Context, teams: list[list[Queues.Ticket]]) -> None:
-        tickets = [(number, ticket) for number, team in enumerate(teams) for ticket in team]
-        room = f"{self._room_kind}:{teams[0][0].entrants[0]['search']}"  # a search is matched only once
-        players = sum(ticket.size for _, ticket in tickets)
-        for team, ticket in tickets:
-            for entrant in ticket.entrants:
-                self._call_record(
-                    ctx, entrant, self._on_matched, room=room, team=team, players=players, since=ticket.since
-                )
+    def _announce_match(self, ctx: Context, pairings: list[Pairing]) -> None:
+        room = f"{self._room_kind}:{pairings[0].entrant['search']}"  # a search is matched only once
+        for entrant, team, since in pairings:
+            self._call_record(
+                ctx, entrant, self._on_matched, room=room, team=team, players=len(pairings), since=since
+            )
 
     def _announce_drop(self, ctx: Context, entrant: Entrant, outcome: str) -> None:
         self._call_record(ctx, entrant, self._settle, outcome=outcome)
@@ -300,7 +376,7 @@ class Ranked(Part):
     ) -> None:
         user = ctx.objects.user(me.player)
         if me.search == search and ctx.online(user):
-            me.state, me.ticket, me.room, me.since = "matched", "", room, since
+            me.state, me.ticket, me.offer, me.room, me.since = "matched", "", None, room, since
             # One argument with an unusual name, because `on_join` also receives those that it declares.
             ctx.room(room).join(user, then=self._on_joined, ranked_seat=(search, team, players))
         else:
@@ -365,6 +441,8 @@ class Ranked(Part):
                 self._tell(ctx, me)
             return
         ctx.timer("probe", on=me).cancel()
+        if me.state == "searching":
+            self._offers.forget(ctx, me)
         if requeue and me.may_requeue:
             begin_search(ctx, me)
             self._enqueue(ctx, me, me.search, 1, me.since)

@@ -6,7 +6,7 @@ from typing import Any
 
 from connserver import Context, Member, Object, Plugin, Refused, Reply, method
 from connserver.admin.calls import list_parked_calls
-from connserver.parts import Moderation, Ranked, RankedMatch, Rounds
+from connserver.parts import Blocks, Moderation, Ranked, RankedMatch, Rounds
 from partition.testing import Client, TestWorld
 from tests.support.late_handlers import release_parked
 from tests.support.operator import operator
@@ -24,9 +24,10 @@ class Game:
         self.world = TestWorld([self.plugin(**options)], partitions=3, seed=seed, delay_s=delay_s)
         self.players = [self.world.login(f"p{number}") for number in range(players)]
 
-    def plugin(self, **options: Any) -> Plugin:
+    def plugin(self, respects_blocks: bool = False, **options: Any) -> Plugin:
         plugin, game = Plugin("game", "1"), self
-        ranked = Ranked(plugin, "ranked", **options)
+        blocks = Blocks(plugin, "blocks")
+        ranked = Ranked(plugin, "ranked", blocks=blocks if respects_blocks else None, **options)
         Moderation(plugin, "moderation")
 
         @ranked.room("arena")
@@ -63,6 +64,10 @@ class Game:
             def team(self, ctx: Context, member: Member) -> int:
                 return self.teams[member.key]
 
+            @method("arena.order")
+            def order(self, ctx: Context, member: Member) -> list[str]:
+                return list(self.teams)
+
             @method("arena.hit")
             def hit(self, ctx: Context, member: Member, keys: list[str]) -> None:
                 self.eliminate(ctx, *(self.teams.get(key, -1) for key in keys))
@@ -89,7 +94,7 @@ class Game:
         def admit(ctx: Context, me: Object, name: str, queue: str) -> None:
             if "seed" in game.failing:
                 ctx.random.seed(1)
-            if queue == "masters":
+            if queue == "masters" or "guard" in game.failing:
                 raise Refused("locked", name)
 
         @plugin.method("game.watch")
@@ -158,7 +163,7 @@ class Game:
         incidents = self.world.incidents.values()
         assert not [text for text in incidents if "planned" not in text and "will not run again" not in text]
         assert not list_parked_calls(operator(self.world)).calls
-        for kind in ("ranked-ticket", "arena"):
+        for kind in ("ranked-ticket", "ranked-offer", "arena"):
             assert not self.world.all(kind)
         assert not any(queue["is_sweeping"] for queue in self.world.all("ranked-queue").values())
 
