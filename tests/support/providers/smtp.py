@@ -27,7 +27,9 @@ class SmtpServer:
     def __init__(self, folder: Path, tls: str = "starttls") -> None:
         self.messages: list[Any] = []
         self.logins = 0
-        self.failures: dict[str, int] = {}
+        self.failures: dict[str, int | str] = {}
+        self.password = SECRETS["SMTP_PASSWORD"]
+        self.hangs_up_after_bad_login = False
         key, certificate, port = str(folder / "key"), str(folder / "cert"), free_port()
         subprocess.run(
             ["openssl", *REQUEST_CERTIFICATE, "-keyout", key, "-out", certificate],
@@ -67,7 +69,10 @@ class SmtpServer:
         self, server: Any, session: Any, envelope: Any, mechanism: str, login: Any
     ) -> AuthResult:
         self.logins += 1
-        return AuthResult(success=login == (b"game", SECRETS["SMTP_PASSWORD"].encode()), handled=False)
+        is_valid = login == (b"game", self.password.encode())
+        if not is_valid and self.hangs_up_after_bad_login:
+            server.loop.call_soon(server.transport.close)
+        return AuthResult(success=is_valid, handled=False)
 
     async def handle_MAIL(self, server: Any, session: Any, envelope: Any, address: str, options: Any) -> str:
         envelope.mail_from = address

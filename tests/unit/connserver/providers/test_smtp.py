@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import socket
+import ssl
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
-from connserver import Plugin
+from connserver import Plugin, Refused
 from connserver.parts import Accounts, Mail, MailTexts, ProviderUnavailable
+from connserver.plugin.providers import ProviderError
 from connserver.providers.smtp import Smtp
+from connserver.providers.smtp_replies import blames_setup
 from connserver.testing import TestWorld
 from tests.support.accounts import PASSWORD, ask, open_as, outcome, register
 from tests.support.providers.smtp import SECRETS, SmtpServer
@@ -75,10 +79,93 @@ def test_only_temporary_failures_are_retried(tmp_path: Path, command: str, statu
     )
 
 
-def test_a_wrong_password_is_reported_and_can_be_replaced(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [
+        ("MAIL", "553 No"),
+        ("RCPT", "554 5.7.1 Sender address rejected: Access denied"),
+        ("RCPT", "550 5.1.0 Sender address rejected: User unknown in local recipient table"),
+        ("RCPT", "450 4.1.8 Domain not found"),
+        ("RCPT", "454 4.7.1 Relay access denied"),
+        ("RCPT", "554 5.7.1 Recipient address rejected: Access denied"),
+        ("RCPT", "550 relay not permitted"),
+        ("RCPT", "550 5.7.0 Nicht erlaubt"),
+        ("DATA", "550 The from address does not match a verified Sender Identity."),
+        ("DATA", "554 Message rejected: Email address is not verified."),
+    ],
+)
+def test_a_rejected_sender_is_reported_and_loses_no_mail(tmp_path: Path, command: str, reply: str) -> None:
     with SmtpServer(tmp_path) as server:
+        server.failures[command] = reply
+        world = send(server)
+        assert "check `sender`" in str(world.incidents)
+        world.advance(60)
+    assert len(server.messages) == 1
+
+
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [
+        ("RCPT", "550 5.1.1 Recipient address rejected: User unknown in relay recipient table"),
+        ("RCPT", "556 5.1.10 Recipient address rejected: Domain does not accept mail (nullMX)"),
+        ("RCPT", "550 <sender@relay.example>: no route to relay.example"),
+        ("RCPT", "450 4.7.1 Greylisted"),
+        ("DATA", "554 5.7.1 The address is on the suppression list"),
+    ],
+)
+def test_a_players_address_raises_no_incident(tmp_path: Path, command: str, reply: str) -> None:
+    with SmtpServer(tmp_path) as server:
+        server.failures[command] = reply
+        send(server).check()
+    assert not server.messages
+
+
+def test_an_unknown_objection_to_the_message_blames_the_setup() -> None:
+    assert blames_setup(554, "Account paused", concerns_recipient=False)
+
+
+def test_an_unknown_host_is_reported() -> None:
+    mailer = Smtp("localhost", sender="a@example.com")
+    for errno, expected in ((socket.EAI_NONAME, ProviderError), (socket.EAI_AGAIN, Refused)):
+        with patch("socket.getaddrinfo", side_effect=socket.gaierror(errno, "")), pytest.raises(expected):
+            mailer.send(Mail("ann@example.com", "Hi", "there"))
+
+
+def test_root_certificates_are_read_again_only_after_a_failure(tmp_path: Path) -> None:
+    roots = tmp_path / "roots"
+    roots.write_bytes(Path(SmtpServer(tmp_path).options["ca_file"]).read_bytes())
+    with (
+        SmtpServer(tmp_path) as server,
+        patch("ssl.create_default_context", wraps=ssl.create_default_context) as load,
+    ):
+        world = send(server, ca_file=str(roots))
+        roots.write_text(Path(server.options["ca_file"]).read_text(), encoding="utf-16")
+        world.advance(60)
+        load.reset_mock()
+        ask(world, open_as(world, "ann"), "set_email", email="other@example.com", password=PASSWORD)
+    assert (len(server.messages), load.call_count) == (2, 0)
+
+
+@pytest.mark.parametrize("pasted", [" open sesame\r\n", '"open sesame"', "open\xa0sesame"])
+def test_a_pasted_password_works_at_the_first_try(tmp_path: Path, pasted: str) -> None:
+    with SmtpServer(tmp_path) as server:
+        send(server, {"SMTP_PASSWORD": pasted}).check()
+    assert len(server.messages) == server.logins == 1
+
+
+def test_quotes_can_belong_to_a_password(tmp_path: Path) -> None:
+    with SmtpServer(tmp_path) as server:
+        server.password = '"open  sesame"'
+        send(server, {"SMTP_PASSWORD": server.password}).check()
+    assert len(server.messages) == 1
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+def test_a_wrong_password_is_reported_and_can_be_replaced(tmp_path: Path, hangs_up: bool) -> None:
+    with SmtpServer(tmp_path) as server:
+        server.hangs_up_after_bad_login = hangs_up
         world = send(server, {"SMTP_PASSWORD": "open barley"})
-        assert "535; check `user` and the secret SMTP_PASSWORD" in str(world.incidents)
+        assert "535 5.7.8; check `user` and the secret SMTP_PASSWORD" in str(world.incidents)
         world.secrets.update(SECRETS)
         world.advance(60)
     assert len(server.messages) == 1
