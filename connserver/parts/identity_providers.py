@@ -37,7 +37,8 @@ class SignInProvider(Provider, ABC):
     def exchange(self, code: str, redirect_uri: str) -> dict[str, str]:
         """Redeem a single-use OAuth2 code, if the service has them. Return at least a `token` for `subject`.
 
-        The client receives the result from `account.exchange`. The server does not store it.
+        The client receives the result from `account.exchange`. The server does not store it. To support PKCE,
+        add the parameter `code_verifier: str = ""`; otherwise a client that sends one gets `bad_token`.
         """
         raise Refused("bad_token", f"{self.name} has no codes to exchange; pass its token to `connect`")
 

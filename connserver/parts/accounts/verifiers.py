@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from inspect import signature
 from typing import Annotated, Final, TypeVar
 
 from connserver import Bounds, Context, Object, Plugin, Refused, Reply
@@ -35,8 +36,8 @@ class Verifier(Part):
         super().__init__(plugin, f"{name}.{provider.name}")
 
     @part.background("identify", queue=lambda self: self.name, threads=THREADS)
-    def identify(self, token: str, switch: bool) -> list[str]:
-        """Verify a token, like `identity_names`. `switch` is for the `then` callback."""
+    def identify(self, token: str, **for_then: bool) -> list[str]:
+        """Verify a token, like `identity_names`."""
         subject = self._ask(resolve(self._provider).subject, token)
         if not (isinstance(subject, str) and 0 < len(subject) <= MAX_SUBJECT_CHARS and subject.isprintable()):
             raise ProviderError(
@@ -47,13 +48,21 @@ class Verifier(Part):
         return [f"{self._provider.name} {subject}"] * 2
 
     @part.background("exchange", queue=lambda self: self.name, threads=THREADS)
-    def exchange(self, code: str, redirect_uri: str) -> dict[str, str]:
+    def exchange(self, code: str, redirect_uri: str, code_verifier: str = "") -> dict[str, str]:
         """See `SignInProvider.exchange`."""
-        return self._ask(resolve(self._provider).exchange, code, redirect_uri)
-
-    def _ask(self, method: Callable[..., T], *credentials: str) -> T:
+        exchange = resolve(self._provider).exchange
+        if not code_verifier:
+            return self._ask(exchange, code, redirect_uri)
         try:
-            return method(*credentials)
+            signature(exchange).bind(code, redirect_uri, code_verifier=code_verifier)
+        except TypeError:
+            reason = f"{self._provider.name} does not support PKCE; authorize without `code_verifier`"
+            raise Refused("bad_token", reason) from None
+        return self._ask(exchange, code, redirect_uri, code_verifier=code_verifier)
+
+    def _ask(self, method: Callable[..., T], *credentials: str, **options: str) -> T:
+        try:
+            return method(*credentials, **options)
         except ConnServerError:
             raise
         except Exception as error:  # HTTP libraries quote the URL, and incidents are logged
@@ -76,11 +85,14 @@ class CodeExchange(Part):
         provider: str,
         auth_code: Annotated[str, Bounds(max_length=2048)],
         redirect_uri: Annotated[str, Bounds(max_length=2048)] = "",
+        code_verifier: Annotated[str, Bounds(max_length=128)] = "",
     ) -> Reply[dict[str, str]]:
         """Exchange an OAuth2 code for the `token` that `connect` takes."""
         calling_device(ctx)  # excludes HTTP, where an idempotency key would store the reply
         verifier = verifier_named(self._verifiers, provider)
-        return ctx.background(verifier.exchange, code=auth_code, redirect_uri=redirect_uri)
+        return ctx.background(
+            verifier.exchange, code=auth_code, redirect_uri=redirect_uri, code_verifier=code_verifier
+        )
 
 
 def verifier_named(verifiers: Mapping[str, Verifier], provider: str) -> Verifier:

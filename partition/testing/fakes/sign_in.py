@@ -42,7 +42,7 @@ class FakeSignIn(SignInProvider):
             raise Refused("bad_token", f"{self.name} has rejected the token; get one from FakeSignIn.token")
         return subject
 
-    def exchange(self, code: str, redirect_uri: str) -> dict[str, str]:
+    def exchange(self, code: str, redirect_uri: str, code_verifier: str = "") -> dict[str, str]:
         """Accept a result of `token` as the code, and return `token` and `access_token`."""
         return {"token": code, "access_token": f"fake-access-{self.subject(code)}"}
 

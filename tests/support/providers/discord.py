@@ -19,7 +19,7 @@ class DiscordServer(ProviderServer):
 
     def __init__(self) -> None:
         super().__init__()
-        self._codes: dict[tuple[str, str, str | None], dict[str, Any]] = {}
+        self._codes: dict[tuple[str, str, str | None, str | None], dict[str, Any]] = {}
         self._tokens: dict[str, dict[str, Any]] = {}
 
     def authorize(
@@ -29,14 +29,19 @@ class DiscordServer(ProviderServer):
         client_id: str = CLIENT_ID,
         scope: str = "identify",
         redirect_uri: str | None = None,
+        code_verifier: str | None = None,
     ) -> str:
         """Return the single-use code that a user's consent produces."""
-        grant = {"application": {"id": client_id}, "scopes": [scope], "expires": "2100-01-01T00:00:00+00:00"}
-        if scope == "identify":
+        grant = {
+            "application": {"id": client_id},
+            "scopes": scope.split(),
+            "expires": "2100-01-01T00:00:00+00:00",
+        }
+        if "identify" in scope.split():
             grant["user"] = {"id": user, "username": "player"}
         code = secrets.token_hex(15)
         with self.lock:
-            self._codes[code, client_id, redirect_uri] = grant
+            self._codes[code, client_id, redirect_uri, code_verifier] = grant
         return code
 
     def answer(self, request: Request) -> Reply:
@@ -54,9 +59,12 @@ class DiscordServer(ProviderServer):
             return Reply({"error": "unsupported_grant_type"}, 400)
         if (form.get("client_id"), form.get("client_secret")) != (CLIENT_ID, CLIENT_SECRET):
             return Reply({"error": "invalid_client"}, 401)
-        grant = self._codes.pop((form.get("code", ""), CLIENT_ID, form.get("redirect_uri")), None)
+        key = form.get("code", ""), CLIENT_ID, form.get("redirect_uri"), form.get("code_verifier")
+        grant = self._codes.pop(key, None)
         if grant is None:
             return Reply({"error": "invalid_grant", "error_description": 'Invalid "code" in request.'}, 400)
         tokens = {"access_token": secrets.token_hex(15), "refresh_token": secrets.token_hex(15)}
         self._tokens[f"Bearer {tokens['access_token']}"] = grant
-        return Reply({**tokens, "token_type": "Bearer", "expires_in": 604_800, "scope": grant["scopes"][0]})
+        return Reply(
+            {**tokens, "token_type": "Bearer", "expires_in": 604_800, "scope": " ".join(grant["scopes"])}
+        )

@@ -98,6 +98,63 @@ def test_a_rate_limit_pauses_requests(world: TestWorld, discord: DiscordServer) 
     assert outcome(exchange(world, "b")) == "provider_unavailable" and len(discord.requests) == 1
 
 
+@pytest.mark.parametrize(
+    ("headers", "for_others"),
+    [
+        ({"X-RateLimit-Scope": "user"}, "ok"),
+        ({"X-RateLimit-Scope": "global"}, "provider_unavailable"),
+        ({"X-RateLimit-Scope": "user", "X-RateLimit-Global": "true"}, "provider_unavailable"),
+        ({}, "provider_unavailable"),
+    ],
+)
+def test_only_a_users_own_limit_spares_the_others(
+    world: TestWorld, discord: DiscordServer, headers: dict[str, str], for_others: str
+) -> None:
+    discord.fail_next(Fault(Reply({}, 429, {"Retry-After": "65", **headers})), "@me")
+    assert exchange(world, discord.authorize("1"))["retry_after_ms"] == 65_000
+    assert outcome(exchange(world, discord.authorize("2"))) == for_others
+
+
+@pytest.mark.parametrize("uri", ["http://127.0.0.1/callback", f"discord-{CLIENT_ID}:/authorize/callback"])
+def test_the_social_sdk_signs_in_with_pkce(world: TestWorld, discord: DiscordServer, uri: str) -> None:
+    fields = {"redirect_uri": uri, "code_verifier": "v-._~" * 25}
+    code = discord.authorize("42", scope="openid sdk.social_layer_presence identify", **fields)
+    for wrong in ("", "w" * 43):
+        assert outcome(exchange(world, code, redirect_uri=uri, code_verifier=wrong)) == "bad_token"
+    assert connect(world, "ann", exchange(world, code, **fields)["token"]) == open_as(world, "ann").user
+    assert b"v-._~" not in stored_bytes(world)
+
+
+def test_a_switch_needs_no_second_code(world: TestWorld, discord: DiscordServer) -> None:
+    ann = connect(world, "ann", exchange(world, discord.authorize("42"))["token"])
+    token, guest = exchange(world, discord.authorize("42"))["token"], open_as(world, "guest")
+    assert connect(world, "guest", token) == "has_progress"
+    assert outcome(ask(world, guest, "connect", provider="discord", token=token, switch=True)) == ann
+
+
+def test_a_pasted_id_and_secret_work(discord: DiscordServer) -> None:
+    world = new_world(discord, f" {CLIENT_ID}\n")
+    world.secrets["DISCORD_SECRET"] = f' "{CLIENT_SECRET}"\r\n'
+    token = exchange(world, discord.authorize("42"))["token"]
+    assert connect(world, "ann", token) == open_as(world, "ann").user
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        Reply(b"Unauthorized", 401),
+        Reply({"error": "invalid_client"}, 400),
+        Reply({"client_id": ["Value is not snowflake."]}, 400),
+        Reply({"code": 50035, "errors": {"client_id": {}}}, 400),
+        Reply({"code": 10002, "message": "Unknown Application"}, 404),
+    ],
+)
+def test_an_incident_names_a_bad_client_id(world: TestWorld, discord: DiscordServer, reply: Reply) -> None:
+    discord.fail_next(Fault(reply))
+    assert outcome(exchange(world, "a")) == "plugin_error"
+    assert "check `client_id`" in world.incidents.popitem()[1]
+
+
 @pytest.mark.parametrize("secrets", [{}, {"DISCORD_SECRET": "outdated-value"}])
 def test_an_incident_names_a_bad_secret(world: TestWorld, secrets: dict[str, str]) -> None:
     world.secrets.clear()

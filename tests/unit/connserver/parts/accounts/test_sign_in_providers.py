@@ -132,8 +132,17 @@ def test_an_outage_is_retryable_and_signs_nobody_out(world: TestWorld, steam: Fa
     reply = ask(world, ann, "connect", provider="steam", token=steam.token("1"))
     assert (reply["code"], reply["retry_after_ms"]) == ("provider_unavailable", 5000)
     assert can_open(world, "phone", ann.user)
+    assert {connect(world, ann, "1") for _ in range(50)} == {"provider_unavailable"}
     steam.is_down = False
     assert connect(world, ann, "1") == ann.user
+
+
+def test_a_provider_need_not_know_pkce(world: TestWorld, steam: FakeSignIn) -> None:
+    ann, fields = open_as(world, "ann"), {"provider": "steam", "auth_code": steam.token("1")}
+    assert outcome(ask(world, ann, "exchange", **fields, code_verifier="v" * 43)) == "ok"
+    with patch.object(steam, "exchange", lambda code, uri: {"token": code}):
+        assert outcome(ask(world, ann, "exchange", **fields)) == "ok"
+        assert "not support PKCE" in ask(world, ann, "exchange", **fields, code_verifier="v" * 43)["reason"]
 
 
 def test_the_outage_of_an_identity_provider_has_the_same_code() -> None:
