@@ -6,9 +6,10 @@ lists the devices that can log in. Account names and identities are objects of t
 that each belongs to one player in the whole cluster.
 
 `accounts` is the public class. It is composed of `records` (devices, identities and logins), `credentials`
-(password hashes), `password_sign_in`, `identities` (sign-in with a provider) and `expiry`. `kinds` defines
-what is stored, and `throttle` limits password guessing. A mailer adds `contacts` (addresses and codes),
-`addresses`, `mail_reset` and `mail_limits`; `mail` has its interface and texts.
+(password hashes), `password_sign_in`, `identities` (sign-in with a provider), `departures` (the identities of
+a player who is left behind) and `expiry`. `kinds` defines what is stored, and `throttle` limits password
+guessing. A mailer adds `contacts` (addresses and codes), `addresses`, `mail_reset` and `mail_limits`; `mail`
+has its interface and texts.
 
 Invariants:
 

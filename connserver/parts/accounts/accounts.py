@@ -11,9 +11,10 @@ from connserver.parts import part
 from connserver.parts.accounts.addresses import Addresses
 from connserver.parts.accounts.contacts import Contacts
 from connserver.parts.accounts.credentials import Credentials
+from connserver.parts.accounts.departures import Departures
 from connserver.parts.accounts.expiry import GuestExpiry
-from connserver.parts.accounts.identities import Identities, provider_of
-from connserver.parts.accounts.kinds import AccountRecord, has_device, identity_id
+from connserver.parts.accounts.identities import Identities
+from connserver.parts.accounts.kinds import AccountRecord, has_device, identity_id, provider_of
 from connserver.parts.accounts.mail import Mailer, MailTexts
 from connserver.parts.accounts.mail_limits import MailLimits
 from connserver.parts.accounts.mail_reset import MailReset
@@ -40,9 +41,10 @@ class Accounts(Part):
     * `account.register` (`name`, `password`): adds credentials, so the player can sign in on other devices.
     * `account.enter` (`name`, `password`): signs this device in to that account. Returns `user`, with which
       the client reconnects. Refused with the code `wrong` or, after several failed attempts, `wait`.
-    * `account.connect` (`token`, `provider`, `switch`): signs in with a token from one of the `providers`.
-      An identity that has not been seen before is linked to the caller. See [Sign-in providers](sign-in.md).
-    * `account.exchange` (`provider`, `auth_code`, `redirect_uri`): turns an OAuth2 code into such a token.
+    * `account.connect` (`token`, `provider`, `switch`, `move`): signs in with a token from one of the
+      `providers`. A new identity is linked to the caller. See [Sign-in providers](sign-in.md).
+    * `account.exchange` (`provider`, `auth_code`, `redirect_uri`, `code_verifier`): turns an OAuth2 code into
+      such a token.
     * `account.disconnect` (`identity`): unlinks an identity and signs out all other devices.
     * `account.change` (`old`, `new`, `keep`): changes the password and signs out all other devices. It
       unlinks the identities that this device has not used, except those listed in `keep`.
@@ -76,17 +78,18 @@ class Accounts(Part):
             raise ValueError(f"accounts {name}: `guest_days` must be above 0, not {guest_days}")
         self._records = Records(plugin, name)
         self._credentials = Credentials(plugin, name, self._records)
-        self._passwords = PasswordSignIn(plugin, name, self._records, self._credentials)
-        self._identities = Identities(plugin, name, self._records, providers)
         self._expiry = GuestExpiry(plugin, name, self._records, guest_days)
+        departures = Departures(plugin, name, self._records, self._expiry)
+        self._passwords = PasswordSignIn(plugin, name, self._records, self._credentials, departures)
+        self._identities = Identities(plugin, name, self._records, departures, providers)
         self._contacts: Contacts | None = None
         if mailer is not None:
-            self._contacts = Contacts(
-                plugin, name, self._records.stamps, mailer, mail_texts or {"en": MailTexts()}
-            )
             limits = MailLimits(plugin, name, confirmations_per_hour)
+            self._contacts = Contacts(
+                plugin, name, self._records.stamps, limits, mailer, mail_texts or {"en": MailTexts()}
+            )
             Addresses(plugin, name, self._records, self._passwords, self._contacts, limits)
-            MailReset(plugin, name, self._records, self._credentials, self._contacts)
+            MailReset(plugin, name, self._records, self._credentials, self._contacts, departures)
         super().__init__(plugin, name)
 
     def subject(self, ctx: Context, me: Object, provider: str) -> str:

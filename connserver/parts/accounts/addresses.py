@@ -130,7 +130,7 @@ class Addresses(Part):
         elif result["result"]:
             ctx.log.info("a mail was not sent", purpose="confirm", reason="the mailbox is rate-limited")
         elif contact is not None and contact.epoch == epoch:
-            self._contacts.send(ctx, contact, "confirm", CODE_LIFETIME_S)
+            self._contacts.send(ctx, contact, "confirm", CODE_LIFETIME_S, network)
 
     @part.method("confirm_email", rate_hz=0.5)
     def _confirm(self, ctx: Context, me: Object, token: str) -> Reply[None]:

@@ -16,6 +16,7 @@ from typing import Any
 from connserver import Context, Object, Plugin, Ref, Reply, Result, sensitive
 from connserver.parts import part
 from connserver.parts.accounts.mail import (
+    REJECTED,
     Mail,
     Mailer,
     MailTexts,
@@ -25,7 +26,13 @@ from connserver.parts.accounts.mail import (
     deliver,
     new_code,
 )
-from connserver.parts.accounts.mail_limits import CODE_LIFETIME_S, RESETS
+from connserver.parts.accounts.mail_limits import (
+    CODE_LIFETIME_S,
+    RESETS,
+    MailLimits,
+    recipient_buckets,
+    sender_buckets,
+)
 from connserver.parts.ordering import Stamps
 from connserver.parts.part import Part
 from connserver.plugin.fixed_options import NEEDED_BY
@@ -81,12 +88,19 @@ class Contacts(Part):
     _Key = MailKey
 
     def __init__(
-        self, plugin: Plugin, name: str, stamps: Stamps, mailer: Mailer, texts: Mapping[str, MailTexts]
+        self,
+        plugin: Plugin,
+        name: str,
+        stamps: Stamps,
+        limits: MailLimits,
+        mailer: Mailer,
+        texts: Mapping[str, MailTexts],
     ) -> None:
         if not isinstance(mailer, Mailer) or not all(isinstance(text, MailTexts) for text in texts.values()):
             raise TypeError(f"accounts {name}: pass a Mailer as `mailer`, and MailTexts in `mail_texts`")
         require_extra("providers", "accounts with a mailer", ("email_validator",))
         self._stamps = stamps
+        self._limits = limits
         self._mailer = mailer
         self._texts = {language.lower(): text for language, text in texts.items()}
         plugin.new_features.append(f"{name} sends e-mail")
@@ -150,8 +164,13 @@ class Contacts(Part):
         contact.email = email
         self.revoke_codes(ctx, contact)
 
-    def send(self, ctx: Context, contact: Contact, purpose: str, lifetime_s: float = 0.0) -> None:
-        """Mail the field `purpose` of `MailTexts`, with a code if that has a lifetime."""
+    def send(
+        self, ctx: Context, contact: Contact, purpose: str, lifetime_s: float = 0.0, network: str = ""
+    ) -> None:
+        """Mail the field `purpose` of `MailTexts`, with a code if that has a lifetime.
+
+        `network` is the one whose limits a confirmation was charged to.
+        """
         ctx.background(
             self._send,
             then=self._store_code,
@@ -161,6 +180,7 @@ class Contacts(Part):
             purpose=purpose,
             lifetime_s=lifetime_s,
             epoch=contact.epoch,
+            network=network,
         )
 
     @part.background("send-mail", durable=True, timeout_s=120, retries=6, backoff_s=15)
@@ -175,12 +195,28 @@ class Contacts(Part):
 
     @part.internal("mail-sent")
     def _store_code(
-        self, ctx: Context, me: Object, result: Result, purpose: str, lifetime_s: float, epoch: str
+        self,
+        ctx: Context,
+        me: Object,
+        result: Result,
+        purpose: str,
+        lifetime_s: float,
+        epoch: str,
+        email: str = "",
+        network: str = "",
     ) -> None:
         contact = self.find(ctx, me.named)
         if (failure := result.failure()) is not None:
             if failure.code != "erased":
                 ctx.log.warning("a mail was not sent", purpose=purpose, reason=failure.reason)
+            # A player who has retried through an outage must not have to wait once it is over.
+            if contact is not None and failure.code not in ("erased", REJECTED):
+                if purpose == "reset":
+                    contact.reset_sent_at = 0.0
+                elif network:
+                    self._limits.refund(
+                        ctx, sender_buckets(me.named, network) + recipient_buckets(email, network)
+                    )
         elif lifetime_s and contact is not None and contact.epoch == epoch:
             valid = valid_codes(contact, ctx.now)
             self._release(ctx, contact, contact.code_expiries.keys() - valid.keys())

@@ -45,10 +45,11 @@ class GuestExpiry(Part):
             self._schedule_expiry(ctx, ctx.now)
 
     @part.hook("here", "on_join", "on_back")
-    def _cancel_expiry(self, ctx: Context, me: Object) -> None:
+    def restart(self, ctx: Context, me: Object) -> None:
+        """Cancel the timer of a player who is online, or set that of an offline guest."""
         if ctx.online(me):
             ctx.timer(f"{self.name}.unused").cancel()
-        else:  # the hook is late
+        else:  # the hook is late, or the player has become a guest again
             self._start_expiry(ctx, me)
 
     @part.hook("http", "on_http")

@@ -6,8 +6,10 @@ from collections.abc import Iterable
 from typing import Annotated, Any, Final
 
 from connserver import Bounds, Context, Object, Plugin, Refused, Reply, Result
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
-from connserver.parts.accounts.kinds import identity_id
+from connserver.parts.accounts.departures import Departures
+from connserver.parts.accounts.kinds import AccountRecord, identity_id, provider_of
 from connserver.parts.accounts.progress import may_lose_progress
 from connserver.parts.accounts.records import AccountSignIn, Records, calling_device, credential_revoked
 from connserver.parts.accounts.verifiers import CodeExchange, Verifier, verifier_named
@@ -18,11 +20,6 @@ MAX_IDENTITIES: Final = 16
 MAX_TOKEN_CHARS: Final = 16_384
 
 
-def provider_of(identity: str) -> str:
-    """Return the issuer in the name of an identity."""
-    return identity.partition(" ")[0]
-
-
 class Identities(Part):
     """Links identities to players. An identity belongs to its first player until that player unlinks it."""
 
@@ -31,9 +28,11 @@ class Identities(Part):
         plugin: Plugin,
         name: str,
         records: Records,
+        departures: Departures,
         providers: Iterable[IdentityProvider | SignInProvider],
     ) -> None:
         self._records = records
+        self._departures = departures
         providers = tuple(providers)
         self._providers = [provider for provider in providers if not isinstance(provider, SignInProvider)]
         self._verifiers: dict[str, Verifier] = {}
@@ -42,8 +41,8 @@ class Identities(Part):
                 if provider.name in (*self._verifiers, *issuers_of(self._providers)):
                     raise ValueError(f"accounts {name}: two providers are named {provider.name}; rename one")
                 self._verifiers[provider.name] = Verifier(plugin, name, provider)
+        records.marks_new_guests = bool(providers)
         if self._verifiers:
-            records.marks_new_guests = True
             CodeExchange(plugin, name, self._verifiers)
         super().__init__(plugin, name)
 
@@ -53,9 +52,15 @@ class Identities(Part):
         linked = reversed(record.identities if record is not None else [])
         return next((name.partition(" ")[2] for name in linked if provider_of(name) == provider), "")
 
-    @part.method("connect", rate_hz=lambda self: 2 if self._verifiers else 0.5)  # `switch` is a second call
+    @part.method("connect", rate_hz=2)  # `switch` or `move` is a second call
     def _connect(
-        self, ctx: Context, me: Object, token: str, provider: str = "", switch: bool = False
+        self,
+        ctx: Context,
+        me: Object,
+        token: str,
+        provider: str = "",
+        switch: bool | None = None,
+        move: bool = False,
     ) -> Reply[AccountSignIn]:
         """Sign in with a provider's token, or link a new identity. Reconnect as the returned `user`."""
         calling_device(ctx)
@@ -63,34 +68,39 @@ class Identities(Part):
             raise Refused("bad_token", f"a token can have at most {MAX_TOKEN_CHARS} characters")
         if provider or (self._verifiers and not self._providers):
             verifier = verifier_named(self._verifiers, provider)
-            return ctx.background(verifier.identify, then=self._start_claim, token=token, switch=switch)
-        return ctx.background(self._identify, then=self._start_claim, token=token)
+            return ctx.background(
+                verifier.identify, then=self._start_claim, token=token, switch=bool(switch), move=move
+            )
+        # Released clients that send ID tokens do not expect `has_progress`, so they must ask for it.
+        switch = switch is not False
+        return ctx.background(self._identify, then=self._start_claim, token=token, switch=switch, move=move)
 
     @part.background("identify", queue="identities", threads=4)
-    def _identify(self, token: str) -> list[str]:
+    def _identify(self, token: str, **for_then: bool) -> list[str]:
         return identity_names(token, self._providers)
 
     @part.internal("identified")
-    def _start_claim(self, ctx: Context, me: Object, result: Result, switch: bool = True) -> Reply | Result:
+    def _start_claim(
+        self, ctx: Context, me: Object, result: Result, switch: bool = True, move: bool = False
+    ) -> Reply | Result:
         if not result.ok:
             return result
         names: Any = result.value
         # `calling_device` refuses a session that has ended meanwhile, with a sign-out or deletion
-        return self._claim(ctx, me, names, calling_device(ctx), switch)
+        return self._claim(ctx, me, names, calling_device(ctx), switch, move)
 
-    def _claim(self, ctx: Context, me: Object, names: list[str], device: str, switch: bool) -> Reply:
+    def _claim(
+        self, ctx: Context, me: Object, names: list[str], device: str, switch: bool, move: bool
+    ) -> Reply:
         """Look up the identity under the first of its `names`. If no other name is left, create it if
         necessary.
         """
         identity, *remaining = names
         named = self._records.identity(ctx, identity)
         if not remaining:
-            record, provider = self._records.ensure(ctx, me), provider_of(identity)
-            others = {*record.identities, *record.linking} - {identity}
-            if provider in self._verifiers and provider in map(provider_of, others):
-                # Typically a second person on this computer, who would gain the first one's account.
-                reason = f"this player is linked to another {provider} user; start as a new guest"
-                raise Refused("already_linked", reason)
+            record = self._records.ensure(ctx, me)
+            if conflict := self._conflict(record, identity):
+                raise conflict
             record.linking.append(identity)
         return ctx.call(
             named.oid if remaining else named,  # a call to a bare ID creates nothing
@@ -102,6 +112,7 @@ class Identities(Part):
             remaining=remaining,
             device=device,
             switch=switch,
+            move=move,
         )
 
     @part.internal("connected")
@@ -114,31 +125,27 @@ class Identities(Part):
         remaining: list[str] | None = None,
         device: str = "",
         switch: bool = True,
+        move: bool = False,
     ) -> Reply[AccountSignIn] | Result | AccountSignIn:
         """Link the claimed identity, or sign the device in to its owner's account.
 
         Errors are returned, because raising them would roll back the removal of the pending claim.
         """
         if remaining and result.error == "not_found":
-            return self._claim(ctx, me, remaining, calling_device(ctx), switch)
+            return self._claim(ctx, me, remaining, calling_device(ctx), switch, move)
         device, record = device or calling_device(ctx), self._records.ensure(ctx, me)
         is_claimed = remaining is None  # by the previous release, which does not record claims
         if not remaining and identity in record.linking:
             record.linking.remove(identity)
             is_claimed = True
         if not result.ok or result["result"] != me.named:
-            if result.ok and not switch and may_lose_progress(ctx, me, record):
-                reason = (
-                    f"this {provider_of(identity)} user has another player; to leave the guest's progress "
-                    "behind, ask the player, then send `switch: true`"
-                )
-                result = Result.of(None, Refused("has_progress", reason))
+            reply: Reply | Result = result
+            if result.ok and move:
+                reply = self._move(ctx, me, result["result"], identity)
+            elif result.ok:
+                reply = self._switch(ctx, me, result["result"], identity, device, is_confirmed=switch)
             self._records.drop_if_empty(ctx, record)
-            if not result.ok:
-                return result
-            return ctx.call(
-                ctx.objects.user(result["result"]), self._records.admit, browser=device, identity=identity
-            )
+            return reply
         if identity not in record.identities:
             if not is_claimed:  # a sign-out or deletion has released it meanwhile
                 if identity not in record.linking:  # that release may have overtaken the claim
@@ -148,13 +155,61 @@ class Identities(Part):
             if len(record.identities) >= MAX_IDENTITIES:
                 self._records.request_release(ctx, self._records.identity(ctx, identity), me.named)
                 record.linking = [other for other in record.linking if other != identity]
-                reason = f"an account can have {MAX_IDENTITIES} identities: unlink one first"
-                return Result.of(None, Refused("too_many", reason))
+                return Result.of(None, _too_many())
             record.identities.append(identity)
             self._records.record_link(ctx, record, identity, device, at=ctx.now)
         else:
             self._records.record_link(ctx, record, identity, device)
         return {"user": me.named}
+
+    def _conflict(self, record: AccountRecord, identity: str) -> Refused | None:
+        """Refuse a second user of a `SignInProvider`, who would gain the first one's account."""
+        provider, others = provider_of(identity), {*record.identities, *record.linking} - {identity}
+        if provider not in self._verifiers or provider not in map(provider_of, others):
+            return None
+        reason = f"this player is linked to another {provider} user; start as a new guest"
+        return Refused("already_linked", reason)
+
+    def _switch(
+        self, ctx: Context, me: Object, owner: str, identity: str, device: str, is_confirmed: bool
+    ) -> Reply | Result:
+        """Sign the device in to the identity's owner."""
+        record, provider = self._records.ensure(ctx, me), provider_of(identity)
+        if not is_confirmed and may_lose_progress(ctx, me, record):
+            reason = (
+                f"this {provider} user has another player; to leave the guest's progress behind, ask the "
+                "player, then send `switch: true`"
+            )
+            return Result.of(None, Refused("has_progress", reason))
+        target = ctx.objects.user(owner)
+        arguments: dict[str, Any] = {"browser": device, "identity": identity}
+        # Two users of one provider are typically two people at one computer, who each keep their player.
+        if provider not in map(provider_of, record.identities):
+            arguments |= self._departures.call_options(ctx, me)
+            if not is_confirmed and ctx.level >= FeatureLevel.RETRIES:
+                return ctx.call(target, self._departures.admit_unless_left, caller=me.named, **arguments)
+        return ctx.call(target, self._records.admit, **arguments)
+
+    def _move(self, ctx: Context, me: Object, owner: str, identity: str) -> Reply | Result:
+        """Ask the identity's owner to give it up, if the caller can link it."""
+        record = self._records.ensure(ctx, me)
+        if ctx.level < FeatureLevel.RETRIES:
+            return Result.of(None, Refused("upgrading", "the server is being upgraded; send `move` later"))
+        if conflict := self._conflict(record, identity):
+            return Result.of(None, conflict)
+        if len(record.identities) >= MAX_IDENTITIES:
+            return Result.of(None, _too_many())
+        target = ctx.objects.user(owner)
+        return ctx.call(
+            target, self._departures.give_up, then=self._finish_move, identity=identity, caller=me.named
+        )
+
+    @part.internal("identity-given-up")
+    def _finish_move(self, ctx: Context, me: Object, result: Result, identity: str) -> Reply | Result:
+        if result.error not in ("", "not_found"):  # a released identity no longer exists
+            return result
+        # If another device has linked it meanwhile, `move` keeps this one from switching to that player.
+        return self._claim(ctx, me, [identity], calling_device(ctx), switch=False, move=True)
 
     @part.method("disconnect", rate_hz=0.5)
     def _disconnect(self, ctx: Context, me: Object, identity: Annotated[str, Bounds(max_length=64)]) -> None:
@@ -171,3 +226,7 @@ class Identities(Part):
                 "last_credential", "this identity is the only way to sign in: register a password first"
             )
         self._records.sign_out(ctx, me, except_device=device, keep=remaining)
+
+
+def _too_many() -> Refused:
+    return Refused("too_many", f"an account can have {MAX_IDENTITIES} identities: unlink one first")

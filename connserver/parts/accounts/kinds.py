@@ -41,6 +41,8 @@ class AccountRecord(Object):
     has_paid: bool = False
     http_active_until: float = 0.0
     """HTTP requests before this time need not be recorded, because the expiry timer allows for them."""
+    left_for: str = ""
+    """The `device_hash` of the account to which this player last signed in while having no password."""
 
 
 @part.kind(ACCOUNT_NAME_KIND, undo="protect")
@@ -76,6 +78,11 @@ class LinkedIdentity(Object):
     """A user of an identity provider, named "ISSUER SUBJECT" or "PROVIDER SUBJECT"."""
 
     player: str = ""
+
+
+def provider_of(identity: str) -> str:
+    """Return the issuer in the name of an identity."""
+    return identity.partition(" ")[0]
 
 
 def identity_id(identity: str) -> str:

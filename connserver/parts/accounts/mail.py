@@ -19,6 +19,8 @@ MAX_TYPED_CODE_CHARS: Final = 100
 CODE_ALPHABET: Final = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 """Crockford's Base32, which has no characters that look alike."""
 CODE_PATTERN: Final = "-".join([f"[{CODE_ALPHABET}]{{5}}"] * 4)
+REJECTED: Final = "not_sent"
+"""The code of a mailer's final refusal."""
 PLACEHOLDERS: Final = {
     "confirm": {"game", "code", "minutes"},  # no name: players choose it, and could send it to strangers
     "reset": {"game", "name", "code", "minutes"},
@@ -106,7 +108,8 @@ def deliver(mailer: Mailer, mail: Mail) -> None:
         private = re.compile(f"@|%40|{CODE_PATTERN}", re.IGNORECASE)
         reason = " ".join("(hidden)" if private.search(word) else word for word in reason.split())
         if isinstance(error, Refused):
-            raise Refused("not_sent", reason, retry_after_ms=error.retry_after_ms) from None
+            code = REJECTED if error.retry_after_ms is None else "deferred"
+            raise Refused(code, reason, retry_after_ms=error.retry_after_ms) from None
         failure = ProviderError(reason.removeprefix("ProviderError: "))
         raise failure.with_traceback(error.__traceback__) from None
 

@@ -6,6 +6,7 @@ from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from connserver import Context, Object, Plugin, Reply
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.throttle import device_tag
 from connserver.parts.part import Part
@@ -70,19 +71,35 @@ class MailLimits(Part):
         }
         super().__init__(plugin, name)
 
-    def take(self, ctx: Context, buckets: list[str], **for_then: Any) -> Reply:
+    def take(self, ctx: Context, buckets: list[str], **arguments: Any) -> Reply:
         """Take a token from each bucket in turn. The result is the wait for the first empty one, or 0."""
         first = ctx.objects.named(self.Bucket, buckets[0])
-        return ctx.call(first, self._take, remaining=buckets[1:], **for_then)
+        return ctx.call(first, self._take, remaining=buckets[1:], **arguments)
 
     @part.internal("take-mail-token", create=True)
-    def _take(self, ctx: Context, me: Bucket, remaining: list[str]) -> Reply | float:
-        rate = self._rates[me.named.partition("-")[0]]
+    def _take(
+        self, ctx: Context, me: Bucket, remaining: list[str], taken: list[str] | None = None
+    ) -> Reply | float:
+        rate, taken = self._rate_of(me), taken or []
         if wait_s := rate.wait_s(me.full_at, ctx.now):
+            self.refund(ctx, taken)
             return wait_s
         me.full_at = rate.take(me.full_at, ctx.now)
         ctx.timer("forget").set(self._forget, at=me.full_at)
-        return self.take(ctx, remaining) if remaining else 0.0
+        return self.take(ctx, remaining, taken=[*taken, me.named]) if remaining else 0.0
+
+    def refund(self, ctx: Context, buckets: list[str]) -> None:
+        """Return the tokens of a mail that was not sent."""
+        if ctx.level >= FeatureLevel.RETRIES:
+            for bucket in buckets:
+                ctx.call(ctx.objects.named(self.Bucket, bucket), self._refund, missing_ok=True)
+
+    @part.internal("refund-mail-token")
+    def _refund(self, ctx: Context, me: Bucket) -> None:
+        me.full_at -= self._rate_of(me).interval_s
+
+    def _rate_of(self, bucket: Bucket) -> Rate:
+        return self._rates[bucket.named.partition("-")[0]]
 
     @part.internal("forget-mail-limit")
     def _forget(self, ctx: Context, me: Bucket) -> None:

@@ -13,6 +13,7 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.contacts import Contacts, MailKey, valid_codes
 from connserver.parts.accounts.credentials import Credentials
+from connserver.parts.accounts.departures import Departures
 from connserver.parts.accounts.kinds import AccountName, device_hash, with_device
 from connserver.parts.accounts.mail import address_key, bad_code, checked_address, code_key
 from connserver.parts.accounts.mail_limits import CODE_LIFETIME_S, RESETS
@@ -24,7 +25,7 @@ from connserver.parts.passwords import HASHING_QUEUE, check_password, hash_passw
 from connserver.util.deadlines import remaining_s
 
 REPLACEMENT_S: Final = 900.0
-"""After this time, a code that was revoked or could not be sent is replaced despite `RESETS`."""
+"""After this time, a code that was revoked or rejected is replaced despite `RESETS`."""
 
 
 class AccountReset(TypedDict):
@@ -38,10 +39,17 @@ class MailReset(Part):
     """A reset starts on the calling user, who is usually a guest, and continues on the account's owner."""
 
     def __init__(
-        self, plugin: Plugin, name: str, records: Records, credentials: Credentials, contacts: Contacts
+        self,
+        plugin: Plugin,
+        name: str,
+        records: Records,
+        credentials: Credentials,
+        contacts: Contacts,
+        departures: Departures,
     ) -> None:
         self._records = records
         self._credentials = credentials
+        self._departures = departures
         self._contacts = contacts
         super().__init__(plugin, name)
 
@@ -138,7 +146,14 @@ class MailReset(Part):
     ) -> Reply:
         owner, proof, device = ctx.objects.user(player), sensitive(value_of(result)), calling_device(ctx)
         return ctx.call(
-            owner, self._redeem, key=key, proof=proof, scheme=sensitive(scheme), device=device, unlink=unlink
+            owner,
+            self._redeem,
+            key=key,
+            proof=proof,
+            scheme=sensitive(scheme),
+            device=device,
+            unlink=unlink,
+            **self._departures.call_options(ctx, me),
         )
 
     @part.internal("redeem-code")

@@ -13,8 +13,9 @@ from connserver import Bounds, ClientError, Context, Object, Plugin, Refused, Re
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.accounts.credentials import Credentials
-from connserver.parts.accounts.identities import MAX_IDENTITIES, provider_of
-from connserver.parts.accounts.kinds import has_device, identity_id
+from connserver.parts.accounts.departures import Departures
+from connserver.parts.accounts.identities import MAX_IDENTITIES
+from connserver.parts.accounts.kinds import has_device, identity_id, provider_of
 from connserver.parts.accounts.records import (
     EMAIL,
     AccountSignIn,
@@ -56,9 +57,12 @@ class PasswordSignIn(Part):
     Handlers pass along lists of `passwords` and their `schemes`: first the one to check, then any new one.
     """
 
-    def __init__(self, plugin: Plugin, name: str, records: Records, credentials: Credentials) -> None:
+    def __init__(
+        self, plugin: Plugin, name: str, records: Records, credentials: Credentials, departures: Departures
+    ) -> None:
         self._records = records
         self._credentials = credentials
+        self._departures = departures
         super().__init__(plugin, name)
 
     @part.background("hash", queue=HASHING_QUEUE)
@@ -231,7 +235,7 @@ class PasswordSignIn(Part):
     ) -> Reply:
         player, generation = verified_player(result)
         if not to_rehash:
-            return self._request_admission(ctx, player, name, generation)
+            return self._request_admission(ctx, me, player, name, generation)
         return ctx.background(
             self._hash,
             then=self._submit_upgrade,
@@ -254,7 +258,7 @@ class PasswordSignIn(Part):
         generation: int,
     ) -> Reply:
         if not result.ok:  # the queue is full; the next sign-in upgrades the hash
-            return self._request_admission(ctx, player, name, generation)
+            return self._request_admission(ctx, me, player, name, generation)
         return ctx.call(
             self._credentials.account(ctx, name),
             self._credentials.upgrade_hash,
@@ -270,12 +274,19 @@ class PasswordSignIn(Part):
     def _finish_upgrade(
         self, ctx: Context, me: Object, result: Result, name: str, player: str, generation: int
     ) -> Reply:
-        return self._request_admission(ctx, player, name, generation)
+        return self._request_admission(ctx, me, player, name, generation)
 
-    def _request_admission(self, ctx: Context, player: str, name: str, generation: int | None) -> Reply:
-        target = ctx.objects.user(player)
+    def _request_admission(
+        self, ctx: Context, me: Object, player: str, name: str, generation: int | None
+    ) -> Reply:
+        target, options = ctx.objects.user(player), self._departures.call_options(ctx, me)
         return ctx.call(
-            target, self._records.admit, browser=calling_device(ctx), name=name, generation=generation
+            target,
+            self._records.admit,
+            browser=calling_device(ctx),
+            name=name,
+            generation=generation,
+            **options,
         )
 
     # --- changing the password ---

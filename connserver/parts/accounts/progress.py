@@ -20,8 +20,11 @@ def new_guest_claims(ctx: Context, user: str) -> dict[str, float]:
 
 def may_lose_progress(ctx: Context, me: Object, record: AccountRecord) -> bool:
     """Whether the player may have achieved something, and has no credentials with which to come back."""
-    if record.name or record.identities:
-        return False
+    return not (record.name or record.identities) and may_have_progress(ctx, me, record)
+
+
+def may_have_progress(ctx: Context, me: Object, record: AccountRecord) -> bool:
+    """Whether the calling player may have achieved something."""
     created_at = ctx.claims.get("created_at")
     if created_at is None or not remaining_s(created_at + NEW_GUEST_S, ctx.now, NEW_GUEST_S):
         return True

@@ -204,6 +204,35 @@ def test_requests_during_an_outage_do_not_lock_out_the_owner(game: Game) -> None
     assert game.finish(game.request()) == game.ann.user
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("minutes", [5, 13, 20, 28, 45, 90])
+def test_a_player_who_retries_through_an_outage_gets_the_mail(game: Game, minutes: int) -> None:
+    bob = register(game.world, "bob")
+    for minute in range(minutes + 1):
+        game.mail.is_down = minute < minutes
+        game.set(bob, OTHER)
+        game.ask(game.guest, "request_reset", email=ANN)
+        game.world.advance(50)
+    game.world.advance(480)  # the longest backoff
+    assert game.ask(bob, "confirm_email", token=game.mail.code(OTHER)) == "ok"
+    assert game.finish(game.mail.code(ANN)) == game.ann.user
+
+
+def test_a_rejected_recipient_counts_towards_the_limits(game: Game) -> None:
+    with patch.object(game.mail, "send", side_effect=Refused("rejected")):
+        assert [game.set(game.ann, f"to{number}@example.com") for number in range(5)][-1] == "wait"
+
+
+def test_waiting_for_the_games_limit_does_not_use_up_the_players() -> None:
+    game = Game(confirmations_per_hour=4)
+    bob = register(game.world, "bob")
+    for _ in range(3):
+        game.set(game.ann, "third@example.com")
+    assert {game.set(bob, OTHER) for _ in range(6)} == {"wait"}
+    game.world.advance(900)
+    assert game.confirm(bob, OTHER) == "ok"
+
+
 @pytest.mark.parametrize("keep", [False, True])
 @pytest.mark.parametrize("by_operator", [False, True])
 def test_a_new_password_removes_a_thiefs_address(game: Game, by_operator: bool, keep: bool) -> None:
