@@ -36,8 +36,8 @@ class Verifier(Part):
         super().__init__(plugin, f"{name}.{provider.name}")
 
     @part.background("identify", queue=lambda self: self.name, threads=THREADS)
-    def identify(self, token: str, **for_then: bool) -> list[str]:
-        """Verify a token, like `identity_names`."""
+    def identify(self, token: str, switch: bool, move: bool = False) -> list[str]:
+        """Verify a token, like `identity_names`. `switch` and `move` are for the `then` callback."""
         subject = self._ask(resolve(self._provider).subject, token)
         if not (isinstance(subject, str) and 0 < len(subject) <= MAX_SUBJECT_CHARS and subject.isprintable()):
             raise ProviderError(

@@ -59,8 +59,9 @@ class DiscordServer(ProviderServer):
             return Reply({"error": "unsupported_grant_type"}, 400)
         if (form.get("client_id"), form.get("client_secret")) != (CLIENT_ID, CLIENT_SECRET):
             return Reply({"error": "invalid_client"}, 401)
-        key = form.get("code", ""), CLIENT_ID, form.get("redirect_uri"), form.get("code_verifier")
-        grant = self._codes.pop(key, None)
+        key = form.get("code", ""), CLIENT_ID, form.get("redirect_uri")
+        grant = self._codes.pop((*key, form.get("code_verifier")), None)
+        grant = grant or self._codes.pop((*key, None), None)  # authorized without a challenge
         if grant is None:
             return Reply({"error": "invalid_grant", "error_description": 'Invalid "code" in request.'}, 400)
         tokens = {"access_token": secrets.token_hex(15), "refresh_token": secrets.token_hex(15)}
