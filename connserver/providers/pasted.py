@@ -32,7 +32,8 @@ def read_private_key(text: str) -> PrivateKeyTypes | None:
 def read_json_key(text: str) -> dict[str, Any]:
     """Read a JSON object, which may be quoted, escaped or in Base64. Returns {} for anything else."""
     with suppress(ValueError):
-        text = trim(text if "{" in text else b64decode(trim(text)).decode()).replace("\u00a0", " ")
+        text = text if "{" in text else b64decode(trim(text)).decode()
+        text = text[text.index("{") : text.rindex("}") + 1].replace("\u00a0", " ")
         if re.match(r'[^"]*\\"', text):
             text = json.loads(f'"{text}"', strict=False)
         file = json.loads(text, strict=False)  # `echo` and .env files turn \n into line breaks

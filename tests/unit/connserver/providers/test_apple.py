@@ -311,6 +311,8 @@ def test_only_a_wrong_bundle_id_is_an_incident(apple: AppleServer, store: AppSto
         mistaken = AppStore(**apple.options | {"bundle_id": bundle_id})
         with pytest.raises(ProviderError, match=bundle_id):
             mistaken.verify(ours, False)
+    with pytest.raises(ProviderError, match="rejected"):
+        AppStore(**apple.options | {"bundle_id": "com.example.Game"}).verify(strangers, False)
     with refused("unsupported_receipt", "bundle_id"):
         mistaken.verify(ours, False)
     with refused("bad_receipt", "stranger"):

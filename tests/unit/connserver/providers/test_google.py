@@ -236,6 +236,7 @@ def test_the_key_and_the_package_work_as_pasted(google: GoogleServer) -> None:
     key = json.dumps(json.loads(google.secrets["GOOGLE_PLAY_KEY"]), indent=2) + "\n"
     for pasted in (
         *(key.replace(r"\n", line_break) for line_break in ("\r\n", " ", r"\\n")),
+        f"```json\n{key}```",
         *(f"'{key}'", f'"{key}"', json.dumps(key), b64encode(key.encode()).decode()),
     ):
         google.secrets["GOOGLE_PLAY_KEY"] = pasted
