@@ -164,7 +164,7 @@ def parse_jwks(content: bytes) -> tuple[Key, ...]:
         document = json.loads(decode_text(content))
     except (ValueError, RecursionError) as error:
         where = f" (line {error.lineno}: {error.msg})" if isinstance(error, json.JSONDecodeError) else ""
-        raise ValueError(f"it is not a JWKS, as it is no JSON{where}") from None
+        raise ValueError(f"it is not a JWKS but no JSON{where}") from None
     if not isinstance(document, dict):
         raise ValueError("it is not a JWKS but other JSON")
     entries = document.get("keys")
