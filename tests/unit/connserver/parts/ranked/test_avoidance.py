@@ -154,7 +154,7 @@ def test_no_match_has_a_conflict_and_no_duel_is_missed(teams: int, size: int) ->
 
 
 def test_players_with_many_blocks_do_not_stall_the_others() -> None:
-    parties = [Party(1500, ticket, 1, 100, ticket) for ticket in range(6)]
+    parties = [Party(rating, n, 1, 100, n) for n, rating in enumerate([50, 50, 40, 40, 60, 60])]
     conflicts = {0: {2, 3}, 1: {4, 5}, 2: {0}, 3: {0}, 4: {1}, 5: {1}}
     (match,) = Pool(parties, 2, 2, conflicts).matches()
     assert {party.ticket for team in match for party in team} == {2, 3, 4, 5}
