@@ -220,6 +220,7 @@ def _process_pool(services: WorkerServices) -> ProcessPool:
         log_format=config.log.format,
         log_level=config.log.level,
         is_dev=config.local.open_login,
+        cluster=config.cluster.name,
         memory_bytes=services.memory.limit if services.memory else JOB_PROCESS_MEMORY_BYTES,
     )
     return ProcessPool(services.loop, settings, services.incidents.report)

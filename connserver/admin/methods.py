@@ -15,12 +15,20 @@ from connserver.protocol.ids import format_oid, named_id
 ResultT = TypeVar("ResultT")
 
 
-def call_method(admin: Admin, oid: int, method: str, fields: GameFields, name: str = "") -> GameValue:
+def call_method(
+    admin: Admin, oid: int, method: str, fields: GameFields, name: str = "", *, awaits_reply: bool = False
+) -> GameValue:
     """Run an internal method on an object. With `name`, the method may create that named object."""
     group, operator = admin.groups.of(oid), admin.operator.name
     return admin.call(
         CallMethod(
-            group=group, oid=format_oid(oid), method=method, fields=fields, name=name, operator=operator
+            group=group,
+            oid=format_oid(oid),
+            method=method,
+            fields=fields,
+            name=name,
+            operator=operator,
+            awaits_reply=awaits_reply,
         )
     )
 

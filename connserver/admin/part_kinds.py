@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.cluster.admin_api.objects import ListKinds, StoredObject
 from connserver.cluster.admin_api.players import ListPlayerObjects
 from connserver.protocol.ids import named_id
 from connserver.protocol.names import ACCOUNT_NAME_KIND, CONDUCT, TOMBSTONE
+
+PURCHASE_FIELDS: Final = ("order_number", "is_acknowledged", "running_checks")
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +27,7 @@ class PartKinds:
     tombstones: list[str]
     deliveries: list[str]
     store_purchases: list[str]
+    refusals: list[str]
 
 
 def read_part_kinds(admin: Admin, group: int = 0) -> PartKinds:
@@ -47,7 +51,10 @@ def read_part_kinds(admin: Admin, group: int = 0) -> PartKinds:
         conducts=select(CONDUCT, "mute", "ban"),
         tombstones=select(TOMBSTONE, "remnant"),
         deliveries=select("delivery", "claim", "purchase"),
-        store_purchases=select("purchase", "order_number", "is_acknowledged", "running_checks"),
+        store_purchases=select("purchase", *PURCHASE_FIELDS),
+        refusals=select(
+            "refusal", "player", "store", "code", "order_number", "product", "reason", "at", "count"
+        ),
     )
 
 

@@ -74,6 +74,8 @@ class PlayerDetails(AdminRecord):
     avatars: list[AvatarRow]
     problem: str = ""
     """Why nothing but `player` could be read, if so."""
+    refusals: list[PurchaseRow] = []  # noqa: RUF012
+    """The latest receipts that got no purchase record."""
 
 
 @operation("user.show", VIEWER, Effect.READS)
@@ -120,6 +122,18 @@ def _read_details(admin: Admin, player: User) -> PlayerDetails:
         has_paid=has_bought or any(record.fields.get("has_paid") for record in records),
         purchases=sorted(purchases, key=lambda row: row.at),
         avatars=list(_avatars(admin, player)),
+        refusals=sorted(
+            map(_refusal, read_player_objects(admin, [player.user], kinds.refusals)), key=lambda row: row.at
+        ),
+    )
+
+
+def _refusal(refusal: StoredObject) -> PurchaseRow:
+    fields = refusal.fields
+    purchase = {name: fields[name] for name in ("store", "order_number", "product") if fields[name]}
+    times = f", {fields['count']} times" if fields["count"] > 1 else ""
+    return PurchaseRow(
+        iso_time(fields["at"]), purchase, "refused", f"{fields['code']}{times}: {fields['reason']}"
     )
 
 
@@ -127,6 +141,9 @@ def _store_purchase(record: StoredObject) -> PurchaseRow:
     fields = record.fields
     remarks: tuple[Any, ...] = (
         fields["is_sandbox"] and "test purchase",
+        fields.get("is_shared") and "shared by a family member",
+        fields.get("is_restored") and "restored",
+        fields.get("is_moved") and "moved to another player",
         fields["state"] == "delivered" and not fields["is_acknowledged"] and "not acknowledged",
         fields["refunded"] and f"{fields['refund_reason']} for {fields['refunded']} of {fields['quantity']}",
         fields["held"] + fields["refunded"] > fields["quantity"] and "not taken back yet",

@@ -63,6 +63,10 @@ SECTIONS: Final = {
             "connserver.cli.users",
             "Manage roles, tokens and bans; show, export or delete a user's data.",
         ),
+        "purchase": (
+            "connserver.cli.purchases",
+            "List and recover paid purchases that no player has received.",
+        ),
         "board": ("connserver.cli.boards", "Show leaderboards, and remove cheaters from them."),
         "undo": ("connserver.cli.undo", "Revert the changes made by a user."),
         "call": ("connserver.cli.calls", "List and retry parked calls and failed jobs."),

@@ -76,7 +76,7 @@ def _describe(details: PlayerDetails) -> Iterator[tuple[str, str]]:
         yield "avatar", f"{avatar.oid} in {avatar.zone or f'{avatar.world}, offline'}"
     if details.has_paid:
         yield "has paid", "yes"
-    for row in details.purchases:
+    for row in (*details.purchases, *details.refusals):
         purchase = json.dumps(row.purchase, ensure_ascii=False, default=json_default)
         remarks = f" ({row.remarks})" if row.remarks else ""
         yield "purchase", f"{readable_time(row.at)} UTC {purchase} {row.state}{remarks}"

@@ -8,6 +8,11 @@ from typing import Any, Final
 
 NEEDED_BY: Final = "cs.needed_by"
 """Names a kind that must not run without this one's objects, and the part's option that declares this one."""
+REMOVAL_HARMS: Final = {
+    "mailer": "its stored objects ({kind}) would miss changes and deletions of {owner}",
+    "stores": "`verify` would deliver their purchases ({kind}) again",
+}
+"""Why each of those options must stay."""
 
 
 class ChangeableOption(ABC):

@@ -51,6 +51,7 @@ class ProviderSettings:
 
     is_dev: bool = False
     fakes: Sequence[Provider] = ()
+    cluster: str = ""
 
 
 _settings = ProviderSettings()
@@ -66,6 +67,11 @@ def use_provider_settings(settings: ProviderSettings) -> ProviderSettings:
 def is_dev() -> bool:
     """Whether the calling handler or background function runs under `cs-cluster dev`."""
     return _settings.is_dev
+
+
+def cluster_name() -> str:
+    """Return the name of the cluster in which the calling handler runs."""
+    return _settings.cluster
 
 
 def resolve(provider: P) -> P:

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final, TypedDict
 
 from connserver.errors import PluginLoadError
-from connserver.plugin.fixed_options import NEEDED_BY, ChangeableOption, option_text
+from connserver.plugin.fixed_options import NEEDED_BY, REMOVAL_HARMS, ChangeableOption, option_text
 from connserver.world.declarations import AVATAR_OF
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.retentions import retentions_of
@@ -72,9 +72,9 @@ def refuse_changed_options(
             )
         owner, option = json.loads(old["options"].get(NEEDED_BY, "[null, null]"))
         if kind is None and owner in new.kinds.by_name and any(counts.get(name, {}).values()):
+            harm = REMOVAL_HARMS[option].format(kind=name, owner=owner)
             raise PluginLoadError(
-                f"`{option}` cannot be removed, because its stored objects ({name}) would miss changes and "
-                f"deletions of {owner}; reload a version that has a `{option}`"
+                f"`{option}` cannot be removed, because {harm}; reload a version with `{option}`"
             )
         if kind is None or kind.schema != old["schema"] or not any(counts.get(name, {}).values()):
             continue

@@ -129,7 +129,8 @@ def _run_internal(
         stored_call(group.plugins, policies.COMMAND, request.method, me, caller, fields)
     )
     awaited = [each for each in outcome.effects if isinstance(each, Call) and each.deferred]
-    if any(
+    awaits_reply = isinstance(request, objects.CallMethod) and request.awaits_reply
+    if (awaits_reply and any(getattr(each, "deferred", False) for each in outcome.effects)) or any(
         each.rerun or ((method := group.plugins.called(each.method)) and method.signature.borrows)
         for each in awaited
     ):

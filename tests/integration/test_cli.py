@@ -45,6 +45,7 @@ REPORTING = [
     *(["session", action] for action in ("list", "kick")),
     ["user", "role"],
     *(["room", action] for action in ("list", "who", "close")),
+    *(["purchase", action] for action in ("list", "recover", "dismiss")),
     *(["board", action] for action in ("show", "remove")),
     *(["call", action] for action in ("list", "retry")),
     *(["object", action] for action in ("get", "list", "put", "delete")),

@@ -7,6 +7,7 @@ from typing import Any
 from connserver.errors import ClientError, ClusterError, NotFound, Unsupported
 from connserver.protocol.ids import Groups
 from partition.serving.operator_requests import operate
+from partition.serving.waiting_commands import StartsTransaction, WaitingCommand
 from partition.testing import TestWorld
 from tests.support.admin import FakeAdmin
 
@@ -31,6 +32,8 @@ class WorldAdmin(FakeAdmin):
             group = self._cluster.group_of(arguments["oid"])
         try:
             result = operate(self._cluster.groups[group], command, arguments, self._cluster.now)
+        except StartsTransaction as started:
+            return self._await(self._cluster.groups[group], started)
         except Unsupported:
             raise
         except (ClientError, ValueError) as error:
@@ -38,6 +41,16 @@ class WorldAdmin(FakeAdmin):
             raise (NotFound if is_missing else ClusterError)(str(error)) from None
         self._cluster.settle()
         return result
+
+    def _await(self, group: Any, started: StartsTransaction) -> Any:
+        replies: list[Any] = []
+        command = WaitingCommand(group, 1, lambda: None)
+        command._answer = replies.append
+        command._await(started)
+        self._cluster.settle()
+        if replies[0].error:
+            raise ClusterError(replies[0].error)
+        return replies[0].result
 
     def _list_objects(self, arguments: dict[str, Any]) -> object:
         pages = [self.answer("object.list", {**arguments, "group": group}) for group in self.groups]

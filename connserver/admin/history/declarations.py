@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from connserver.admin.part_kinds import PURCHASE_FIELDS
 from connserver.cluster.admin_api.base import GameFields
 from connserver.cluster.admin_api.objects import DeclaredKind, ListKinds
 from partition.objects.kinds import USER
@@ -52,6 +53,10 @@ class Declarations:
     def undo_policy(self, kind: str) -> str:
         """Return the `undo` option of a kind."""
         return self.kinds[kind].undo if kind in self.kinds else "reverse"
+
+    def is_purchase(self, kind: str) -> bool:
+        """Whether a kind holds the records of a `Purchases` with stores."""
+        return kind.endswith("-purchase") and {*PURCHASE_FIELDS} <= {*self.masking.declared.get(kind, ())}
 
     def schema(self, kind: str) -> int | None:
         """Return the schema version of a kind, or None if no plugin declares it."""

@@ -37,7 +37,7 @@ CLEANUP_HANDLERS = ("logout", "room.close")
 """The server deletes the objects of guests and rooms in these handlers. That is never undone."""
 UNFINISHED = "is not finished: one of its calls is in flight or parked"
 
-Cause = Literal["excluded", "payment", "protected", "erased", "conflict"]
+Cause = Literal["excluded", "payment", "purchase", "protected", "erased", "conflict"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,14 +233,21 @@ class _Planner:
             return KeptAction(rows, "erased", "involves data that was erased")
         if any(row.after is None and row.kind in self._declarations.user_kinds for row in rows):
             return KeptAction(rows, "erased", "deleted a user, which is final")
-        if action in self._payments.actions and not self._options.include_payments:
-            return KeptAction(rows, "payment", "is a payment")
+        if action in self._payments.actions and (kept := self._kept_payment(rows)):
+            return kept
         for row in () if self._options.include_protected else rows:
             if self._declarations.undo_policy(row.kind) == "protect":
                 return KeptAction(
                     rows, "protected", f"changed {title(row.after or row.before)}, which is protected"
                 )
         return KeptAction(rows, "conflict", UNFINISHED) if action in self._unfinished else None
+
+    def _kept_payment(self, rows: list[Change]) -> KeptAction | None:
+        if not self._options.include_payments:
+            return KeptAction(rows, "payment", "is a payment")
+        if any(self._declarations.is_purchase(row.kind) for row in rows):  # `on_refund` would undo it again
+            return KeptAction(rows, "purchase", "follows a store's books; refund the purchase there")
+        return None
 
     # --- reversing an action ---
 

@@ -113,6 +113,8 @@ class CallMethod(Request[GameValue]):
     fields: FieldValues
     name: ObjectName = ""
     operator: UserName = ""
+    awaits_reply: bool = False
+    """Wait for any `Reply` that the method returns, and not only for that of a transaction."""
 
 
 class MethodResult(AdminRecord):

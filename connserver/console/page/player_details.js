@@ -43,12 +43,15 @@ const RecentPayments = ({ user, hasPaid }) => html`
     ${more && html`<p class="hint">Showing the latest ${MAX_PAYMENTS} payments.</p>`}`}<//>`;
 
 /** `details`: the result of `user.show`. */
-export const PlayerDetails = ({ details: { player, penalties, identities, purchases, avatars, has_paid: hasPaid } }) => html`
+export const PlayerDetails = ({
+  details: { player, penalties, identities, purchases, refusals, avatars, has_paid: hasPaid },
+}) => html`
   <${Section} id="penalties" title="Bans and mutes" head=${["penalty", "until", "reason", "by"]}
     rows=${penalties.map(penaltyCells)} empty="Not banned or muted." />
   <${Section} id="identities" title="Linked identities" head=${["provider", "subject", "linked"]}
     rows=${identities.map(identityCells)} empty="No linked identities." />
-  <${Section} id="payments" title="Payments" head=${["time", "purchase", "state"]} rows=${purchases.map(purchaseCells)}>
+  <${Section} id="payments" title="Payments" head=${["time", "purchase", "state"]}
+    rows=${[...purchases, ...refusals].map(purchaseCells)}>
     <${RecentPayments} user=${player.user} hasPaid=${hasPaid} />
   <//>
   ${avatars.length > 0 && html`<${Section} id="avatars" title="Avatars" head=${["world", "zone"]} rows=${avatars.map(avatarCells)} />`}`;

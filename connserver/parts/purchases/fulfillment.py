@@ -1,4 +1,4 @@
-"""Takes a purchase's record through its states: payment, delivery, acknowledgement and refund.
+"""The record's half of a purchase's state machine: payment, delivery, acknowledgement and refund.
 
 Every step can run twice or late, so each one reads the record's state first. Steps return their errors,
 because raising would roll back what they have recorded.
@@ -6,24 +6,26 @@ because raising would roll back what they have recorded.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
-from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.lost_timers import restart_lost_timers
+from connserver.parts.purchases.catalog import Catalog
 from connserver.parts.purchases.kinds import (
     UNFINISHED,
     UNPAID,
-    PurchaseOwner,
     PurchaseRecord,
     describe,
     digest,
+    has_goods,
+    is_upgraded,
 )
-from connserver.parts.purchases.refunds import RefundFeeds
-from connserver.parts.purchases.store_jobs import StoreJobs
-from connserver.parts.purchases.stores import Refund
+from connserver.parts.purchases.owners import Owners, Status
+from connserver.parts.purchases.refusals import refusal
+from connserver.parts.purchases.stores import Transaction
 from connserver.parts.schedules import DAY_S
 from connserver.plugin.unfinished import finished
 from connserver.protocol.ids import named_id
@@ -38,14 +40,14 @@ ORDER_EXPIRY_S: Final = 3600.0
 UNPAID_S: Final = 30 * DAY_S
 """How long a payment can be pending, and how long a cancelled purchase is kept."""
 
-REASONS: Final = {
-    "already_redeemed": "you have already received this purchase",
-    "receipt_taken": "another player has redeemed this purchase",
-    "too_old": "this purchase was made in an earlier version of the shop",
-    "pending": "this purchase is not paid yet; it will be delivered when it is",
-    "cancelled": "this purchase was cancelled",
-    "refunded": "this purchase was refunded",
-}
+
+@dataclass(frozen=True)
+class Handlers:
+    """The game's handlers; see `Purchases`."""
+
+    deliver: Handler
+    on_refund: Handler
+    on_unlock: Callable[[Context, Any, str, bool], None] | None
 
 
 class PlacedOrder(TypedDict):
@@ -60,12 +62,9 @@ class RedeemedPurchase(TypedDict):
     purchase: dict[str, Any]
 
 
-def refusal(code: str) -> Refused:
-    """Return the reason why a request delivers nothing."""
-    return Refused(code, REASONS[code])
-
-
 def _state_error(record: PurchaseRecord) -> Refused:
+    if record.state == "delivered" and record.is_moved:
+        return refusal("receipt_taken")
     return refusal("already_redeemed" if record.state == "delivered" else record.state)
 
 
@@ -78,25 +77,76 @@ def _excess(record: PurchaseRecord) -> int:
     return max(0, record.held + record.refunded - record.quantity)
 
 
+def _unlocks(record: PurchaseRecord) -> bool:
+    return record.permanent and record.state == "delivered" and not record.is_moved
+
+
+def _note_refund(record: PurchaseRecord, units: int, reason: str) -> None:
+    if min(units, record.quantity) > record.refunded:
+        record.refunded, record.refund_reason = min(units, record.quantity), reason
+        if record.refunded == record.quantity:
+            record.state, record.receipt, record.problem = "refunded", "", ""
+    elif reason == "chargeback":
+        record.refund_reason = reason
+
+
+def _apply(record: PurchaseRecord, status: Status) -> None:
+    """Adopt what is new in an owner's status."""
+    record.is_restored |= status.is_restored
+    if status.moves > record.moves:
+        record.moves, record.is_moved = status.moves, status.is_moved
+    if status.reversed_at > record.reversed_at:
+        if record.refunded and record.state not in UNPAID:
+            record.state = "paid"
+        record.reversed_at, record.refunded, record.refund_reason = status.reversed_at, 0, ""
+    if status.reversed_at == record.reversed_at:
+        _note_refund(record, status.refunded, status.refund_reason)
+
+
 class Fulfillment(part.Part):
-    """The state machine of `PurchaseRecord`. Only the game's handlers run on the player."""
+    """The handlers of `PurchaseRecord`. Only the game's handlers run on the player."""
 
     Record = PurchaseRecord
-    _Owner = PurchaseOwner
 
-    def __init__(
-        self, plugin: Plugin, name: str, stores: Mapping[str, StoreJobs], deliver: Handler, on_refund: Handler
-    ) -> None:
-        self._stores, self._deliver_goods, self._on_refund = stores, deliver, on_refund
-        self._feeds = RefundFeeds(plugin, name, stores, self._report_refund)
+    def __init__(self, plugin: Plugin, name: str, catalog: Catalog, handlers: Handlers) -> None:
+        self._catalog, self._stores, self._handlers = catalog, catalog.stores, handlers
         super().__init__(plugin, name)
-        restart_lost_timers(plugin, name, self._feeds.Feed, self._advance_all)
+        self.owners = Owners(plugin, name, catalog, self._on_status)
+        restart_lost_timers(plugin, name, self.owners.feeds.Feed, self._advance_all)
 
     def _advance_all(self, ctx: Context, feed: Object) -> None:
         ctx.each(self.Record, self.advance)
 
-    def _owner(self, ctx: Context, store: str, transaction: str) -> Ref[PurchaseOwner]:
-        return ctx.objects.named(self._Owner, digest(f"{store} {transaction}"))
+    def records(self, ctx: Context, player: str, **fields: Any) -> list[PurchaseRecord]:
+        """Return a player's records with these values."""
+        return ctx.objects.where(self.Record, **fields, player=player)
+
+    def owned(self, ctx: Context, me: Object) -> set[str]:
+        """Return the permanent products that a player has."""
+        ctx.refuse_borrowed(me, "Purchases.owns")
+        unlocks = self.records(ctx, me.named, permanent=True, state="delivered")
+        return set(map(self._catalog.product_of, self._catalog.in_effect(ctx, me, unlocks)))
+
+    def create(
+        self, ctx: Context, me: Object, store: str, product: str, transaction: str, **fields: Any
+    ) -> PurchaseRecord:
+        """Create a pending record."""
+        entry = self._catalog.products[product]
+        record = ctx.objects.create(
+            self.Record,
+            player=me.named,
+            store=store,
+            transaction=transaction,
+            order_number=transaction,
+            product=product,
+            product_id=str(entry.ids.get(store, product)),
+            permanent=entry.permanent,
+            goods=dict(entry.goods),
+            at=ctx.now,
+            **fields,
+        )
+        self.watch(ctx, record)
+        return record
 
     # --- choosing the next step ---
 
@@ -109,8 +159,14 @@ class Fulfillment(part.Part):
         elif me.state in UNFINISHED and me.store not in self._stores:
             self._retry_later(ctx, me, f"the plugin no longer has the store {me.store}")
             return Result.of(None, refusal("pending"))
-        elif me.state == "paid":
+        elif me.state == "paid" and has_goods(me) and me.held + me.refunded < me.quantity:
             return ctx.call(player, self._deliver, then=self._on_handled, record=me.ref)
+        elif me.state == "paid":
+            self._finish(ctx, me)
+            self._announce(ctx, me)
+            return self._without_goods(me)
+        elif me.state == "pending" and me.is_confirmed:
+            return self._claim(ctx, me)
         elif me.state == "pending" and me.running_checks < MAX_RUNNING_CHECKS:
             me.running_checks += 1
             job = self._stores[me.store].check
@@ -157,8 +213,8 @@ class Fulfillment(part.Part):
     def _on_ordered(self, ctx: Context, me: PurchaseRecord, result: Result) -> Result:
         if me.state == "pending":
             # After a timeout the order may exist, but only a check can charge for it.
-            is_void = not (result.ok or me.running_checks or me.retry_s)
-            (self._cancel if is_void else self._retry_later)(ctx, me, result.reason)
+            me.has_failed = not (result.ok or me.running_checks or me.retry_s)
+            (self._cancel if me.has_failed else self._retry_later)(ctx, me, result.reason)
         return Result({"receipt": me.transaction}) if result.ok else result
 
     @part.internal("checked")
@@ -168,6 +224,7 @@ class Fulfillment(part.Part):
         if result.ok:
             return self.update(ctx, me, transaction)
         if me.state == "pending":  # even a refusal can be a glitch, and the player may have paid
+            me.is_replaced &= _is_final(result)  # this check may have charged
             is_over = _is_final(result) and self._has_expired(ctx, me)
             (self._cancel if is_over else self._retry_later)(ctx, me, result.reason)
         return result
@@ -175,34 +232,61 @@ class Fulfillment(part.Part):
     def _has_expired(self, ctx: Context, record: PurchaseRecord) -> bool:
         if record.running_checks:  # one of them may be charging the player
             return False
-        store = self._stores.get(record.store)
-        return ctx.now - record.at > (ORDER_EXPIRY_S if store and store.takes_orders else UNPAID_S)
+        limit_s = ORDER_EXPIRY_S if self._catalog.takes_orders(record.store) else UNPAID_S
+        return not record.is_confirmed and (record.is_replaced or ctx.now - record.at > limit_s)
 
     @part.internal("update")
     def update(self, ctx: Context, me: PurchaseRecord, transaction: dict[str, Any]) -> Reply | Result:
-        """Continue with what the store has said, and answer like `advance`."""
-        if me.state not in UNPAID:
-            return self.advance(ctx, me)
-        if transaction["state"] != "pending":  # a late reply must not bring back a provisional ID
-            if me.order_number == me.transaction:
-                me.order_number = transaction["id"]
-            me.transaction, me.token = transaction["id"], transaction["token"]
-        me.order_number = transaction["order_number"] or me.order_number
-        self._note_refund(me, transaction["refunded"], "refund")
-        if me.refunded == me.quantity:
-            return Result.of(None, refusal("refunded"))
-        if transaction["state"] == "cancelled":
+        """Continue with what a receipt, a check or a report has said, and answer like `advance`."""
+        sale = Transaction(**transaction)
+        if sale.state == "cancelled" and me.state not in UNPAID and not self._catalog.takes_orders(me.store):
+            sale = replace(sale, refunded=sale.quantity)
+        if sale.refunded > me.refunded:
+            self.owners.report(ctx, me.store, sale)
+            if not me.held:  # the owner decides when to take goods back
+                was_unlocked = _unlocks(me)
+                _note_refund(me, sale.refunded, "refund")
+                if was_unlocked:
+                    self._announce(ctx, me)
+            if sale.refunded >= me.quantity:
+                self._identify(me, sale)
+                return Result.of(None, refusal("refunded"))
+        if me.state in UNPAID:
+            return self._update_unpaid(ctx, me, sale)
+        may_be_reversed = sale.refunded < me.refunded and is_upgraded(ctx)
+        if sale.state == "paid" and (may_be_reversed or (me.is_moved and me.state != "refunded")):
+            return self._claim(ctx, me)
+        return self.advance(ctx, me)
+
+    def _identify(self, record: PurchaseRecord, sale: Transaction) -> None:
+        if sale.state != "pending":  # a late reply must not bring back a provisional ID
+            if record.order_number == record.transaction:
+                record.order_number = sale.id
+            record.transaction, record.token = sale.id, sale.token
+        record.order_number = sale.order_number or record.order_number
+
+    def _update_unpaid(self, ctx: Context, me: PurchaseRecord, sale: Transaction) -> Reply | Result:
+        self._identify(me, sale)
+        if sale.state == "cancelled":
             self._cancel(ctx, me, "the store has cancelled it")
-        elif transaction["is_sandbox"] and not me.is_sandbox:
+        elif sale.is_sandbox and not me.is_sandbox:
             self._cancel(ctx, me, "it has turned out to be a test purchase")
-        elif transaction["state"] == "paid":
-            claim = named_id(f"{self.name}-claim", digest(me.transaction))
-            return ctx.call(claim, self._refuse_claimed, then=self._request_claim)
+        elif sale.state == "paid":
+            me.state, me.is_confirmed = "pending", True
+            return self._claim(ctx, me)
         elif self._has_expired(ctx, me):
-            self._cancel(ctx, me, "it was not paid in time")
+            self._cancel(
+                ctx, me, "a new order has replaced it" if me.is_replaced else "it was not paid in time"
+            )
         elif me.state == "pending":
             self._retry_later(ctx, me)
         return Result.of(None, _state_error(me))
+
+    # --- the claim ---
+
+    def _claim(self, ctx: Context, record: PurchaseRecord) -> Reply:
+        claim = named_id(f"{self.name}-claim", digest(record.transaction))
+        return ctx.call(claim, self._refuse_claimed, then=self._request_claim)
 
     @part.internal("refuse-claimed")
     def _refuse_claimed(self, ctx: Context, me: Object) -> None:
@@ -213,15 +297,15 @@ class Fulfillment(part.Part):
     def _request_claim(self, ctx: Context, me: PurchaseRecord, result: Result) -> Reply | Result:
         if result.error != "not_found":
             return self._on_claimed(ctx, me, result)
-        owner = self._owner(ctx, me.store, me.transaction)
-        return ctx.call(owner, self._claim, then=self._on_claimed, record=me.ref)
-
-    @part.internal("own", create=True)
-    def _claim(self, ctx: Context, me: PurchaseOwner, record: Ref[Object]) -> dict[str, Any]:
-        if me.record not in (None, record):
-            raise refusal("receipt_taken")
-        me.record = record
-        return {"refunded": me.refunded, "refund_reason": me.refund_reason}
+        return ctx.call(
+            self.owners.owner_of(ctx, me.store, me.transaction),
+            self.owners.claim,
+            then=self._on_claimed,
+            record=me.ref,
+            may_restore=me.may_restore,
+            product_id=me.product_id,
+            quantity=me.quantity,
+        )
 
     @part.internal("owned")
     def _on_claimed(self, ctx: Context, me: PurchaseRecord, result: Result) -> Reply | Result:
@@ -231,9 +315,29 @@ class Fulfillment(part.Part):
             return result
         if me.state in UNPAID:
             me.state, me.receipt, me.retry_s = "paid", "", 0.0
-            self._feeds.watch(ctx, me.store, me.is_sandbox)
-        self._note_refund(me, result["refunded"], result["refund_reason"])
+            self.owners.feeds.watch(ctx, me.store, me.is_sandbox)
+        status: Any = result.value
+        if self._adopt(ctx, me, Status(**status)) and _unlocks(me):  # it has come back
+            return self._without_goods(me)
         return self.advance(ctx, me)
+
+    @part.internal("refund")
+    def _on_status(
+        self, ctx: Context, me: PurchaseRecord, units: int, reason: str, status: Status | None = None
+    ) -> None:
+        """Follow a refund, a reversal or a move. An earlier release sends no `status`."""
+        was_paid = me.state == "paid"
+        self._adopt(ctx, me, status or Status(units, reason))
+        if _excess(me) or (me.state == "paid" and not was_paid):
+            self.advance(ctx, me)
+
+    def _adopt(self, ctx: Context, record: PurchaseRecord, status: Status) -> bool:
+        """Apply a status, and return whether the player has gained or lost an unlock by it."""
+        was_unlocked = _unlocks(record)
+        _apply(record, status)
+        if has_changed := _unlocks(record) != was_unlocked:
+            self._announce(ctx, record)
+        return has_changed
 
     # --- delivery ---
 
@@ -242,17 +346,39 @@ class Fulfillment(part.Part):
         paid = ctx.objects.get(record, self.Record)
         if paid is None or paid.state != "paid":
             raise _state_error(paid) if paid else refusal("cancelled")
-        paid.state, paid.held, paid.problem, paid.retry_s = (
-            "delivered",
-            paid.quantity - paid.refunded,
-            "",
-            0.0,
-        )
-        ctx.timer("next", on=paid).cancel()
-        finished(self._deliver_goods(ctx, me, describe(paid, paid.held)))
-        ctx.call(paid, self._acknowledge)
-        ctx.tell(me, f"{self.name}.purchase", purchase=describe(paid, paid.held))
-        return {"purchase": describe(paid, paid.held)}
+        units = paid.quantity - paid.refunded - paid.held  # after a reversal, some can still be held
+        self._finish(ctx, paid)
+        if units <= 0:
+            return {"purchase": describe(paid, 0)}
+        paid.held += units
+        finished(self._handlers.deliver(ctx, me, describe(paid, units)))
+        ctx.tell(me, f"{self.name}.purchase", purchase=describe(paid, units))
+        if paid.permanent:
+            self._on_unlock(ctx, me, self._catalog.product_of(paid))
+        return {"purchase": describe(paid, units)}
+
+    def _finish(self, ctx: Context, record: PurchaseRecord) -> None:
+        record.state, record.problem, record.retry_s = "delivered", "", 0.0
+        ctx.timer("next", on=record).cancel()
+        ctx.call(record, self._acknowledge)
+
+    def _without_goods(self, record: PurchaseRecord) -> Result:
+        if record.is_moved:  # another player has restored it meanwhile
+            return Result.of(None, _state_error(record))
+        purchase = describe(record, record.quantity) | {"goods": {}, "is_restored": record.moves > 0}
+        return Result({"purchase": purchase})
+
+    def _announce(self, ctx: Context, record: PurchaseRecord) -> None:
+        if record.permanent and (is_upgraded(ctx) or self._handlers.on_unlock):
+            product = self._catalog.product_of(record)
+            ctx.call(ctx.objects.user(record.player), self._on_unlock, missing_ok=True, product=product)
+
+    @part.internal("unlock", payment="refund")  # `on_payment` could repeat a bonus
+    def _on_unlock(self, ctx: Context, me: Object, product: str) -> None:
+        is_owned = product in self.owned(ctx, me)
+        ctx.tell(me, f"{self.name}.unlock", product=product, owned=is_owned)
+        if self._handlers.on_unlock:
+            finished(self._handlers.on_unlock(ctx, me, product, is_owned))
 
     @part.internal("handled")
     def _on_handled(self, ctx: Context, me: PurchaseRecord, result: Result) -> Result:
@@ -276,35 +402,6 @@ class Fulfillment(part.Part):
     def _on_acknowledged(self, ctx: Context, me: PurchaseRecord, result: Result) -> None:
         me.is_acknowledged, me.problem = result.ok, result.reason[:500] or me.problem
 
-    # --- refunds ---
-
-    def _report_refund(self, ctx: Context, store: str, refund: Refund) -> None:
-        units = LARGEST_INTEGER if refund.quantity is None else refund.quantity
-        ctx.call(self._owner(ctx, store, refund.id), self._forward_refund, units=units, reason=refund.reason)
-
-    @part.internal("forward-refund", create=True)
-    def _forward_refund(self, ctx: Context, me: PurchaseOwner, units: int, reason: str) -> None:
-        if units > me.refunded:
-            me.refunded, me.refund_reason = units, reason
-        if me.record is not None:
-            ctx.call(me.record, self._refund, missing_ok=True, units=units, reason=reason)
-
-    @part.internal("refund-forwarded")
-    def _on_forwarded(self, ctx: Context, me: PurchaseOwner, result: Result) -> None:
-        """The `then` of calls that an earlier release has stored."""
-
-    @part.internal("refund")
-    def _refund(self, ctx: Context, me: PurchaseRecord, units: int, reason: str) -> None:
-        self._note_refund(me, units, reason)
-        if _excess(me):
-            self.advance(ctx, me)
-
-    def _note_refund(self, record: PurchaseRecord, units: int, reason: str) -> None:
-        if min(units, record.quantity) > record.refunded:
-            record.refunded, record.refund_reason = min(units, record.quantity), reason
-            if record.refunded == record.quantity:
-                record.state, record.receipt, record.problem = "refunded", "", ""
-
     @part.internal("take-back", payment="refund")
     def _take_back(self, ctx: Context, me: Object, record: Ref[Object]) -> None:
         refunded = ctx.objects.get(record, self.Record)
@@ -312,4 +409,4 @@ class Fulfillment(part.Part):
             refunded.held, refunded.problem = refunded.held - units, ""
             purchase = {**describe(refunded, units), "reason": refunded.refund_reason}
             ctx.tell(me, f"{self.name}.refund", purchase=purchase)
-            finished(self._on_refund(ctx, me, purchase))
+            finished(self._handlers.on_refund(ctx, me, purchase))

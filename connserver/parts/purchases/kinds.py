@@ -6,9 +6,11 @@ from copy import deepcopy
 from hashlib import sha256
 from typing import Any, Final, Literal
 
-from connserver import Object, Ref, sensitive
+from connserver import Context, Object, Ref, sensitive
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.parts import part
 from connserver.parts.lost_timers import TimerOwner
+from connserver.plugin.fixed_options import NEEDED_BY
 
 State = Literal["pending", "paid", "delivered", "cancelled", "refunded"]
 UNPAID: Final[tuple[State, ...]] = ("pending", "cancelled")
@@ -46,15 +48,43 @@ class PurchaseRecord(Object):
     retry_s: float = 0.0
     """The last delay before a retry. It is 0 for an order that has never been checked."""
     running_checks: int = 0
+    is_confirmed: bool = False
+    """The store has said that it is paid, so only the claim is left."""
+    has_failed: bool = False
+    """The store has not accepted this order."""
+    is_replaced: bool = False
+    """A newer order takes this one's place, unless a check finds it approved."""
+    is_shared: bool = False
+    may_restore: bool = False
+    """The player has presented the receipt of this unlock, so a claim takes it from its holder."""
+    # From the owner's `Status`:
+    is_restored: bool = False
+    is_moved: bool = False
+    moves: int = 0
+    reversed_at: float = 0.0
 
 
-@part.kind("owner", undo="skip")
+@part.kind("owner", undo="skip", fixed=lambda self: {NEEDED_BY: [f"{self.name}-claim", "stores"]})
 class PurchaseOwner(Object):
     """Names the record that has won a purchase. It outlives an erased player, and has no personal data."""
 
     record: Ref[Object] | None = None
+    product_id: str = ""
+    quantity: int = 0
+    holder: Ref[Object] | None = None
+    """The record that has last restored this unlock."""
+    is_moving: bool = False
+    moves: int = 0
     refunded: int = 0
     refund_reason: str = ""
+    expected_refund: int = 0
+    """The units that a receipt shows as refunded."""
+    refunded_at: float = 0.0
+    reversed_at: float = 0.0
+    is_reversible: bool = False
+    """False for a refund from an earlier release, whose operators reversed refunds by hand."""
+    was_listed: bool = False
+    listed_in: Ref[Object] | None = None
 
 
 @part.kind("refund-feed", undo="skip")
@@ -67,15 +97,22 @@ class RefundFeed(TimerOwner):
     swept_at: float = 0.0
     due: float = 0.0
     failures: int = 0
+    sales_until: float = 0.0
 
 
-@part.kind("throttle", index=["player"], undo="skip")
-class Throttle(Object):
-    """Counts a player's requests to the stores, whose quotas all players share."""
+def is_upgraded(ctx: Context) -> bool:
+    """Whether all workers know restored unlocks, reversals, unclaimed purchases and refusals."""
+    return ctx.level >= FeatureLevel.RETRIES
 
-    player: str
-    until: float
-    count: int = 0
+
+def has_goods(record: PurchaseRecord) -> bool:
+    """Whether `deliver` runs for a record. Restored and shared unlocks only count as owned."""
+    return not (record.is_restored or record.is_shared)
+
+
+def owner_name(store: str, transaction: str) -> str:
+    """Return the name of a purchase's owner."""
+    return digest(f"{store} {transaction}")
 
 
 def digest(text: str) -> str:
@@ -89,7 +126,9 @@ def describe(record: PurchaseRecord, quantity: int) -> dict[str, Any]:
         "store": record.store,
         "id": record.transaction,
         "product": record.product,
-        "goods": deepcopy(record.goods),
+        "goods": deepcopy(record.goods) if has_goods(record) else {},
         "quantity": quantity,
         "is_sandbox": record.is_sandbox,
+        "is_restored": record.is_restored,
+        "is_shared": record.is_shared,
     }

@@ -12,9 +12,11 @@ from typing import Any
 
 from connserver import Context, Object, Plugin, Reply, Result
 from connserver.parts import part
+from connserver.parts.purchases.catalog import Catalog
 from connserver.parts.purchases.checkout import Checkout
-from connserver.parts.purchases.fulfillment import RedeemedPurchase, refusal
+from connserver.parts.purchases.fulfillment import Handlers, RedeemedPurchase
 from connserver.parts.purchases.kinds import digest
+from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Product, Store
 from connserver.plugin.unfinished import finished
 
@@ -29,9 +31,13 @@ class Purchases(part.Part):
       `store`, `id` and `is_sandbox`.
     * `on_refund(ctx, me, purchase)`: takes them back. `quantity` is the number of refunded units, and
       `reason` is `"refund"` or `"chargeback"`.
+    * `on_unlock(ctx, me, product, owned)`: runs when a permanent product is bought, restored, shared, moved
+      away or refunded, for games that copy `owns` into a field. It can run many times, so it gives no goods.
     * `buyer(ctx, me, store)`: returns the player's verified Steam ID. Pass `accounts.subject`.
-    * `tester_role`: players with this role can make sandbox purchases, which cost nothing.
+    * `tester_role`: players with this role can make [test purchases](purchases.md#test-purchases).
     * `not_before`: refuses purchases from before this Unix time, which your former code has delivered.
+    * `restore_unlocks`: whether a permanent product moves to the player who presents its receipt.
+    * `reconcile`: whether to search the stores' reports for [lost purchases](purchases.md#lost-purchases).
 
     Clients call `NAME.catalog`, `NAME.order` and `NAME.redeem`; see the [reference](purchases.md).
 
@@ -80,38 +86,44 @@ class Purchases(part.Part):
         *,
         deliver: Callable[[Context, Any, dict[str, Any]], None],
         on_refund: Callable[[Context, Any, dict[str, Any]], None] | None = None,
+        on_unlock: Callable[[Context, Any, str, bool], None] | None = None,
         catalog: Mapping[str, Product] | None = None,
         stores: Sequence[Store] = (),
         buyer: Callable[[Context, Any, str], str] | None = None,
         tester_role: str = "",
         not_before: float = 0.0,
+        restore_unlocks: bool = True,
+        reconcile: bool = True,
         verify: Callable[[str, str], Mapping[str, Any]] | None = None,
     ) -> None:
         self._checkout: Checkout | None = None
         if verify is None and stores and catalog and on_refund:
-            self._checkout = Checkout(
+            shop = Catalog(
                 plugin,
                 name,
-                catalog=catalog,
-                stores=stores,
-                deliver=deliver,
-                on_refund=on_refund,
+                catalog,
+                stores,
                 buyer=buyer,
                 tester_role=tester_role,
                 not_before=not_before,
+                restore_unlocks=restore_unlocks,
+                reconcile=reconcile,
             )
-        elif verify is None or any((stores, catalog, on_refund, buyer, tester_role, not_before)):
+            self._checkout = Checkout(plugin, name, shop, Handlers(deliver, on_refund, on_unlock))
+        elif verify is None or any((stores, catalog, on_refund, on_unlock, buyer, tester_role, not_before)):
             raise ValueError(f"purchases {name}: pass `catalog`, `stores` and `on_refund`, or only `verify`")
-        plugin.user_callbacks += [callback for callback in (deliver, on_refund, buyer) if callback]
+        plugin.user_callbacks += [callback for callback in (deliver, on_refund, on_unlock, buyer) if callback]
         self._verify_receipt, self._deliver_goods = verify, deliver
         super().__init__(plugin, name)
 
     def owns(self, ctx: Context, me: Object, product: str) -> bool:
-        """Return whether the player has bought a permanent product in any store, and not had it refunded."""
-        return self._checkout is not None and product in self._checkout.owned(ctx, me)
+        """Return whether the player holds a permanent product from any store: bought, restored or shared."""
+        return self._checkout is not None and product in self._checkout.fulfillment.owned(ctx, me)
 
     @part.method("redeem", payment=lambda self: not self._checkout)  # a checkout marks only the delivery
-    def _redeem(self, ctx: Context, me: Object, receipt: str, store: str = "") -> Reply[RedeemedPurchase]:
+    def _redeem(
+        self, ctx: Context, me: Object, receipt: str, store: str = ""
+    ) -> Reply[RedeemedPurchase] | Result:
         if self._checkout:
             return self._checkout.redeem(ctx, me, store, receipt)
         return ctx.background(self._verify, then=self._request_claim, receipt=receipt, player=me.named)
@@ -171,7 +183,8 @@ class Purchases(part.Part):
     def _export(self, ctx: Context, me: Object) -> dict[str, Any]:
         deliveries = ctx.objects.where(self.Delivery, player=me.named)
         purchases = [{"at": delivery.at, "purchase": delivery.purchase} for delivery in deliveries]
-        return {"purchases": purchases + (self._checkout.export(ctx, me) if self._checkout else [])}
+        exported = self._checkout.export(ctx, me) if self._checkout else {}
+        return exported | {"purchases": purchases + exported.get("purchases", [])}
 
     @part.hook("clean", "on_delete")
     def _delete_deliveries(self, ctx: Context, user: str) -> None:

@@ -1,18 +1,21 @@
-"""Polls the stores for refunds. Unlike a webhook, that needs no setup and loses nothing during downtime."""
+"""Polls the stores for refunds and sales. Unlike a webhook, that loses nothing during downtime."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections.abc import Callable
+from itertools import zip_longest
+from typing import Any, Final
 
-from connserver import Context, Plugin, Result
+from connserver import Context, Plugin, Refused, Reply, Result
 from connserver.parts import part
-from connserver.parts.purchases.kinds import RefundFeed
+from connserver.parts.purchases.catalog import Catalog
+from connserver.parts.purchases.kinds import RefundFeed, is_upgraded
 from connserver.parts.purchases.store_jobs import StoreJobs
-from connserver.parts.purchases.stores import Refund
+from connserver.parts.purchases.stores import Refund, Transaction
 from connserver.parts.schedules import DAY_S
 
 POLL_S: Final = 600.0
+MIN_POLL_S: Final = 30.0
 OVERLAP_S: Final = 3600.0
 FAILURES_BEFORE_ALERT: Final = 6
 SWEEP_S: Final = 29 * DAY_S
@@ -20,7 +23,7 @@ SWEEP_S: Final = 29 * DAY_S
 
 
 class RefundFeeds(part.Part):
-    """Passes each refund to `report` at least once, with the name of its store."""
+    """Passes each refund and sale to `report` at least once, with the name of its store."""
 
     Feed = RefundFeed
 
@@ -28,24 +31,44 @@ class RefundFeeds(part.Part):
         self,
         plugin: Plugin,
         name: str,
-        stores: Mapping[str, StoreJobs],
-        report: Callable[[Context, str, Refund], None],
+        catalog: Catalog,
+        report: Callable[[Context, str, Refund | Transaction], None],
     ) -> None:
-        self._stores, self._report = stores, report
+        self._catalog, self._stores, self._report = catalog, catalog.stores, report
         super().__init__(plugin, name)
         plugin.every(hz=1 / OVERLAP_S, kind=self.Feed)(self._repair)
+        for store in self._stores.values():
+            self._declare_lookup(store)
 
-    def watch(self, ctx: Context, store: str, is_sandbox: bool) -> None:
-        """Start polling a store, if this is its first purchase."""
+    def _declare_lookup(self, store: StoreJobs) -> None:
+        """Let `cs-cluster purchase` look up orders. It finds the stores by the names of these methods."""
+
+        def find_order(ctx: Context, me: RefundFeed, order_number: str) -> Reply:
+            if not is_upgraded(ctx):
+                raise Refused("upgrading", "run `cs-cluster upgrade --finish` first")
+            self._start(ctx, me, me.named, is_sandbox=False)
+            return ctx.background(store.find_order, order_number=order_number)
+
+        find_order.__name__ = f"{store.name}.find-order"
+        find_order.__annotations__["me"] = self.Feed
+        self.plugin.internal(create=True)(find_order)
+
+    def watch(self, ctx: Context, store: str, is_sandbox: bool, *, at_once: bool = False) -> None:
+        """Start polling a store, if this is its first purchase. `at_once` brings the next poll forward."""
         feed = ctx.objects.named(self.Feed, f"{store}.sandbox" if is_sandbox else store)
-        ctx.call(feed, self._start, store=store, is_sandbox=is_sandbox)
+        ctx.call(feed, self._start, store=store, is_sandbox=is_sandbox, at_once=at_once)
 
     @part.internal("watch-refunds", create=True)
-    def _start(self, ctx: Context, me: RefundFeed, store: str, is_sandbox: bool) -> None:
+    def _start(
+        self, ctx: Context, me: RefundFeed, store: str, is_sandbox: bool, at_once: bool = False
+    ) -> None:
         if not me.store:
             me.store, me.is_sandbox, me.read_until = store, is_sandbox, ctx.now
             me.timer_level = int(ctx.level)
+            me.sales_until = ctx.now - SWEEP_S  # a restored backup can be older than the first sale
         self._repair(ctx, me)
+        if at_once and me.due > ctx.now and not me.failures:
+            self._schedule(ctx, me, min(me.due, max(ctx.now, me.read_until + MIN_POLL_S)))
 
     @part.internal("repair-feed")
     def _repair(self, ctx: Context, me: RefundFeed) -> None:
@@ -53,24 +76,28 @@ class RefundFeeds(part.Part):
         if not ctx.now - OVERLAP_S < me.due <= ctx.now + POLL_S:
             self._schedule(ctx, me)
 
-    def _schedule(self, ctx: Context, feed: RefundFeed) -> None:
-        feed.due = ctx.now + POLL_S
+    def _schedule(self, ctx: Context, feed: RefundFeed, due: float = 0.0) -> None:
+        feed.due = due or ctx.now + POLL_S
         ctx.timer("poll").set(self._poll, at=feed.due)
 
     @part.internal("poll-refunds")
     def _poll(self, ctx: Context, me: RefundFeed, outage: str | None = None) -> None:
         """Begin a poll. The timer with an `outage` stays parked, and alerts, until a poll succeeds."""
         if outage is not None:
-            raise RuntimeError(f"the refunds of {me.store} cannot be read; polling continues: {outage}")
+            raise RuntimeError(f"the reports of {me.store} cannot be read; polling continues: {outage}")
+        me.sales_until = me.sales_until or me.read_until
+        if ctx.now - me.read_until > OVERLAP_S and not (me.failures or me.is_sandbox or self._has_sales(me)):
+            ctx.log.warning(
+                "after a restore, pass the store's later orders to `cs-cluster purchase recover`",
+                store=me.store,
+            )
         reach_s = SWEEP_S if abs(ctx.now - me.swept_at) >= DAY_S else OVERLAP_S
         self._read(ctx, me, min(me.read_until - OVERLAP_S, ctx.now - reach_s), ctx.now, "")
 
     def _read(self, ctx: Context, feed: RefundFeed, since: float, until: float, page: str) -> None:
         if feed.store not in self._stores:  # a later version of the plugin may have it again
             ctx.log.warning("refunds are not read, because the store is not in `stores`", store=feed.store)
-            feed.failures = 0
-            ctx.timer("outage").cancel()
-            self._schedule(ctx, feed)
+            self._on_success(ctx, feed)
             return
         job = self._stores[feed.store].refunds
         ctx.background(job, then=self._on_page, since=since, until=until, page=page, sandbox=feed.is_sandbox)
@@ -80,19 +107,53 @@ class RefundFeeds(part.Part):
         self, ctx: Context, me: RefundFeed, result: Result, since: float, until: float, page: str
     ) -> None:
         if not result.ok:
-            ctx.log.warning("cannot read refunds, will try again", store=me.store, reason=result.reason)
-            me.failures += 1
-            if me.failures == FAILURES_BEFORE_ALERT:
-                ctx.timer("outage").set(self._poll, after_s=0, outage=result.reason)
-            self._schedule(ctx, me)
+            self._on_failure(ctx, me, "refunds", result)
             return
-        for row in result["refunds"]:
-            self._report(ctx, me.store, Refund(*row))
+        value: Any = result.value
+        for row, details in zip_longest(value["refunds"], value.get("details", ()), fillvalue=()):
+            self._report(ctx, me.store, Refund(*row, *details))
         if result["page"]:
             self._read(ctx, me, since, until, result["page"])
             return
-        me.read_until, me.failures = until, 0
-        ctx.timer("outage").cancel()
+        me.sales_until, me.read_until = me.sales_until or me.read_until, until
         if since <= until - SWEEP_S:
             me.swept_at = until
-        self._schedule(ctx, me)
+        # Sales come second, because a store can list one without its refund.
+        self._read_sales(ctx, me, min(me.sales_until, until) - OVERLAP_S, until, "")
+
+    def _has_sales(self, feed: RefundFeed) -> bool:
+        store = self._stores.get(feed.store)
+        return store is not None and store.lists_sales and self._catalog.reconciles and not feed.is_sandbox
+
+    def _read_sales(self, ctx: Context, feed: RefundFeed, since: float, until: float, page: str) -> None:
+        if self._has_sales(feed) and is_upgraded(ctx):
+            job = self._stores[feed.store].sales
+            ctx.background(job, then=self._on_sales, since=since, until=until, page=page)
+        else:
+            self._on_success(ctx, feed)
+
+    @part.internal("sales-read")
+    def _on_sales(self, ctx: Context, me: RefundFeed, result: Result, since: float, until: float) -> None:
+        if not result.ok:
+            self._on_failure(ctx, me, "sales", result)
+            return
+        for row in result["sales"]:
+            self._report(ctx, me.store, Transaction(**row))
+        if result["page"]:
+            me.due = ctx.now  # a long poll is not a lost one
+            self._read_sales(ctx, me, since, until, result["page"])
+        else:
+            me.sales_until = until
+            self._on_success(ctx, me)
+
+    def _on_success(self, ctx: Context, feed: RefundFeed) -> None:
+        feed.failures = 0
+        ctx.timer("outage").cancel()
+        self._schedule(ctx, feed)
+
+    def _on_failure(self, ctx: Context, feed: RefundFeed, report: str, result: Result) -> None:
+        ctx.log.warning(f"cannot read {report}, will try again", store=feed.store, reason=result.reason)
+        feed.failures += 1
+        if feed.failures == FAILURES_BEFORE_ALERT:
+            ctx.timer("outage").set(self._poll, after_s=0, outage=result.reason)
+        self._schedule(ctx, feed)

@@ -24,6 +24,7 @@ class StoreJobs(part.Part):
         if not isinstance(store, Store) or not re.fullmatch(r"[a-z][a-z0-9_-]{0,31}", store.name):
             raise ValueError(f"purchases {shop}: a store must be a `Store` with a lower-case `name`")
         self.takes_orders = isinstance(store, OrderingStore)
+        self.lists_sales = type(store).list_sales is not Store.list_sales
         self.products: dict[str, str] = {}
         self._store, self._catalog = store, catalog
         for key, product in catalog.items():
@@ -44,9 +45,11 @@ class StoreJobs(part.Part):
     @part.background("verify", queue=_queue, threads=THREADS)
     def verify(self, receipt: str, sandbox: bool, **for_then: Any) -> dict[str, Any]:
         """Read a new receipt. This is not durable, so that invalid receipts are never stored."""
-        transaction = resolve(self._store).verify(receipt, sandbox)
+        return self._checked("verify", resolve(self._store).verify(receipt, sandbox))
+
+    def _checked(self, method: str, transaction: Transaction) -> dict[str, Any]:
         if not (isinstance(transaction, Transaction) and transaction.id and transaction.quantity >= 1):
-            raise TypeError(f"{self.name}: `verify` must return a `Transaction` with an ID and a quantity")
+            raise TypeError(f"{self.name}: `{method}` must return a `Transaction` with an ID and a quantity")
         return asdict(transaction) | {"id": str(transaction.id), "product": str(transaction.product)}
 
     @part.background("check", durable=True, queue=_queue, threads=THREADS)
@@ -70,7 +73,36 @@ class StoreJobs(part.Part):
     def refunds(self, since: float, until: float, page: str, sandbox: bool) -> dict[str, Any]:
         """Read a page of refunds."""
         refunds, next_page = resolve(self._store).refunds(since, until, page, sandbox)
+        return {
+            "refunds": [[str(refund.id), refund.reason, refund.quantity] for refund in refunds],
+            "details": [[refund.at, refund.buyer] for refund in refunds],  # an earlier release lacks these
+            "page": self._next_page("refunds", page, next_page),
+        }
+
+    @part.background("sales", durable=True, retries=4, backoff_s=5, timeout_s=300)
+    def sales(self, since: float, until: float, page: str) -> dict[str, Any]:
+        """Read a page of sales."""
+        sales, next_page = resolve(self._store).list_sales(since, until, page)
+        rows = [self._checked("list_sales", sale) for sale in sales]
+        return {"sales": rows, "page": self._next_page("list_sales", page, next_page)}
+
+    def _next_page(self, method: str, page: str, next_page: str) -> str:
         if page and next_page == page:
-            raise ValueError(f"{self.name}: `refunds` has returned the same page again")
-        rows = [[str(refund.id), refund.reason, refund.quantity] for refund in refunds]
-        return {"refunds": rows, "page": str(next_page or "")}
+            raise ValueError(f"{self.name}: `{method}` has returned the same page again")
+        return str(next_page or "")
+
+    @part.background("find", durable=True, queue=_queue, threads=THREADS)
+    def find_order(self, order_number: str) -> dict[str, Any]:
+        """Look up an order for an operator."""
+        sales = resolve(self._store).find_order(order_number)
+        return {"sales": [self._checked("find_order", sale) for sale in sales]}
+
+    @part.background("currency", queue=_queue, threads=THREADS)
+    def currency(self, buyer: str, sandbox: bool, **for_then: Any) -> dict[str, str]:
+        """Look up a buyer's wallet."""
+        store = self._store
+        return {
+            "currency": resolve(store).wallet_currency(buyer, sandbox)
+            if isinstance(store, OrderingStore)
+            else ""
+        }

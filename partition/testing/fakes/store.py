@@ -15,6 +15,7 @@ class FakeStore(Store):
     """Replaces the store with this `name` in a `TestWorld`, and lets a test act as the buyer.
 
     * `is_down`: set it to simulate an outage.
+    * `currency`: that of every buyer's wallet.
     * `transactions`: each `Transaction`, by receipt.
     * `acknowledged`: the receipts whose delivery the server has acknowledged.
     """
@@ -22,6 +23,7 @@ class FakeStore(Store):
     def __init__(self, name: str) -> None:
         self.name = name
         self.is_down = False
+        self.currency = "USD"
         self.transactions: dict[str, Transaction] = {}
         self.acknowledged: set[str] = set()
         self._refunds: list[Refund] = []
@@ -34,8 +36,12 @@ class FakeStore(Store):
         account: str = "",
         pending: bool = False,
         sandbox: bool = False,
+        shared: bool = False,
     ) -> str:
-        """Buy a product as on the App Store or Google Play, and return the receipt."""
+        """Buy a product as on the App Store or Google Play, and return the receipt.
+
+        `shared` makes a family member's copy. To restore an unlock, redeem its receipt as another player.
+        """
         receipt = f"{self.name}-{len(self.transactions) + 1}"
         self.transactions[receipt] = Transaction(
             id=receipt,
@@ -45,6 +51,7 @@ class FakeStore(Store):
             account=account,
             at=time.time(),
             is_sandbox=sandbox,
+            is_shared=shared,
         )
         return receipt
 
@@ -61,7 +68,14 @@ class FakeStore(Store):
         bought = self.transactions[receipt]
         refunded = bought.quantity if quantity is None else bought.refunded + quantity
         self.transactions[receipt] = replace(bought, refunded=refunded)
-        self._refunds.append(Refund(receipt, "chargeback" if chargeback else "refund", refunded))
+        at = len(self._refunds) + 1  # only the order matters
+        self._refunds.append(
+            Refund(receipt, "chargeback" if chargeback else "refund", refunded, at, bought.buyer)
+        )
+
+    def reverse_refund(self, receipt: str) -> None:
+        """Withdraw a purchase's refunds, as Apple can after a dispute."""
+        self.refund(receipt, -self.transactions[receipt].refunded)
 
     def _connect(self) -> None:
         if self.is_down:
@@ -75,7 +89,9 @@ class FakeStore(Store):
         """See `OrderingStore`."""
         self._connect()
         pending = Transaction(id=order.id, product=order.product_id, state="pending", quantity=order.quantity)
-        self.transactions.setdefault(order.id, replace(pending, is_sandbox=order.is_sandbox))
+        self.transactions.setdefault(
+            order.id, replace(pending, is_sandbox=order.is_sandbox, buyer=order.buyer)
+        )
 
     def verify(self, receipt: str, sandbox: bool) -> Transaction:
         """See `Store`."""
@@ -94,3 +110,21 @@ class FakeStore(Store):
         self._connect()
         end = int(page or 0) + 1000
         return self._refunds[end - 1000 : end], str(end) if end < len(self._refunds) else ""
+
+    def list_sales(self, since: float, until: float, page: str) -> tuple[Sequence[Transaction], str]:
+        """See `Store`."""
+        self._connect()
+        end = int(page or 0) + 1000
+        sales = [*self.transactions.values()][end - 1000 : end]
+        paid = [sale for sale in sales if sale.state == "paid" and not sale.is_sandbox]
+        return paid, str(end) if end < len(self.transactions) else ""
+
+    def find_order(self, order_number: str) -> Sequence[Transaction]:
+        """See `Store`."""
+        self._connect()
+        return [self.transactions[order_number]] if order_number in self.transactions else []
+
+    def wallet_currency(self, buyer: str, sandbox: bool) -> str:
+        """See `OrderingStore`."""
+        self._connect()
+        return self.currency

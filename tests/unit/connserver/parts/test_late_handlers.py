@@ -8,8 +8,8 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.testing import TestWorld
 from tests.support.boards import kinds_that_mention
 from tests.support.late_handlers import catch_up, failing
-from tests.unit.connserver.parts import shop_game
 from tests.unit.connserver.parts.every_part import BOARDS, DAY_S, friends, new_world, rows
+from tests.unit.connserver.parts.purchases import game as shop_game
 
 score_steps = pytest.mark.parametrize("steps", [(".submit", ".reach"), (".enter", ".move")], ids=str)
 both_failures = pytest.mark.parametrize("times_out", [False, True])

@@ -15,9 +15,9 @@ from connserver.parts import passwords
 from connserver.testing import Client, TestWorld
 from tests.support.accounts import enter
 from tests.support.boards import kinds_that_mention
-from tests.unit.connserver.parts import shop_game
 from tests.unit.connserver.parts.accounts import mail_game
 from tests.unit.connserver.parts.every_part import BOARDS, DAY_S, new_world, rows
+from tests.unit.connserver.parts.purchases import game as shop_game
 
 pytestmark = pytest.mark.parametrize("seed", range(2))
 

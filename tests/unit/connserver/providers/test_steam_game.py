@@ -107,7 +107,7 @@ def test_only_an_approved_order_is_delivered(world: TestWorld, steam: SteamServe
         "order_pending",
     ]
     steam.approve(receipt)
-    assert [order(bob), redeem(bob, receipt)] == ["not_linked", "bad_receipt"]
+    assert [order(bob), redeem(bob, receipt)] == ["not_linked", "unknown_receipt"]
     assert [redeem(ann, receipt), redeem(ann, receipt)] == ["ok", "already_redeemed"]
     assert world.fields(ann)["gems"] == 200
     assert [charge.amount for charge in steam.charged(ANN)] == [398]

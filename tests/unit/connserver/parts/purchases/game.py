@@ -11,6 +11,8 @@ from connserver.parts import (
 )
 from connserver.testing import Client, FakeStore, TestWorld
 
+POLL_S = 601
+
 
 class FakeSteam(FakeStore, OrderingStore):
     pass
@@ -35,6 +37,7 @@ class Game:
             gems: int = 0
             payments: int = 0
             refunds: str = ""
+            has_crown: bool = False
 
         def deliver(ctx: Context, me: Player, purchase: dict[str, Any]) -> None:
             me.gems += purchase["goods"].pop("gems", 0) * purchase["quantity"]
@@ -62,12 +65,13 @@ class Game:
         options = {
             "catalog": {
                 "gems": Product(goods={"gems": gems}, ids={"steam": 1}, prices={"USD": 199}),
-                "crown": Product(permanent=True, ids={"steam": 2}, prices={"USD": 499}),
+                "crown": Product(goods={"gems": 7}, permanent=True, ids={"steam": 2}, prices={"USD": 499}),
                 "no_ads": Product(permanent=True),
             },
             "stores": [FakeStore("google"), FakeSteam("steam")],
             "on_refund": take_back,
-            "buyer": lambda ctx, me, store: "" if me.named == "unlinked" else "7656",
+            "on_unlock": lambda ctx, me, product, owned: setattr(me, "has_crown", owned),
+            "buyer": lambda ctx, me, store: {"unlinked": "", "bob": "8"}.get(me.named, "7656"),
             "tester_role": "tester",
         }
         shop = Purchases(plugin, "shop", deliver=deliver, **options | changes)
@@ -86,6 +90,12 @@ class Game:
         receipt = self.google.buy("gems", quantity)
         assert self.redeem(receipt) == "delivered"
         return receipt
+
+    def owns(self, player: Client | None = None) -> bool:
+        return (player or self.ann).call("game.act", verb="owns")["result"]
+
+    def account(self, player: Client | None = None) -> str:
+        return (player or self.ann).call("shop.catalog", store="google")["account"]
 
     def field(self, name: str = "gems", player: Client | None = None) -> Any:
         return self.world.fields(player or self.ann)[name]

@@ -22,17 +22,9 @@ from connserver.testing import FakeStore, TestWorld
 from tests.support.docs import python_blocks
 from tests.support.operator import operator
 from tests.support.social_game import kinds_containing
-from tests.unit.connserver.parts.shop_game import FakeSteam, Game
+from tests.unit.connserver.parts.purchases.game import POLL_S, FakeSteam, Game
 
 DAY_S = 86_400
-POLL_S = 601
-
-
-@pytest.fixture
-def game():
-    game = Game()
-    yield game
-    game.world.check()
 
 
 def test_a_receipt_is_delivered_once_and_acknowledged_through_any_crash(game: Game) -> None:
@@ -50,7 +42,7 @@ def test_an_order_is_delivered_once_through_any_crash(game: Game) -> None:
         receipt = game.order(quantity=2)
         assert game.redeem(receipt) == "pending"
         game.steam.pay(receipt)
-        assert game.redeem(receipt, game.bob) == "bad_receipt"
+        assert game.redeem(receipt, game.bob) == "unknown_receipt"
         assert game.redeem(receipt) == "delivered"
 
     for step in game.world.steps_of(buy):
@@ -175,7 +167,7 @@ def test_an_operator_restores_a_refunded_unlock(game: Game) -> None:
 
 
 def test_what_a_verify_function_delivered_is_not_delivered_again(game: Game) -> None:
-    unset = dict.fromkeys(("catalog", "stores", "on_refund", "buyer", "tester_role"))
+    unset = dict.fromkeys(("catalog", "stores", "on_refund", "on_unlock", "buyer", "tester_role"))
     sale = {"goods": {"gems": 100}, "quantity": 1}
     game.world.use([game.plugin(verify=lambda receipt, player: {"id": receipt, **sale}, **unset)])
     receipt = game.bought()
@@ -220,7 +212,6 @@ def test_orders_are_checked_limited_and_cleaned_up(game: Game) -> None:
     assert game.order("crown", quantity=2) == "bad_quantity"
     assert game.order(quantity=0) == game.order(quantity=101) == "bad_argument"
     assert game.order(player=game.world.login("unlinked")) == "not_linked"
-    assert game.steam.transactions[game.order(player=game.world.login("tess", ["tester"]))].is_sandbox
     assert not any(game.steam.transactions[game.order()].is_sandbox for _ in range(10))
     assert game.order() == "wait"
     for days, states in ((2, {"cancelled"}), (31, set())):

@@ -1,0 +1,120 @@
+"""Lists and recovers the paid purchases that no player has, through the internal methods of `Purchases`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from connserver.admin.client import Admin
+from connserver.admin.methods import call_method, find_parts, part_name
+from connserver.admin.objects import list_objects
+from connserver.admin.operations import Effect, Name, Text, operation
+from connserver.admin.roles import OPERATOR, VIEWER
+from connserver.admin.times import iso_time
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.errors import ClusterError, NotFound
+from connserver.protocol.ids import named_id, parse_oid
+
+
+class SaleRow(AdminRecord):
+    """A store's purchase. docs/reference/purchases.md explains each `state`."""
+
+    store: str
+    id: str
+    order_number: str
+    product: str
+    quantity: int
+    at: str | None
+    state: str
+
+
+class SaleList(AdminRecord):
+    """Purchases, oldest first."""
+
+    purchases: list[SaleRow]
+
+
+@operation("purchase.list", VIEWER, Effect.READS, in_console=False)
+def list_unclaimed(admin: Admin) -> SaleList:
+    """List the paid purchases that no player has received, and the chargebacks of erased players."""
+    rows = [_listed_row(entry) for shop in _shops(admin) for entry in _entries(admin, shop)]
+    return SaleList(sorted(rows, key=lambda row: row.at or ""))
+
+
+@operation("purchase.recover", OPERATOR, Effect.CHANGES, in_console=False)
+def recover_order(admin: Admin, store: Name, order: Name, user: Text = "") -> SaleList:
+    """Look up an order, and give what nobody has received to `user`, or else keep it for its buyer."""
+    from connserver.parts.purchases.kinds import owner_name
+
+    shop = shop_of(admin, store)
+
+    def call(kind: str, name: str, method: str, /, **fields: Any) -> Any:
+        return call_method(admin, named_id(kind, name), f"{shop}.{method}", fields, name, awaits_reply=True)
+
+    sales = call(f"{part_name(shop)}-refund-feed", store, f"{store}.find-order", order_number=order)["sales"]
+    rows = []
+    for sale in sales or [entry["sale"] for entry in _find_listed(admin, shop, store, order)]:
+        owner = f"{part_name(shop)}-owner", owner_name(store, sale["id"])
+        state = call(*owner, "report-sale", store=store, sale=sale, is_requested=bool(sales))["result"]
+        if user and state in ("listed", "waiting"):
+            call("user", user, "assign", store=store, transaction=sale["id"])
+            state = "delivered"
+        rows.append(_row(store, sale, state))
+    if not rows:
+        raise NotFound(f"{store} has no order {order} for this game; copy the number from the invoice")
+    return SaleList(rows)
+
+
+@operation("purchase.dismiss", OPERATOR, Effect.CHANGES, in_console=False)
+def dismiss_order(admin: Admin, store: Name, order: Name) -> SaleList:
+    """Take an order off the list, so that the server does not deliver it by itself."""
+    shop = shop_of(admin, store)
+    if not (entries := _find_listed(admin, shop, store, order)):
+        raise NotFound(f"the order {order} of {store} is not in `cs-cluster purchase list`")
+    for entry in entries:
+        call_method(admin, parse_oid(entry["list"]), f"{shop}.remove-unclaimed", {"key": entry["key"]})
+    return SaleList([_row(store, entry["sale"], "dismissed") for entry in entries])
+
+
+def shop_of(admin: Admin, store: str) -> str:
+    """Return `PLUGIN.NAME` of the `Purchases` that has a store."""
+    parts = (part.rpartition(".") for part in find_parts(admin, 0, "find-order"))
+    shops = {name: shop for shop, _, name in parts}
+    if store not in shops:
+        _shops(admin)
+        raise ClusterError(f"the game has no store named {store}; use one of: {', '.join(shops)}")
+    return shops[store]
+
+
+def _shops(admin: Admin) -> list[str]:
+    if not (shops := find_parts(admin, 0, "read-unclaimed")):
+        raise ClusterError("no attached plugin has a `Purchases` with `stores`, or an upgrade is unfinished")
+    return shops
+
+
+def _entries(admin: Admin, shop: str, search: str = "") -> Iterator[dict[str, Any]]:
+    after = ""
+    while True:
+        page = list_objects(admin, f"{part_name(shop)}-unclaimed", search, after)
+        for stored in page.rows:
+            for key, entry in stored.fields["entries"].items():
+                yield {**entry, "key": key, "list": stored.oid}
+        if not (after := page.next):
+            return
+
+
+def _find_listed(admin: Admin, shop: str, store: str, order: str) -> list[dict[str, Any]]:
+    entries = (entry for entry in _entries(admin, shop, order) if entry["store"] == store)
+    return [entry for entry in entries if order in (entry["sale"]["id"], entry["sale"]["order_number"])]
+
+
+def _listed_row(entry: dict[str, Any]) -> SaleRow:
+    state = "chargeback" if entry["is_debt"] else "waiting" if entry["has_buyer"] else "listed"
+    return _row(entry["store"], entry["sale"], state)
+
+
+def _row(store: str, sale: dict[str, Any], state: str) -> SaleRow:
+    at = iso_time(sale["at"]) if sale["at"] else None
+    return SaleRow(
+        store, sale["id"], sale["order_number"] or sale["id"], sale["product"], sale["quantity"], at, state
+    )

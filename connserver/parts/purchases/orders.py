@@ -1,0 +1,126 @@
+"""Begins purchases in an `OrderingStore`, and never lets a player pay twice for one unlock."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated, Any, Final
+
+from connserver import Bounds, Context, Object, Plugin, Refused, Reply, Result
+from connserver.parts import part
+from connserver.parts.purchases.catalog import Catalog, new_order_id
+from connserver.parts.purchases.fulfillment import FIRST_RETRY_S, Fulfillment, PlacedOrder
+from connserver.parts.purchases.kinds import BOUGHT, UNPAID, PurchaseRecord, is_upgraded
+from connserver.parts.purchases.throttles import THROTTLE_S, UNPAID_WEIGHT, Throttles
+
+MAX_QUANTITY: Final = 100
+MAX_UNPAID_ORDERS: Final = 10
+"""Both at once, and within `THROTTLE_S`."""
+MAX_CANCELLED_ORDERS: Final = 20
+RETRY_WEIGHT: Final = 3
+"""A client that repeats a failed order every five seconds stays within its throttle."""
+REPLACE_AFTER_S: Final = 10.0
+"""A double click must not replace the order that is on the screen."""
+
+
+class Orders(part.Part):
+    """The method `order`, and `redeem` for its receipts."""
+
+    def __init__(
+        self, plugin: Plugin, name: str, catalog: Catalog, fulfillment: Fulfillment, throttles: Throttles
+    ) -> None:
+        self._catalog, self._fulfillment, self._throttles = catalog, fulfillment, throttles
+        super().__init__(plugin, name)
+
+    @part.method("order")
+    def _order(
+        self,
+        ctx: Context,
+        me: Object,
+        store: str,
+        product: Annotated[str, Bounds(max_length=256)],
+        quantity: Annotated[int, Bounds(min=1, max=MAX_QUANTITY)] = 1,
+        language: Annotated[str, Bounds(max_length=16)] = "en",
+    ) -> Reply[PlacedOrder]:
+        """Begin a purchase on Steam. Redeem the returned `receipt` when the player has approved it."""
+        self._throttles.check(ctx, me)
+        return self._place(ctx, me, store, product, quantity, language, may_replace=is_upgraded(ctx))
+
+    def _place(
+        self,
+        ctx: Context,
+        me: Object,
+        store: str,
+        product: str,
+        quantity: int,
+        language: str,
+        *,
+        may_replace: bool,
+    ) -> Reply[Any]:
+        jobs = self._catalog.store(store)
+        if not jobs.takes_orders:
+            raise Refused("unknown_store", f"{store} takes no orders: buy there, and call {self.name}.redeem")
+        if product not in jobs.products.values():
+            raise Refused("unknown_product", f"{store} does not sell {product}; see {self.name}.catalog")
+        is_permanent = self._catalog.products[product].permanent
+        if is_permanent and quantity > 1:
+            raise Refused("bad_quantity", f"{product} is permanent, so its quantity must be 1")
+        earlier = self._unpaid_unlock(ctx, me, product) if is_permanent else None
+        if not (buyer := self._catalog.buyer(ctx, me, store)):
+            raise Refused("not_linked", f"sign in with {store} before buying there")
+        oldest = self._limit_unpaid(ctx, me, store)
+        if earlier := earlier or oldest:
+            if not self._catalog.takes_orders(earlier.store):
+                raise Refused("order_pending", f"your payment for {product} in {earlier.store} is pending")
+            if not may_replace or 0 <= ctx.now - earlier.at < REPLACE_AFTER_S:
+                reason = f"you have an open order for {earlier.product}; approve it, or order again later"
+                raise Refused("order_pending", reason, retry_after_ms=round(1000 * REPLACE_AFTER_S))
+            self._throttles.count(ctx, me, RETRY_WEIGHT)
+            earlier.is_replaced = True  # the player may have approved it, so the store is asked first
+            order = {"store": store, "product": product, "quantity": quantity, "language": language}
+            return ctx.call(earlier, self._fulfillment.advance, then=self._on_replaced, order=order)
+        order_id, is_sandbox = new_order_id(ctx, me.named), self._catalog.may_test(ctx, me, store)
+        record = self._fulfillment.create(
+            ctx, me, store, product, order_id, receipt=order_id, quantity=quantity, is_sandbox=is_sandbox
+        )
+        return ctx.call(record, self._fulfillment.create_order, buyer=buyer, language=language)
+
+    @part.internal("replaced")
+    def _on_replaced(self, ctx: Context, me: Object, result: Result, order: dict[str, Any]) -> Reply | Result:
+        if result.code == "provider_unavailable":
+            return result
+        return self._place(ctx, me, **order, may_replace=False)
+
+    def _unpaid_unlock(self, ctx: Context, me: Object, product: str) -> PurchaseRecord | None:
+        """Return a player's pending purchase of an unlock. Refuses if they have bought it."""
+        records = self._catalog.in_effect(ctx, me, self._fulfillment.records(ctx, me.named))
+        records = [record for record in records if self._catalog.product_of(record) == product]
+        if any(record.state in BOUGHT for record in records):
+            raise Refused("already_owned", f"{product} can be bought only once")
+        return next((record for record in records if record.state == "pending"), None)
+
+    def _limit_unpaid(self, ctx: Context, me: Object, store: str) -> PurchaseRecord | None:
+        """Apply the limits on unpaid orders, and return an open one that must make room."""
+        orders = sorted(self._fulfillment.records(ctx, me.named, store=store), key=lambda order: order.at)
+        ages = [ctx.now - order.at for order in orders if order.state in UNPAID and not order.has_failed]
+        recent = [age for age in ages if 0 <= age < THROTTLE_S]
+        if len(recent) >= MAX_UNPAID_ORDERS:
+            wait_ms = round(1000 * (THROTTLE_S - max(recent)))
+            raise Refused("wait", "too many unpaid orders; try again later", retry_after_ms=wait_ms)
+        if any(order.has_failed and ctx.now - order.at < THROTTLE_S for order in orders):
+            self._throttles.count(ctx, me, RETRY_WEIGHT)
+        cancelled = [order for order in orders if order.state == "cancelled" and not order.is_confirmed]
+        for order in cancelled[:-MAX_CANCELLED_ORDERS]:
+            ctx.objects.delete(order)
+        pending = [order for order in orders if order.state == "pending"]
+        return pending[0] if len(pending) >= MAX_UNPAID_ORDERS else None
+
+    def redeem(self, ctx: Context, me: Object, order: PurchaseRecord) -> Reply:
+        """Charge for an order that the player has probably approved."""
+        self._throttles.count(ctx, me, UNPAID_WEIGHT)
+        if order.state == "cancelled" and order.is_replaced:  # the store may have refused its replacement
+            with suppress(Refused):
+                if not (order.permanent and self._unpaid_unlock(ctx, me, self._catalog.product_of(order))):
+                    order.state, order.receipt, order.is_replaced = "pending", order.transaction, False
+                    self._fulfillment.watch(ctx, order)
+        order.retry_s = FIRST_RETRY_S / 2  # so that a failure is retried soon
+        return ctx.call(order, self._fulfillment.advance)

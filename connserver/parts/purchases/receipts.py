@@ -1,0 +1,131 @@
+"""Verifies a client's receipt, and decides whether this player may have a record of its purchase."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from connserver import Context, Object, Plugin, Refused, Reply, Result, sensitive
+from connserver.parts import part
+from connserver.parts.purchases.catalog import Catalog, account_token
+from connserver.parts.purchases.fulfillment import Fulfillment
+from connserver.parts.purchases.kinds import PurchaseRecord, is_upgraded
+from connserver.parts.purchases.refusals import Refusals, refusal
+from connserver.parts.purchases.stores import Transaction
+from connserver.parts.purchases.throttles import UNPAID_WEIGHT, Throttles
+
+UNKNOWN_RETRY_MS: Final = 15_000
+"""A client that waits this long stays within its throttle."""
+INVALID: Final = ("bad_receipt", "unknown_receipt", "unsupported_receipt")
+
+
+class Receipts(part.Part):
+    """`redeem` for the stores in which the client buys."""
+
+    def __init__(
+        self,
+        plugin: Plugin,
+        name: str,
+        catalog: Catalog,
+        fulfillment: Fulfillment,
+        throttles: Throttles,
+        refusals: Refusals,
+    ) -> None:
+        self._catalog, self._fulfillment = catalog, fulfillment
+        self._throttles, self._refusals = throttles, refusals
+        super().__init__(plugin, name)
+
+    def redeem(self, ctx: Context, me: Object, store: str, receipt: str) -> Reply | Result:
+        """Answer a client that presents a receipt."""
+        if not is_upgraded(ctx):
+            return self._verify(ctx, me, Result(None), store, receipt)
+        return ctx.call(
+            me, self._throttles.reserve, then=self._verify, store=store, receipt=sensitive(receipt)
+        )
+
+    @part.internal("reserved")
+    def _verify(self, ctx: Context, me: Object, result: Result, store: str, receipt: str) -> Reply | Result:
+        if not result.ok:
+            return result
+        job, sandbox = self._catalog.store(store).verify, self._catalog.may_test(ctx, me, store)
+        return ctx.background(job, then=self._on_verified, store=store, receipt=receipt, sandbox=sandbox)
+
+    @part.internal("verified")
+    def _on_verified(
+        self, ctx: Context, me: Object, result: Result, store: str, receipt: str, sandbox: bool
+    ) -> Reply | Result:
+        self._throttles.release(ctx, me)
+        if not result.ok:
+            return self.refuse(ctx, me, store, result)
+        transaction: Any = result.value
+        sale = Transaction(**transaction)
+        may_restore = self._catalog.restores_unlocks and is_upgraded(ctx)
+        try:
+            if (record := self.find(ctx, me, store, sale, receipt)) is None:
+                self._check_player(me, store, sale, sandbox=sandbox, may_restore=may_restore)
+                record = self.create(ctx, me, store, sale, receipt)
+        except Refused as refused:  # raising it would roll back the count
+            if not sale.is_sandbox and sale.state != "pending":
+                self._fulfillment.owners.report(ctx, store, sale, receipt)
+            return self.refuse(ctx, me, store, Result.of(None, refused), sale)
+        self._throttles.count(ctx, me, 1)
+        record.may_restore = may_restore and record.permanent
+        return ctx.call(record, self._fulfillment.update, transaction=transaction)
+
+    def refuse(
+        self, ctx: Context, me: Object, store: str, result: Result, sale: Transaction | None = None
+    ) -> Result:
+        """Count and note a receipt that gets no record, and return the answer."""
+        self._throttles.count(ctx, me, UNPAID_WEIGHT if result.code in INVALID else 1)
+        if result.code == "unknown_receipt":  # a store's API can lag behind the device
+            result = Result.of(None, Refused(result.code, result.reason, retry_after_ms=UNKNOWN_RETRY_MS))
+        return self._refusals.note(ctx, me, store, result, sale)
+
+    def _check_player(
+        self, me: Object, store: str, sale: Transaction, *, sandbox: bool, may_restore: bool
+    ) -> None:
+        if sale.is_sandbox and not sandbox:
+            raise Refused(
+                "sandbox", f"this is a test purchase, which the `sandbox_access` of {store} forbids"
+            )
+        if sale.account.lower() == account_token(me.named):
+            return
+        if sale.is_guessable:
+            raise Refused(
+                "unsupported_receipt", "an ID does not prove this purchase; send its signed receipt"
+            )
+        if sale.account and not (
+            may_restore and self._catalog.products[self._product(store, sale)].permanent
+        ):
+            raise Refused("receipt_taken", "this purchase was made for another player")
+
+    def _product(self, store: str, sale: Transaction) -> str:
+        if (product := self._catalog.store(store).products.get(sale.product)) is None:
+            raise Refused("unknown_product", f"{sale.product} is not in the catalog; keep the receipt")
+        return product
+
+    def find(
+        self, ctx: Context, me: Object, store: str, sale: Transaction, receipt: str
+    ) -> PurchaseRecord | None:
+        """Return the player's record of a sale. Until it is paid, its ID can change."""
+        for record in self._fulfillment.records(ctx, me.named, store=store):
+            if record.transaction == sale.id or (
+                receipt and record.receipt == receipt and not record.is_confirmed
+            ):
+                return record
+        return None
+
+    def create(self, ctx: Context, me: Object, store: str, sale: Transaction, receipt: str) -> PurchaseRecord:
+        """Give the player a record of a sale. Refuses one that this shop cannot deliver."""
+        if sale.state == "paid" and (sale.at or 0) < self._catalog.not_before:
+            raise refusal("too_old")
+        return self._fulfillment.create(
+            ctx,
+            me,
+            store,
+            self._product(store, sale),
+            sale.id,
+            receipt=receipt,
+            quantity=sale.quantity,
+            is_sandbox=sale.is_sandbox,
+            is_shared=sale.is_shared,
+        )

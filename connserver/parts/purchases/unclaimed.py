@@ -1,0 +1,76 @@
+"""Keeps the purchases that a store knows and no player has, until their buyer or an operator collects them.
+
+A store names a buyer by an ID from which the player cannot be derived, and who may not exist yet. Each list
+is therefore named after a hash of that ID, and players ask for theirs.
+"""
+
+from __future__ import annotations
+
+from dataclasses import asdict, replace
+from typing import Any, Final
+
+from connserver import Context, Object, Ref, sensitive
+from connserver.parts import part
+from connserver.parts.purchases.kinds import digest
+from connserver.parts.purchases.stores import Transaction
+from connserver.parts.schedules import DAY_S
+
+KEPT_S: Final = 365 * DAY_S
+PAGE_ENTRIES: Final = 10
+MAX_KEPT_RECEIPT_CHARS: Final = 16_384
+
+
+def unclaimed_entry(
+    store: str, sale: Transaction, *, has_buyer: bool, is_debt: bool = False
+) -> dict[str, Any]:
+    """Describe a sale without its buyer and token. A debt is the chargeback of an erased player."""
+    anonymous = replace(sale, account="", buyer="", token="")
+    return {"store": store, "sale": asdict(anonymous), "has_buyer": has_buyer, "is_debt": is_debt}
+
+
+class Unclaimed(part.Part):
+    """The lists. An entry's key is the name of its purchase's owner."""
+
+    @part.kind("unclaimed", undo="skip")
+    class List(Object):
+        entries: dict[str, dict[str, Any]] = {}  # noqa: RUF012
+        proofs: dict[str, dict[str, str]] = sensitive({})
+        """The `receipt` and the `token` of each entry, where they are known."""
+
+    def list_of(self, ctx: Context, buyer: str) -> Ref[Any]:
+        """Return the list of an account token, or of a store's name and its ID of the buyer."""
+        return ctx.objects.named(self.List, digest(buyer))
+
+    @part.internal("add-unclaimed", create=True)
+    def add(
+        self, ctx: Context, me: List, key: str, entry: dict[str, Any], receipt: str = "", token: str = ""
+    ) -> None:
+        """Keep an entry."""
+        me.entries[key] = entry
+        me.proofs[key] = {
+            "receipt": receipt if len(receipt) <= MAX_KEPT_RECEIPT_CHARS else "",
+            "token": token,
+        }
+        ctx.timer("end").set(self._expire, after_s=KEPT_S)
+
+    @part.internal("remove-unclaimed")
+    def remove(self, ctx: Context, me: List, key: str) -> None:
+        """Drop an entry."""
+        me.entries.pop(key, None)
+        me.proofs.pop(key, None)
+        if not me.entries:
+            ctx.objects.delete(me)
+
+    @part.internal("read-unclaimed")
+    def read(self, ctx: Context, me: List, after: str = "", only: str = "") -> dict[str, Any]:
+        """Return a page of entries. Debts are removed, so that each is collected once."""
+        keys = sorted(key for key in me.entries if key > after and only in ("", key))[:PAGE_ENTRIES]
+        page = [{**me.entries[key], **me.proofs[key], "key": key} for key in keys]
+        for entry in page:
+            if entry["is_debt"]:
+                self.remove(ctx, me, entry["key"])
+        return {"entries": page}
+
+    @part.internal("expire-unclaimed")
+    def _expire(self, ctx: Context, me: List) -> None:
+        ctx.objects.delete(me)
