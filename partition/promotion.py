@@ -220,7 +220,6 @@ def _process_pool(services: WorkerServices) -> ProcessPool:
         log_format=config.log.format,
         log_level=config.log.level,
         is_dev=config.local.open_login,
-        cluster=config.cluster.name,
         memory_bytes=services.memory.limit if services.memory else JOB_PROCESS_MEMORY_BYTES,
     )
     return ProcessPool(services.loop, settings, services.incidents.report)
@@ -335,7 +334,7 @@ def _group(
     )
     config = services.config
     use_secrets(group.secrets.source())
-    use_provider_settings(ProviderSettings(is_dev=config.local.open_login))
+    use_provider_settings(ProviderSettings(is_dev=config.local.open_login, cluster=config.cluster.name))
     # Under a debugger, the thread's time limit would interrupt a function that is paused at a breakpoint.
     group.worlds.zones.terrains.generation.uses_thread = not config.local.debug
     return group

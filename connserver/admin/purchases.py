@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from connserver.admin.client import Admin
 from connserver.admin.methods import call_method, find_parts, part_name
@@ -14,6 +14,8 @@ from connserver.admin.times import iso_time
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ClusterError, NotFound
 from connserver.protocol.ids import named_id, parse_oid
+
+UNCLAIMED: Final = ("listed", "waiting")
 
 
 class SaleRow(AdminRecord):
@@ -56,7 +58,7 @@ def recover_order(admin: Admin, store: Name, order: Name, user: Text = "") -> Sa
     for sale in sales or [entry["sale"] for entry in _find_listed(admin, shop, store, order)]:
         owner = f"{part_name(shop)}-owner", owner_name(store, sale["id"])
         state = call(*owner, "report-sale", store=store, sale=sale, is_requested=bool(sales))["result"]
-        if user and state in ("listed", "waiting"):
+        if user and state in UNCLAIMED:
             call("user", user, "assign", store=store, transaction=sale["id"])
             state = "delivered"
         rows.append(_row(store, sale, state))

@@ -1,4 +1,4 @@
-"""A thousand purchases in three stores, while nodes are killed and the stores hang, fail and lose replies.
+"""A thousand purchases in three stores, through crashes, stalls, failing stores and a restored backup.
 
 The expected balances come from the stores' own books. Run it with `-s` to see the progress.
 """
@@ -26,19 +26,24 @@ from tests.support.providers.apple import AppleServer
 from tests.support.providers.google import GoogleServer
 from tests.support.providers.server import Fault, Request
 from tests.support.providers.steam import APP_ID, KEY, SteamServer
+from tests.support.voices import login
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 PLAYERS, PURCHASES, REFUNDS, KILLS = 100, 1_000, 100, 6
+STALL_S = 2.0
 STORES = ("steam", "apple", "google")
 GAME = """
+import time
+from random import Random
 from connserver.parts import Product, Purchases
 from connserver.parts.purchases import refunds
 from connserver.providers.apple import AppStore
 from connserver.providers.google import GooglePlay
 from connserver.providers.steam import SteamStore
 
-refunds.POLL_S = 2
+refunds.POLL_S = 10
+stalls = Random()
 
 @plugin.kind("player")
 class Player(Object):
@@ -50,13 +55,20 @@ class Player(Object):
 def gems(ctx: Context, me: Player) -> int:
     return me.gems
 
+def stall():
+    end = time.monotonic() + (5 if stalls.random() < 0.02 else 0)
+    while time.monotonic() < end:  # until the handler's time limit ends it
+        pass
+
 def deliver(ctx, me, purchase):
     me.gems += purchase["quantity"]
     me.deliveries += 1
+    stall()
 
 def take_back(ctx, me, purchase):
     me.gems -= purchase["quantity"]
     me.refunds += 1
+    stall()
 
 Purchases(
     plugin,
@@ -155,52 +167,96 @@ def kill_node(cluster: Cluster, node: str) -> None:
         os.kill(pid, signal.SIGKILL)
 
 
+def stall_workers(cluster: Cluster, node: str) -> None:
+    pids = [pid for name, pid in cluster.named().items() if node in name and "worker" in name]
+    assert pids
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    time.sleep(STALL_S)
+    for pid in pids:
+        os.kill(pid, signal.SIGCONT)
+
+
 def listed(cluster: Cluster, kind: str, *options: str) -> list[dict[str, Any]]:
     return cluster.ask("object", "list", "--kind", kind, "--limit", "1000", *options)["objects"]
 
 
-def test_every_balance_is_right_after_kills_and_timeouts(market: Market, tmp_path: Path) -> None:
+def balances(cluster: Cluster) -> Counter[tuple[str, str]]:
+    players = listed(cluster, "player")
+    return Counter({(row["name"], key): value for row in players for key, value in row["fields"].items()})
+
+
+def net(balances: Counter[tuple[str, str]]) -> Counter[tuple[str, str]]:
+    """A lost purchase that was refunded is neither delivered nor taken back."""
+    result = balances.copy()
+    for player in {player for player, _ in balances}:
+        result[player, "deliveries"] -= result.pop((player, "refunds"))
+    return result
+
+
+def shop_through_failures(cluster: Cluster, market: Market, pool: ThreadPoolExecutor, backup: Path) -> None:
+    shopping = pool.submit(asyncio.run, crowd(cluster, market))
+    for kill in range(1, KILLS + 1):
+        due = kill * PURCHASES // (KILLS + 2)
+        wait_for("purchases", lambda due=due: shopping.done() or len(market.sales) >= due, 120)
+        if shopping.done():
+            shopping.result()
+        market.refund(10)
+        wait_for("all replicas", cluster.in_full, 90)
+        if kill == 2:
+            cluster.ask("backup", str(backup))
+        stall_workers(cluster, cluster.primary(1 - kill % 2))
+        kill_node(cluster, node := cluster.primary(kill % 2))
+        print(f"killed {node} after {len(market.sales)} purchases, at {time.strftime('%X')}")
+    shopping.result()
+
+
+def recover(cluster: Cluster, market: Market, export: Path) -> None:
+    """Do what the manual says after a restore, and let the players return."""
+    started, google = time.time(), market.servers["google"]
+    lost = PURCHASES - len(listed(cluster, "shop-purchase", "--search", "delivered"))
+    assert lost > 2 * REFUNDS
+    export.write_text(
+        "Order Number,Amount\n" + "".join(f"{each['orderId']},0.99\n" for each in google.purchases.values())
+    )
+    done = cluster.cli("purchase", "recover", "google", "--file", str(export), timeout_s=120)
+    assert done.returncode == 0, done.stderr
+
+    def has_read_reports() -> bool:
+        return (
+            sum(feed["fields"]["sales_until"] > started for feed in listed(cluster, "shop-refund-feed")) == 2
+        )
+
+    wait_for("the stores' reports", has_read_reports, 120)
+    print("lost:", Counter(row["store"] for row in cluster.ask("purchase", "list")["purchases"]))
+    for player in {sale[2] for sale in market.sales}:
+        with login(cluster.gateways[0], player):
+            pass
+    wait_for("an empty list", lambda: not cluster.ask("purchase", "list")["purchases"], 90)
+
+
+@pytest.mark.timeout(600)
+def test_every_balance_is_right_after_failures_and_a_restore(market: Market, tmp_path: Path) -> None:
     steam, apple, google = market.servers.values()
     options = [{"app_id": APP_ID, "url": steam.url}, apple.options, google.options]
     secrets = {"STEAM_KEY": KEY, **apple.secrets, **google.secrets}
-    game = plugin_folder(tmp_path, "game", GAME % options)
+    game, backup = plugin_folder(tmp_path, "game", GAME % options), tmp_path / "backup"
     with ThreadPoolExecutor() as pool, new_cluster(groups=2, plugins=[game], more=PATIENT) as cluster:
         cluster.up()
         for name, value in secrets.items():
             assert cluster.cli("secret", "set", name, given=value).returncode == 0
-        shopping = pool.submit(asyncio.run, crowd(cluster, market))
-        for kill in range(1, KILLS + 1):
-            due = kill * PURCHASES // (KILLS + 2)
-            wait_for("purchases", lambda due=due: shopping.done() or len(market.sales) >= due, 120)
-            if shopping.done():
-                shopping.result()
-            market.refund(10)
-            wait_for("all replicas", cluster.in_full, 90)
-            kill_node(cluster, node := cluster.primary(kill % 2))
-            print(f"killed {node} after {len(market.sales)} purchases, at {time.strftime('%X')}")
-        shopping.result()
+        shop_through_failures(cluster, market, pool, backup)
         cluster.down()
         market.refund(REFUNDS - len(market.refunded))
         for server in market.servers.values():
             server.fault = lambda request: None
         cluster.up()
-
-        def balances() -> Counter[tuple[str, str]]:
-            players = listed(cluster, "player")
-            return Counter(
-                {(row["name"], key): value for row in players for key, value in row["fields"].items()}
-            )
-
-        wait_for(
-            "the refunds", lambda: sum(n for key, n in balances().items() if "refunds" in key) >= REFUNDS, 90
-        )
+        wait_for("the refunds", lambda: balances(cluster) == market.balances(), 120)
         sold = {store: {sale[1] for sale in market.sales if sale[0] == store} for store in STORES}
         wait_for(
             "the acknowledgements", lambda: sold["google"] - market.refunded <= {*google.acknowledged}, 90
         )
-        assert balances() == market.balances() and len(market.sales) == PURCHASES
-        assert {order.id for order in steam.charged()} == sold["steam"]
-        assert not cluster.ask("call", "list")["calls"]
+        assert len(market.sales) == PURCHASES and not cluster.ask("call", "list")["calls"]
         print(
             f"{PURCHASES} purchases and {REFUNDS} refunds add up; the stores' faults: {dict(market.faults)}"
         )
@@ -211,3 +267,11 @@ def test_every_balance_is_right_after_kills_and_timeouts(market: Market, tmp_pat
         assert any(invoice in line and "refunded" in line for line in shown.splitlines())
         logs = "".join(path.read_text() for path in cluster.log_dir.rglob("*") if path.is_file())
         assert logs and KEY not in logs and "PRIVATE KEY" not in logs
+
+        cluster.down()
+        assert cluster.cli("reset", "--yes").returncode == 0
+        cluster.up("--from", str(backup))
+        recover(cluster, market, tmp_path / "orders.csv")
+        wait_for("the balances", lambda: net(balances(cluster)) == net(market.balances()), 120)
+        assert {order.id for order in steam.charged()} == sold["steam"]
+        assert not cluster.ask("call", "list")["calls"]

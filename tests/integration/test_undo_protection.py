@@ -18,12 +18,14 @@ from connserver.admin.objects import delete_object
 from connserver.cli.undo import describe_result, print_plan
 from connserver.errors import ClusterError
 from connserver.protocol.ids import parse_oid, to_bigint
+from connserver.testing import FakeStore
 from partition.archive.purge import HistoryPurge, KindNames
 from partition.objects.masking import MASK
 from partition.testing import Client, TestWorld
 from tests.support.operator import operator
 from tests.support.recorded import reading
 from tests.support.undo import Undos, moment, operated
+from tests.unit.connserver.parts.purchases.game import Game
 
 pytestmark = pytest.mark.integration
 
@@ -187,6 +189,18 @@ def test_a_payment_is_kept_unless_it_is_included(shop: Shop, is_marked: bool) ->
         assert [row.what for row in change_list(changes, False).changes] == ["gold 600 → 1300"]
     assert (shop.undo(), shop["gold"]) == (["is a payment"], 800)
     assert (shop.undo(include_payments=True), shop["gold"]) == ([], 100)
+
+
+def test_a_stores_purchase_is_taken_back_only_by_its_refund(postgres: str) -> None:
+    store = FakeStore("google")
+    with operated(postgres, [Game().plugin(stores=[store])]) as (world, undos):
+        shop = Shop(postgres, world, undos, world.login("ann"), moment(world))
+        shop.act("redeem", store="google", receipt=(receipt := store.buy("gems")))
+        (reason,) = shop.undo(include_payments=True, include_protected=True)
+        assert "refund the purchase" in reason and shop["gems"] == 100
+        store.refund(receipt)
+        world.advance(601)
+        assert shop["gems"] == 0
 
 
 def test_spent_cheats_are_not_recovered_from_a_later_payment(shop: Shop) -> None:

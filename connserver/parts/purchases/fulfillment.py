@@ -30,7 +30,7 @@ from connserver.parts.schedules import DAY_S
 from connserver.plugin.unfinished import finished
 from connserver.protocol.ids import named_id
 
-Handler = Callable[[Context, Any, dict[str, Any]], None]
+Handler = Callable[[Context, Any, dict[str, Any]], object]
 
 FIRST_STEP_S: Final = 300.0
 FIRST_RETRY_S: Final = 10.0
@@ -406,7 +406,7 @@ class Fulfillment(part.Part):
     def _take_back(self, ctx: Context, me: Object, record: Ref[Object]) -> None:
         refunded = ctx.objects.get(record, self.Record)
         if refunded is not None and (units := _excess(refunded)):
-            refunded.held, refunded.problem = refunded.held - units, ""
             purchase = {**describe(refunded, units), "reason": refunded.refund_reason}
+            refunded.held, refunded.problem = refunded.held - units, ""
             ctx.tell(me, f"{self.name}.refund", purchase=purchase)
             finished(self._handlers.on_refund(ctx, me, purchase))

@@ -107,7 +107,8 @@ def is_upgraded(ctx: Context) -> bool:
 
 def has_goods(record: PurchaseRecord) -> bool:
     """Whether `deliver` runs for a record. Restored and shared unlocks only count as owned."""
-    return not (record.is_restored or record.is_shared)
+    # During an upgrade, an earlier release can deliver a shared one.
+    return record.held > 0 or not (record.is_restored or record.is_shared)
 
 
 def owner_name(store: str, transaction: str) -> str:

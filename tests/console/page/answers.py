@@ -99,6 +99,7 @@ def details(given: Json) -> Json:
         "identities": rows("provider subject linked_at", ("https://id.example", "1087", BEGIN)),
         "has_paid": True,
         "purchases": rows("at purchase", (BEGIN, {"id": "1000000123", "gems": 100})),
+        "refusals": rows("at purchase state remarks", (BEGIN, {"store": "apple"}, "refused", "sandbox")),
         "avatars": rows("world oid zone", ("land", f"{9:016x}", "land:meadow:0:1")),
     }
 

@@ -1,0 +1,74 @@
+"""A shop of the last release, whose workers take turns with current ones until the upgrade is finished."""
+
+from pathlib import Path
+
+import pytest
+
+from connserver.cluster.feature_levels import FeatureLevel
+from tests.compatibility.releases import Release, output_of, run_python
+from tests.support import boards
+
+GAME = """
+from connserver.parts import Product, Purchases
+from connserver.testing import FakeStore
+
+plugin, store = Plugin("game", "1.0"), FakeStore("google")
+crown, gems, late, disputed = map(store.buy, ("crown", "gems", "gems", "gems"))
+
+@plugin.kind("player")
+class Buyer(Object):
+    gems: int = 0
+
+@plugin.method("game.wallet")
+def wallet(ctx: Context, me: Buyer):
+    return [me.gems, shop.owns(ctx, me, "crown")]
+
+def book(ctx, me, purchase):
+    me.gems += -1 if "reason" in purchase else 1
+
+def redeem(name, receipt):
+    return world.login(name).call("shop.redeem", store="google", receipt=receipt).get("code")
+
+def wallets():
+    world.advance(1300)
+    world.check()
+    save(world, file)
+    return [world.login(name).call("game.wallet")["result"] for name in ("ann", "bob")]
+
+catalog = {"gems": Product(), "crown": Product(permanent=True)}
+shop = Purchases(plugin, "shop", catalog=catalog, stores=[store], deliver=book, on_refund=book)
+"""
+STEPS = (
+    """
+world = TestWorld([plugin])
+assert not any(redeem("ann", receipt) for receipt in (crown, gems, disputed))
+store.refund(disputed)
+assert wallets() == [[2, True], [0, False]]
+""",
+    f"""
+world = load(plugin, file, {FeatureLevel.CLUSTER_TIME:d})
+assert [redeem("bob", receipt) for receipt in (crown, late, "x")] == ["receipt_taken", None, "bad_receipt"]
+store.refund(gems)
+assert wallets() == [[1, True], [1, False]]
+assert not world.all("shop-refusal") and not world.all("shop-unclaimed")
+""",
+    """
+world = load(plugin, file)
+store.refund(late)
+assert wallets() == [[1, True], [0, False]]
+""",
+    f"""
+world = load(plugin, file, {FeatureLevel.RETRIES:d})
+store.reverse_refund(disputed)  # its operator may have returned the goods by hand
+assert not redeem("bob", crown)
+assert wallets() == [[1, False], [0, True]]
+""",
+)
+
+
+@pytest.mark.parametrize("release", ["d01fa02a"], indirect=True, scope="session")
+def test_both_releases_continue_each_others_purchases(release: Release, tmp_path: Path) -> None:
+    start = f"{Path(boards.__file__).read_text()}file = Path({str(tmp_path / 'world')!r})\n{GAME}"
+    for number, step in enumerate(STEPS):
+        environment = {} if number % 2 else release.environment
+        output_of(run_python("-P", "-c", start + step, environment=environment))
