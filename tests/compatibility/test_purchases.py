@@ -26,14 +26,20 @@ def wallet(ctx: Context, me: Buyer):
 def book(ctx, me, purchase):
     me.gems += -1 if "reason" in purchase else 1
 
+def visit(name, method, **fields):
+    client = world.login(name)
+    reply = client.call(method, **fields)
+    client.call("logout")  # the next world uses the same session IDs
+    return reply
+
 def redeem(name, receipt):
-    return world.login(name).call("shop.redeem", store="google", receipt=receipt).get("code")
+    return visit(name, "shop.redeem", store="google", receipt=receipt).get("code")
 
 def wallets():
     world.advance(1300)
     world.check()
     save(world, file)
-    return [world.login(name).call("game.wallet")["result"] for name in ("ann", "bob")]
+    return [visit(name, "game.wallet")["result"] for name in ("ann", "bob")]
 
 catalog = {"gems": Product(), "crown": Product(permanent=True)}
 shop = Purchases(plugin, "shop", catalog=catalog, stores=[store], deliver=book, on_refund=book)

@@ -369,7 +369,7 @@ class Fulfillment(part.Part):
         return Result({"purchase": purchase})
 
     def _announce(self, ctx: Context, record: PurchaseRecord) -> None:
-        if record.permanent and (is_upgraded(ctx) or self._handlers.on_unlock):
+        if record.permanent and is_upgraded(ctx):
             product = self._catalog.product_of(record)
             ctx.call(ctx.objects.user(record.player), self._on_unlock, missing_ok=True, product=product)
 

@@ -110,6 +110,12 @@ class Purchases(part.Part):
                 reconcile=reconcile,
             )
             self._checkout = Checkout(plugin, name, shop, Handlers(deliver, on_refund, on_unlock))
+            if (
+                on_unlock
+                or not (restore_unlocks and reconcile)
+                or any(each.sandbox_access for each in stores)
+            ):
+                plugin.newest_features.append(f"{name} has options for unlocks, reconciliation or sandboxes")
         elif verify is None or any((stores, catalog, on_refund, on_unlock, buyer, tester_role, not_before)):
             raise ValueError(f"purchases {name}: pass `catalog`, `stores` and `on_refund`, or only `verify`")
         plugin.user_callbacks += [callback for callback in (deliver, on_refund, on_unlock, buyer) if callback]
