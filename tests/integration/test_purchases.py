@@ -11,7 +11,8 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -93,7 +94,7 @@ class Market:
     random: Random = field(default_factory=lambda: Random(1))
 
     def fault(self, request: Request) -> Fault | None:
-        if self.random.random() > 0.1 or "ocsp" in request.path:  # Apple waits 30 s for OCSP
+        if self.random.random() > 0.1:
             return None
         kind = self.random.choice(["hang", "hang", "drop", 503])
         self.faults[kind] += 1
@@ -132,7 +133,7 @@ async def insist(client: Client, method: str, **fields: Any) -> Any:
         except Refused as refused:
             if refused.code == "already_redeemed":
                 return None
-            assert refused.code == "provider_unavailable", refused
+            assert refused.code == "provider_unavailable" or refused.error == "timeout", refused
 
 
 async def shop(cluster: Cluster, market: Market, number: int) -> None:
@@ -160,6 +161,17 @@ async def crowd(cluster: Cluster, market: Market) -> None:
     await asyncio.gather(*map(visit, range(PLAYERS)))
 
 
+@contextmanager
+def in_background(coroutine: Any) -> Iterator[Future[None]]:
+    """Cancel the clients when the test fails, because they would reconnect forever."""
+    with closing(asyncio.new_event_loop()) as loop, ThreadPoolExecutor() as pool:
+        task = loop.create_task(coroutine)
+        try:
+            yield pool.submit(loop.run_until_complete, task)
+        finally:
+            loop.call_soon_threadsafe(task.cancel)
+
+
 def kill_node(cluster: Cluster, node: str) -> None:
     pids = [pid for name, pid in cluster.named().items() if node in name]
     assert len(pids) >= 3, "the node's gossip process, gateway and workers"
@@ -168,7 +180,7 @@ def kill_node(cluster: Cluster, node: str) -> None:
 
 
 def stall_workers(cluster: Cluster, node: str) -> None:
-    pids = [pid for name, pid in cluster.named().items() if node in name and "worker" in name]
+    pids = [pid for name, pid in cluster.named().items() if name.startswith(f"w-{node}")]
     assert pids
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
@@ -194,8 +206,7 @@ def net(balances: Counter[tuple[str, str]]) -> Counter[tuple[str, str]]:
     return result
 
 
-def shop_through_failures(cluster: Cluster, market: Market, pool: ThreadPoolExecutor, backup: Path) -> None:
-    shopping = pool.submit(asyncio.run, crowd(cluster, market))
+def shop_through_failures(cluster: Cluster, market: Market, shopping: Future[None], backup: Path) -> None:
     for kill in range(1, KILLS + 1):
         due = kill * PURCHASES // (KILLS + 2)
         wait_for("purchases", lambda due=due: shopping.done() or len(market.sales) >= due, 120)
@@ -241,11 +252,12 @@ def test_every_balance_is_right_after_failures_and_a_restore(market: Market, tmp
     options = [{"app_id": APP_ID, "url": steam.url}, apple.options, google.options]
     secrets = {"STEAM_KEY": KEY, **apple.secrets, **google.secrets}
     game, backup = plugin_folder(tmp_path, "game", GAME % options), tmp_path / "backup"
-    with ThreadPoolExecutor() as pool, new_cluster(groups=2, plugins=[game], more=PATIENT) as cluster:
+    with new_cluster(groups=2, plugins=[game], more=PATIENT) as cluster:
         cluster.up()
         for name, value in secrets.items():
             assert cluster.cli("secret", "set", name, given=value).returncode == 0
-        shop_through_failures(cluster, market, pool, backup)
+        with in_background(crowd(cluster, market)) as shopping:
+            shop_through_failures(cluster, market, shopping, backup)
         cluster.down()
         market.refund(REFUNDS - len(market.refunded))
         for server in market.servers.values():

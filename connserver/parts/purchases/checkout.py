@@ -9,7 +9,7 @@ from connserver import Context, Object, Plugin, Refused, Reply, Result
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, account_token
 from connserver.parts.purchases.fulfillment import Fulfillment, Handlers
-from connserver.parts.purchases.kinds import UNFINISHED, describe
+from connserver.parts.purchases.kinds import UNFINISHED, describe, has_goods
 from connserver.parts.purchases.orders import Orders
 from connserver.parts.purchases.receipts import Receipts
 from connserver.parts.purchases.recovery import Recovery
@@ -91,10 +91,13 @@ class Checkout(part.Part):
 
     @part.guard("keep-buyer", "expiry")
     def _keep_buyer(self, ctx: Context, me: Object) -> None:
-        if any(record.state in UNFINISHED for record in self.fulfillment.records(ctx, me.named)):
-            raise Refused("buying", "the player has an unfinished purchase")
-        if self.fulfillment.owned(ctx, me):  # restoring it was no payment
-            raise Refused("buying", "the player has an unlock")
+        for record in self.fulfillment.records(ctx, me.named):
+            if record.state in UNFINISHED:
+                raise Refused("buying", "the player has an unfinished purchase")
+            if record.state == "delivered" and not (
+                has_goods(record) or record.is_moved
+            ):  # it was no payment
+                raise Refused("buying", "the player holds a restored or shared unlock")
 
     def export(self, ctx: Context, me: Object) -> dict[str, list[dict[str, Any]]]:
         """Return a player's purchases and refusals for their export."""
