@@ -87,7 +87,11 @@ class DiscordSignIn(SignInProvider):
         }
         optional = {"redirect_uri": redirect_uri, "code_verifier": code_verifier}
         form |= {name: value for name, value in optional.items() if value}
-        response = self._http.request("POST", f"{self._url}/oauth2/token", data=form, headers=_HEADERS)
+        response = self._http.request(
+            "POST", f"{self._url}/oauth2/token", data=form, headers=_HEADERS, is_per_user=_has_too_many_tokens
+        )
+        if _has_too_many_tokens(response):
+            raise ProviderUnavailable("Discord", "is limiting this player's authorizations", 60)
         if response.status_code == 401 or _rejects_client(body := self._http.json(response)):
             raise ProviderError(
                 f"Discord has rejected the ID or the secret of application {self._client_id}; check "
@@ -121,6 +125,11 @@ def _rejects_client(body: dict[str, Any]) -> bool:
         case {"client_id": list()} | {"errors": {"client_id": _}}:
             return True
     return body.get("code") == UNKNOWN_APPLICATION
+
+
+def _has_too_many_tokens(response: Response) -> bool:
+    """Whether a user has authorized too often. Discord documents neither this limit nor its status."""
+    return not response.ok and b"too many tokens" in response.content
 
 
 def _is_per_user(response: Response) -> bool:

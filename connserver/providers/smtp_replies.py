@@ -18,6 +18,7 @@ _SETUP_EVEN_IF_DEFERRED: Final = re.compile(
 _SETUP: Final = re.compile(
     r"sender|from.? (address|header|domain)|mail from|relay|rcpthosts|authenticat|authori[sz]|verified"
     r"|access denied|client host|sandbox|sending (quota|limit)|\b(spf|dkim|dmarc)\b"
+    r"|outgoing|outbound|(hourly|daily) (\w+ )?(quota|limit)"
 )
 _RECIPIENT: Final = re.compile(
     r"suppress|inactive|bounce|(unknown|no such|invalid|illegal) (user|recipient|mailbox|address|domain)"

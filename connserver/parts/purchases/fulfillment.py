@@ -173,9 +173,9 @@ class Fulfillment(part.Part):
             return ctx.background(job, then=self._on_checked, receipt=me.receipt, sandbox=me.is_sandbox)
         return Result.of(None, _state_error(me))
 
-    def watch(self, ctx: Context, record: PurchaseRecord) -> None:
+    def watch(self, ctx: Context, record: PurchaseRecord, after_s: float = FIRST_STEP_S) -> None:
         """Advance a new record later, in case its first step fails, which only its client would learn."""
-        ctx.timer("next", on=record).set(self._on_timer, after_s=FIRST_STEP_S)
+        ctx.timer("next", on=record).set(self._on_timer, after_s=after_s)
 
     def _retry_later(self, ctx: Context, record: PurchaseRecord, problem: str = "") -> None:
         record.problem = problem[:500]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Annotated, Any, Final
 
-from connserver import Bounds, Context, Object, Plugin, Refused, Reply, Result
+from connserver import Bounds, Context, Object, Plugin, Ref, Refused, Reply, Result
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, new_order_id
 from connserver.parts.purchases.fulfillment import FIRST_RETRY_S, Fulfillment, PlacedOrder
@@ -43,7 +43,7 @@ class Orders(part.Part):
     ) -> Reply[PlacedOrder]:
         """Begin a purchase on Steam. Redeem the returned `receipt` when the player has approved it."""
         self._throttles.check(ctx, me)
-        return self._place(ctx, me, store, product, quantity, language, may_replace=is_upgraded(ctx))
+        return self._place(ctx, me, store, product, quantity, language)
 
     def _place(
         self,
@@ -54,7 +54,7 @@ class Orders(part.Part):
         quantity: int,
         language: str,
         *,
-        may_replace: bool,
+        replaced: Ref[Object] | None = None,
     ) -> Reply[Any]:
         jobs = self._catalog.store(store)
         if not jobs.takes_orders:
@@ -71,24 +71,46 @@ class Orders(part.Part):
         if earlier := earlier or oldest:
             if not self._catalog.takes_orders(earlier.store):
                 raise Refused("order_pending", f"your payment for {product} in {earlier.store} is pending")
-            if not may_replace or 0 <= ctx.now - earlier.at < REPLACE_AFTER_S:
+            if replaced or not is_upgraded(ctx) or 0 <= ctx.now - earlier.at < REPLACE_AFTER_S:
                 reason = f"you have an open order for {earlier.product}; approve it, or order again later"
                 raise Refused("order_pending", reason, retry_after_ms=round(1000 * REPLACE_AFTER_S))
             self._throttles.count(ctx, me, RETRY_WEIGHT)
             earlier.is_replaced = True  # the player may have approved it, so the store is asked first
             order = {"store": store, "product": product, "quantity": quantity, "language": language}
-            return ctx.call(earlier, self._fulfillment.advance, then=self._on_replaced, order=order)
+            return ctx.call(
+                earlier, self._fulfillment.advance, then=self._on_replaced, order=order, replaced=earlier.ref
+            )
         order_id, is_sandbox = new_order_id(ctx, me.named), self._catalog.may_test(ctx, me, store)
         record = self._fulfillment.create(
             ctx, me, store, product, order_id, receipt=order_id, quantity=quantity, is_sandbox=is_sandbox
         )
-        return ctx.call(record, self._fulfillment.create_order, buyer=buyer, language=language)
+        options: dict[str, Any] = {"then": self._on_replacement, "replaced": replaced} if replaced else {}
+        return ctx.call(record, self._fulfillment.create_order, buyer=buyer, language=language, **options)
 
     @part.internal("replaced")
-    def _on_replaced(self, ctx: Context, me: Object, result: Result, order: dict[str, Any]) -> Reply | Result:
+    def _on_replaced(
+        self, ctx: Context, me: Object, result: Result, order: dict[str, Any], replaced: Ref[Object]
+    ) -> Reply | Result:
         if result.code == "provider_unavailable":
             return result
-        return self._place(ctx, me, **order, may_replace=False)
+        return self._place(ctx, me, **order, replaced=replaced)
+
+    @part.internal("replacement-ordered")
+    def _on_replacement(self, ctx: Context, me: Object, result: Result, replaced: Ref[Object]) -> Result:
+        # Steam can refuse a second order, and the player can then still approve the first.
+        if not result.ok and (order := ctx.objects.get(replaced, self._fulfillment.Record)):
+            self._reopen(ctx, me, order)
+        return result
+
+    def _reopen(self, ctx: Context, me: Object, order: PurchaseRecord) -> None:
+        """Take back the replacement of an order, unless the player could then pay twice."""
+        if order.state != "cancelled" or not order.is_replaced:
+            return
+        with suppress(Refused):
+            if not (order.permanent and self._unpaid_unlock(ctx, me, self._catalog.product_of(order))):
+                order.state, order.receipt, order.is_replaced = "pending", order.transaction, False
+                order.problem, order.retry_s = "", FIRST_RETRY_S
+                self._fulfillment.watch(ctx, order, FIRST_RETRY_S)
 
     def _unpaid_unlock(self, ctx: Context, me: Object, product: str) -> PurchaseRecord | None:
         """Return a player's pending purchase of an unlock. Refuses if they have bought it."""
@@ -109,6 +131,7 @@ class Orders(part.Part):
         if any(order.has_failed and ctx.now - order.at < THROTTLE_S for order in orders):
             self._throttles.count(ctx, me, RETRY_WEIGHT)
         cancelled = [order for order in orders if order.state == "cancelled" and not order.is_confirmed]
+        cancelled.sort(key=lambda order: not order.has_failed)  # a replaced one can still be reopened
         for order in cancelled[:-MAX_CANCELLED_ORDERS]:
             ctx.objects.delete(order)
         pending = [order for order in orders if order.state == "pending"]
@@ -117,10 +140,6 @@ class Orders(part.Part):
     def redeem(self, ctx: Context, me: Object, order: PurchaseRecord) -> Reply:
         """Charge for an order that the player has probably approved."""
         self._throttles.count(ctx, me, UNPAID_WEIGHT)
-        if order.state == "cancelled" and order.is_replaced:  # the store may have refused its replacement
-            with suppress(Refused):
-                if not (order.permanent and self._unpaid_unlock(ctx, me, self._catalog.product_of(order))):
-                    order.state, order.receipt, order.is_replaced = "pending", order.transaction, False
-                    self._fulfillment.watch(ctx, order)
+        self._reopen(ctx, me, order)
         order.retry_s = FIRST_RETRY_S / 2  # so that a failure is retried soon
         return ctx.call(order, self._fulfillment.advance)

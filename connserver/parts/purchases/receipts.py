@@ -15,6 +15,8 @@ from connserver.parts.purchases.throttles import UNPAID_WEIGHT, Throttles
 
 UNKNOWN_RETRY_MS: Final = 15_000
 """A client that waits this long stays within its throttle."""
+RESERVED_S: Final = 3600.0
+"""A consumable waits this long for the player who bought it, who may be gone after a reinstall."""
 INVALID: Final = ("bad_receipt", "unknown_receipt", "unsupported_receipt")
 
 
@@ -61,7 +63,7 @@ class Receipts(part.Part):
         may_restore = self._catalog.restores_unlocks and is_upgraded(ctx)
         try:
             if (record := self.find(ctx, me, store, sale, receipt)) is None:
-                self._check_player(me, store, sale, sandbox=sandbox, may_restore=may_restore)
+                self._check_player(ctx, me, store, sale, sandbox=sandbox, may_restore=may_restore)
                 record = self.create(ctx, me, store, sale, receipt)
         except Refused as refused:  # raising it would roll back the count
             if not sale.is_sandbox and sale.state != "pending":
@@ -81,7 +83,7 @@ class Receipts(part.Part):
         return self._refusals.note(ctx, me, store, result, sale)
 
     def _check_player(
-        self, me: Object, store: str, sale: Transaction, *, sandbox: bool, may_restore: bool
+        self, ctx: Context, me: Object, store: str, sale: Transaction, *, sandbox: bool, may_restore: bool
     ) -> None:
         if sale.is_sandbox and not sandbox:
             raise Refused(
@@ -93,10 +95,11 @@ class Receipts(part.Part):
             raise Refused(
                 "unsupported_receipt", "an ID does not prove this purchase; send its signed receipt"
             )
-        if sale.account and not (
-            may_restore and self._catalog.products[self._product(store, sale)].permanent
-        ):
-            raise Refused("receipt_taken", "this purchase was made for another player")
+        is_reserved = ctx.now - (sale.at or ctx.now) < RESERVED_S
+        is_unlock = self._catalog.products[self._product(store, sale)].permanent
+        if sale.account and not (may_restore and (is_unlock or not is_reserved)):
+            reason = "this purchase was made for another player; sign in as them, or try again later"
+            raise Refused("receipt_taken", reason, retry_after_ms=round(1000 * RESERVED_S))
 
     def _product(self, store: str, sale: Transaction) -> str:
         if (product := self._catalog.store(store).products.get(sale.product)) is None:

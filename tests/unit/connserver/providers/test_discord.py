@@ -173,3 +173,13 @@ def test_a_crash_while_linking_needs_no_second_code(world: TestWorld, discord: D
     ):
         assert outcome(replies[-1]) == ann.user, step
     assert len(discord.requests) == 2
+
+
+@pytest.mark.parametrize("status", [400, 429])
+def test_too_many_tokens_delay_only_their_user(world: TestWorld, discord: DiscordServer, status: int) -> None:
+    discord.fail_next(Fault(Reply({"error_description": "requesting too many tokens"}, status)))
+    replies = [
+        world.guest(user).call("account.exchange", provider="discord", auth_code=discord.authorize(user))
+        for user in "12"
+    ]
+    assert [reply.get("code") for reply in replies] == ["provider_unavailable", None]

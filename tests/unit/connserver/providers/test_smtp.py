@@ -88,6 +88,7 @@ def test_only_temporary_failures_are_retried(tmp_path: Path, command: str, statu
         ("RCPT", "450 4.1.8 Domain not found"),
         ("RCPT", "454 4.7.1 Relay access denied"),
         ("RCPT", "554 5.7.1 Recipient address rejected: Access denied"),
+        ("RCPT", "550 User has exceeded outgoing email quota"),
         ("RCPT", "550 relay not permitted"),
         ("RCPT", "550 5.7.0 Nicht erlaubt"),
         ("DATA", "550 The from address does not match a verified Sender Identity."),

@@ -1,6 +1,9 @@
 """Orders after an outage or a closed overlay, wallets, and the limits on a player's requests."""
 
-from connserver.parts import Product
+import pytest
+
+from connserver import Refused
+from connserver.parts import Product, ProviderUnavailable
 
 
 def test_retrying_through_an_outage_leaves_the_shop_open(game):
@@ -43,6 +46,41 @@ def test_a_replaced_order_can_be_approved_if_its_replacement_is_void(game):
     game.steam.cancel(second := game.order("crown"))
     game.steam.pay(first)
     assert (game.redeem(second), game.redeem(first)) == ("cancelled", "delivered")
+
+
+def test_an_order_stays_open_while_the_store_refuses_to_replace_it(game):
+    def refuse(order):
+        raise Refused("order_pending")
+
+    first, game.steam.create_order = game.order("crown"), refuse
+    for _ in range(25):
+        game.world.advance(15)
+        assert game.order("crown") == "order_pending"
+    game.steam.pay(first)
+    game.world.advance(11)
+    assert game.owns()
+
+
+@pytest.mark.parametrize("is_reply_lost", [True, False])
+def test_a_stale_check_does_not_replace_an_order_that_another_has_charged(game, is_reply_lost):
+    order, verify = game.order("crown"), game.steam.verify
+    game.world.advance(15)
+    stale = verify(order, False)
+
+    def charge(receipt, sandbox):
+        game.steam.pay(receipt)
+        game.steam.verify = lambda *_: stale
+        if is_reply_lost:
+            raise ProviderUnavailable("Steam")
+        return verify(receipt, sandbox)
+
+    game.steam.verify = charge
+    with game.world.hold():
+        game.ann.start("shop.redeem", store="steam", receipt=order)
+        game.ann.start("shop.order", store="steam", product="crown")
+        game.world.advance(1)
+    game.world.advance(1)
+    assert [*game.steam.transactions] == [order]
 
 
 def test_closed_overlays_do_not_pile_up(game):

@@ -102,6 +102,33 @@ def test_a_consumable_of_the_previous_player_waits_for_them_or_for_support(game)
     assert game.google.acknowledged == {given, kept}
 
 
+def test_a_consumable_does_not_wait_forever_for_a_player_who_is_gone(game):
+    delivered, lost = receipts = [game.google.buy("gems", account=game.account()) for _ in range(2)]
+    for receipt in receipts:
+        game.google.transactions[receipt] = replace(game.google.transactions[receipt], at=game.world.now)
+    game.redeem(delivered)
+    game.world.advance(game.bob.call("shop.redeem", store="google", receipt=lost)["retry_after_ms"] / 1000)
+    final = game.bob.call("shop.redeem", store="google", receipt=delivered)
+    assert final["code"] == "receipt_taken" and "retry_after_ms" not in final
+    assert (game.redeem(lost, game.bob), game.redeem(lost), listed(game)) == (
+        "delivered",
+        "receipt_taken",
+        {},
+    )
+
+
+def test_two_players_with_one_steam_id_do_not_both_get_a_chargeback(game):
+    players = [game.world.login(name) for name in ("carl", "dora")]
+    game.steam.refund(buy_on_steam(game), chargeback=True)
+    game.ann.call("game.act", verb="erase")
+    game.world.advance(POLL_S)
+    with game.world.hold():
+        for player in players:
+            player.start("shop.catalog", store="google")
+    game.world.advance(1)
+    assert sum(game.field(player=player) for player in players) == -100
+
+
 def test_refusals_are_counted_limited_and_erased(game):
     for number in range(12):
         game.redeem(game.google.buy(f"sword {number}", sandbox=True))

@@ -5,8 +5,10 @@ from random import Random
 
 import pytest
 
+from connserver.admin.objects import call_object
 from connserver.parts import Refund
 from connserver.testing import FakeStore
+from tests.support.operator import operator
 from tests.unit.connserver.parts.purchases.game import POLL_S, FakeSteam, Game
 
 
@@ -44,6 +46,14 @@ def test_the_next_holder_waits_until_the_former_has_lost_the_unlock():
         assert not game.owns(game.bob) and not game.owns(carl)
     game.world.advance(60)
     assert holders(game) in (["bob"], ["carl"])
+
+
+def test_an_overtaken_status_does_not_return_an_unlock(game):
+    game.redeem(receipt := game.google.buy("crown"))
+    (record,) = game.world.all("shop-purchase")
+    game.redeem(receipt, game.bob)
+    call_object(operator(game.world), record, "game.shop.refund", {"units": 0, "reason": ""})
+    assert holders(game) == ["bob"]
 
 
 def test_a_refund_takes_the_goods_from_the_buyer_and_the_unlock_from_the_holder(game):
