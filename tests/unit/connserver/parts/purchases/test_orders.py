@@ -76,8 +76,8 @@ def test_a_stale_check_does_not_replace_an_order_that_another_has_charged(game, 
 
     game.steam.verify = charge
     with game.world.hold():
-        game.ann.start("shop.redeem", store="steam", receipt=order)
-        game.ann.start("shop.order", store="steam", product="crown")
+        for _ in range(2):
+            game.ann.start("shop.order", store="steam", product="crown")
         game.world.advance(1)
     game.world.advance(1)
     assert [*game.steam.transactions] == [order]

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from connserver import Refused
+from connserver.admin.objects import call_object
 from connserver.admin.player_details import show_user
 from connserver.admin.purchases import dismiss_order, list_unclaimed, recover_order
 from connserver.cli.purchases import _read_orders
@@ -117,16 +118,13 @@ def test_a_consumable_does_not_wait_forever_for_a_player_who_is_gone(game):
     )
 
 
-def test_two_players_with_one_steam_id_do_not_both_get_a_chargeback(game):
-    players = [game.world.login(name) for name in ("carl", "dora")]
+def test_a_chargeback_is_handed_to_only_one_reader(game):
     game.steam.refund(buy_on_steam(game), chargeback=True)
     game.ann.call("game.act", verb="erase")
     game.world.advance(POLL_S)
-    with game.world.hold():
-        for player in players:
-            player.start("shop.catalog", store="google")
-    game.world.advance(1)
-    assert sum(game.field(player=player) for player in players) == -100
+    (source,) = game.world.all("shop-unclaimed")
+    assert call_object(operator(game.world), source, "game.shop.read-unclaimed")["entries"]
+    assert not listed(game)
 
 
 def test_refusals_are_counted_limited_and_erased(game):
