@@ -15,7 +15,7 @@ from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ClusterError, NotFound
 from connserver.protocol.ids import named_id, parse_oid
 
-UNCLAIMED: Final = ("listed", "waiting")
+UNCLAIMED: Final = ("listed", "waiting", "unlock")
 
 
 class SaleRow(AdminRecord):
@@ -38,7 +38,7 @@ class SaleList(AdminRecord):
 
 @operation("purchase.list", VIEWER, Effect.READS, in_console=False)
 def list_unclaimed(admin: Admin) -> SaleList:
-    """List the paid purchases that no player has received, and the chargebacks of erased players."""
+    """List the paid purchases that no player has received, and what erased players have left."""
     rows = [_listed_row(entry) for shop in _shops(admin) for entry in _entries(admin, shop)]
     return SaleList(sorted(rows, key=lambda row: row.at or ""))
 
@@ -49,17 +49,15 @@ def recover_order(admin: Admin, store: Name, order: Name, user: Text = "") -> Sa
     from connserver.parts.purchases.kinds import owner_name
 
     shop = shop_of(admin, store)
-
-    def call(kind: str, name: str, method: str, /, **fields: Any) -> Any:
-        return call_method(admin, named_id(kind, name), f"{shop}.{method}", fields, name, awaits_reply=True)
-
-    sales = call(f"{part_name(shop)}-refund-feed", store, f"{store}.find-order", order_number=order)["sales"]
+    sales = _look_up(admin, shop, store, order)
     rows = []
     for sale in sales or [entry["sale"] for entry in _find_listed(admin, shop, store, order)]:
         owner = f"{part_name(shop)}-owner", owner_name(store, sale["id"])
-        state = call(*owner, "report-sale", store=store, sale=sale, is_requested=bool(sales))["result"]
+        state = _call(admin, *owner, f"{shop}.report-sale", store=store, sale=sale, is_requested=bool(sales))[
+            "result"
+        ]
         if user and state in UNCLAIMED:
-            call("user", user, "assign", store=store, transaction=sale["id"])
+            _call(admin, "user", user, f"{shop}.assign", store=store, transaction=sale["id"])
             state = "delivered"
         rows.append(_row(store, sale, state))
     if not rows:
@@ -71,7 +69,12 @@ def recover_order(admin: Admin, store: Name, order: Name, user: Text = "") -> Sa
 def dismiss_order(admin: Admin, store: Name, order: Name) -> SaleList:
     """Take an order off the list, so that the server does not deliver it by itself."""
     shop = shop_of(admin, store)
-    if not (entries := _find_listed(admin, shop, store, order)):
+    entries = _find_listed(admin, shop, store, order) or [  # Apple's reports lack the invoice's number
+        entry
+        for sale in _look_up(admin, shop, store, order)
+        for entry in _find_listed(admin, shop, store, sale["id"])
+    ]
+    if not entries:
         raise NotFound(f"the order {order} of {store} is not in `cs-cluster purchase list`")
     for entry in entries:
         call_method(admin, parse_oid(entry["list"]), f"{shop}.remove-unclaimed", {"key": entry["key"]})
@@ -86,6 +89,15 @@ def shop_of(admin: Admin, store: str) -> str:
         _shops(admin)
         raise ClusterError(f"the game has no store named {store}; use one of: {', '.join(shops)}")
     return shops[store]
+
+
+def _call(admin: Admin, kind: str, name: str, method: str, /, **fields: Any) -> Any:
+    return call_method(admin, named_id(kind, name), method, fields, name, awaits_reply=True)
+
+
+def _look_up(admin: Admin, shop: str, store: str, order: str) -> Any:
+    feed, method = f"{part_name(shop)}-refund-feed", f"{shop}.{store}.find-order"
+    return _call(admin, feed, store, method, order_number=order)["sales"]
 
 
 def _shops(admin: Admin) -> list[str]:
@@ -111,8 +123,7 @@ def _find_listed(admin: Admin, shop: str, store: str, order: str) -> list[dict[s
 
 
 def _listed_row(entry: dict[str, Any]) -> SaleRow:
-    state = "chargeback" if entry["is_debt"] else "waiting" if entry["has_buyer"] else "listed"
-    return _row(entry["store"], entry["sale"], state)
+    return _row(entry["store"], entry["sale"], entry["state"])
 
 
 def _row(store: str, sale: dict[str, Any], state: str) -> SaleRow:

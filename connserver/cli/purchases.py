@@ -41,13 +41,14 @@ STATES: Final = {
     "waiting": "waits for its buyer",
     "listed": "its buyer is unknown",
     "chargeback": "an erased player's chargeback",
-    "already_redeemed": "a player has it",
+    "unlock": "an erased player's unlock",
+    "already_redeemed": "already redeemed",
 }
 COLUMNS: Final[list[Column[SaleRow]]] = [
     ("time (UTC)", lambda row: readable_time(row.at) if row.at else ""),
     ("store", lambda row: row.store),
-    ("order", lambda row: row.order_number),
-    ("product", lambda row: row.product),
+    ("order", lambda row: " = ".join(dict.fromkeys((row.order_number, row.id)))),
+    ("product ID", lambda row: row.product),
     ("quantity", lambda row: row.quantity),
     ("state", lambda row: STATES.get(row.state, row.state)),
 ]
@@ -167,6 +168,8 @@ def _run(
                 rows += action(order).purchases
                 del remaining[order]
                 failures = 0
+            except KeyboardInterrupt:
+                break
             except ClusterError as error:
                 echo(f"{order[:64]}: {error}", err=True)
                 failures += not isinstance(error, NotFound)

@@ -201,6 +201,9 @@ def test_a_stores_purchase_is_taken_back_only_by_its_refund(postgres: str) -> No
         store.refund(receipt)
         world.advance(601)
         assert shop["gems"] == 0
+        shop.act("redeem", store="google", receipt=store.buy("crown", shared=True))
+        shop.undo(include_payments=True)
+        assert shop["has_crown"]
 
 
 def test_spent_cheats_are_not_recovered_from_a_later_payment(shop: Shop) -> None:

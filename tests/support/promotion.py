@@ -56,6 +56,7 @@ class Promoted:
             gateway=SimpleNamespace(keepalive_ms=30_000),
             rooms=SimpleNamespace(idle_s=600, open=True),
             storage=StorageConfig(),
+            cluster=SimpleNamespace(name="test"),
             local=SimpleNamespace(open_login=False, debug=False),
             replication=self._replication,
         )

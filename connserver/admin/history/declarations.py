@@ -54,8 +54,10 @@ class Declarations:
         """Return the `undo` option of a kind."""
         return self.kinds[kind].undo if kind in self.kinds else "reverse"
 
-    def is_purchase(self, kind: str) -> bool:
-        """Whether a kind holds the records of a `Purchases` with stores."""
+    def is_purchase(self, kind: str, method: str) -> bool:
+        """Whether a change belongs to a `Purchases` with stores: one of its records, or by `on_unlock`."""
+        if method.endswith(".unlock"):
+            kind = f"{method.removesuffix('.unlock').partition('.')[2]}-purchase"
         return kind.endswith("-purchase") and {*PURCHASE_FIELDS} <= {*self.masking.declared.get(kind, ())}
 
     def schema(self, kind: str) -> int | None:

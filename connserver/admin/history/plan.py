@@ -245,7 +245,8 @@ class _Planner:
     def _kept_payment(self, rows: list[Change]) -> KeptAction | None:
         if not self._options.include_payments:
             return KeptAction(rows, "payment", "is a payment")
-        if any(self._declarations.is_purchase(row.kind) for row in rows):  # `on_refund` would undo it again
+        # `on_refund` would take the goods a second time.
+        if any(self._declarations.is_purchase(row.kind, row.called) for row in rows):
             return KeptAction(rows, "purchase", "follows a store's books; refund the purchase there")
         return None
 

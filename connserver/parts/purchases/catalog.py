@@ -119,6 +119,10 @@ class Catalog:
             return record.product
         return self.stores[record.store].products.get(record.product_id, record.product)
 
+    def is_unlock(self, record: PurchaseRecord) -> bool:
+        """Whether a purchase's product was permanent, or has been made so since."""
+        return record.permanent or self.products.get(self.product_of(record), Product()).permanent
+
     def in_effect(self, ctx: Context, me: Object, records: Iterable[PurchaseRecord]) -> list[PurchaseRecord]:
         """Leave out unlocks that have moved to another player, and test purchases that no longer count."""
         return [

@@ -27,9 +27,9 @@ class Checkout(part.Part):
         self._catalog = catalog
         self.fulfillment = Fulfillment(plugin, name, catalog, handlers)
         self._throttles, self._refusals = Throttles(plugin, name), Refusals(plugin, name)
-        self._orders = Orders(plugin, name, catalog, self.fulfillment, self._throttles)
         self._receipts = Receipts(plugin, name, catalog, self.fulfillment, self._throttles, self._refusals)
         self._recovery = Recovery(plugin, name, catalog, self.fulfillment, self._receipts)
+        self._orders = Orders(plugin, name, catalog, self.fulfillment, self._throttles, self._recovery)
         super().__init__(plugin, name)
 
     @part.method("catalog")
@@ -56,6 +56,7 @@ class Checkout(part.Part):
 
     def _show(self, ctx: Context, me: Object, store: str, currency: str) -> dict[str, Any]:
         self._recovery.collect(ctx, me)
+        self.fulfillment.owners.feeds.probe(ctx, store)
         owned, products = self.fulfillment.owned(ctx, me), {}
         for product_id, key in self._catalog.store(store).products.items():
             product = self._catalog.products[key]
@@ -119,6 +120,8 @@ class Checkout(part.Part):
 
     @part.hook("clean-records", "on_delete")
     def _delete_records(self, ctx: Context, user: str) -> None:
+        for record in self.fulfillment.records(ctx, user):
+            self._recovery.give_up(ctx, record)
         for kind in (self.fulfillment.Record, self._throttles.Throttle, self._refusals.Refusal):
             for stored in ctx.objects.where(kind, player=user):
                 ctx.objects.delete(stored)

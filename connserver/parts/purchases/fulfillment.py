@@ -78,7 +78,7 @@ def _excess(record: PurchaseRecord) -> int:
 
 
 def _unlocks(record: PurchaseRecord) -> bool:
-    return record.permanent and record.state == "delivered" and not record.is_moved
+    return record.state == "delivered" and not record.is_moved
 
 
 def _note_refund(record: PurchaseRecord, units: int, reason: str) -> None:
@@ -124,7 +124,7 @@ class Fulfillment(part.Part):
     def owned(self, ctx: Context, me: Object) -> set[str]:
         """Return the permanent products that a player has."""
         ctx.refuse_borrowed(me, "Purchases.owns")
-        unlocks = self.records(ctx, me.named, permanent=True, state="delivered")
+        unlocks = filter(self._catalog.is_unlock, self.records(ctx, me.named, state="delivered"))
         return set(map(self._catalog.product_of, self._catalog.in_effect(ctx, me, unlocks)))
 
     def create(
@@ -191,7 +191,7 @@ class Fulfillment(part.Part):
 
     def _cancel(self, ctx: Context, record: PurchaseRecord, problem: str) -> None:
         record.state, record.problem, record.receipt = "cancelled", problem[:500], ""
-        ctx.timer("next").set(self._on_timer, after_s=UNPAID_S)
+        ctx.timer("next", on=record).set(self._on_timer, after_s=UNPAID_S)
 
     # --- payment ---
 
@@ -262,7 +262,7 @@ class Fulfillment(part.Part):
         if sale.state != "pending":  # a late reply must not bring back a provisional ID
             if record.order_number == record.transaction:
                 record.order_number = sale.id
-            record.transaction, record.token = sale.id, sale.token
+            record.transaction, record.token, record.buyer = sale.id, sale.token, sale.buyer
         record.order_number = sale.order_number or record.order_number
 
     def _update_unpaid(self, ctx: Context, me: PurchaseRecord, sale: Transaction) -> Reply | Result:
@@ -295,7 +295,9 @@ class Fulfillment(part.Part):
 
     @part.internal("request-owner")
     def _request_claim(self, ctx: Context, me: PurchaseRecord, result: Result) -> Reply | Result:
-        if result.error != "not_found":
+        if result.code == "too_old" and me.may_restore:
+            me.is_restored = True
+        elif result.error != "not_found":
             return self._on_claimed(ctx, me, result)
         return ctx.call(
             self.owners.owner_of(ctx, me.store, me.transaction),
@@ -353,7 +355,7 @@ class Fulfillment(part.Part):
         paid.held += units
         finished(self._handlers.deliver(ctx, me, describe(paid, units)))
         ctx.tell(me, f"{self.name}.purchase", purchase=describe(paid, units))
-        if paid.permanent:
+        if self._catalog.is_unlock(paid):
             self._on_unlock(ctx, me, self._catalog.product_of(paid))
         return {"purchase": describe(paid, units)}
 
@@ -365,17 +367,26 @@ class Fulfillment(part.Part):
     def _without_goods(self, record: PurchaseRecord) -> Result:
         if record.is_moved:  # another player has restored it meanwhile
             return Result.of(None, _state_error(record))
-        purchase = describe(record, record.quantity) | {"goods": {}, "is_restored": record.moves > 0}
+        purchase = describe(record, record.quantity) | {
+            "goods": {},
+            "is_restored": record.is_restored or record.moves > 0,
+        }
         return Result({"purchase": purchase})
 
     def _announce(self, ctx: Context, record: PurchaseRecord) -> None:
-        if record.permanent and is_upgraded(ctx):
+        if self._catalog.is_unlock(record) and is_upgraded(ctx):
             product = self._catalog.product_of(record)
             ctx.call(ctx.objects.user(record.player), self._on_unlock, missing_ok=True, product=product)
 
     @part.internal("unlock", payment="refund")  # `on_payment` could repeat a bonus
     def _on_unlock(self, ctx: Context, me: Object, product: str) -> None:
         is_owned = product in self.owned(ctx, me)
+        # A running or failed check may have charged for an order.
+        for order in self.records(
+            ctx, me.named, product=product, state="pending", running_checks=0, problem=""
+        ):
+            if is_owned and self._catalog.takes_orders(order.store) and not order.is_confirmed:
+                self._cancel(ctx, order, "the player has got this unlock elsewhere")
         ctx.tell(me, f"{self.name}.unlock", product=product, owned=is_owned)
         if self._handlers.on_unlock:
             finished(self._handlers.on_unlock(ctx, me, product, is_owned))

@@ -55,6 +55,7 @@ class PurchaseRecord(Object):
     is_replaced: bool = False
     """A newer order takes this one's place, unless a check finds it approved."""
     is_shared: bool = False
+    buyer: str = ""
     may_restore: bool = False
     """The player has presented the receipt of this unlock, so a claim takes it from its holder."""
     # From the owner's `Status`:
@@ -73,6 +74,8 @@ class PurchaseOwner(Object):
     quantity: int = 0
     holder: Ref[Object] | None = None
     """The record that has last restored this unlock."""
+    is_orphaned: bool = False
+    """The holder of this unlock was erased."""
     is_moving: bool = False
     moves: int = 0
     refunded: int = 0
@@ -98,6 +101,8 @@ class RefundFeed(TimerOwner):
     due: float = 0.0
     failures: int = 0
     sales_until: float = 0.0
+    is_quiet: bool = False
+    """The store has sold nothing yet. It may not be set up, so its failures are not reported."""
 
 
 def is_upgraded(ctx: Context) -> bool:

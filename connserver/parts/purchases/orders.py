@@ -10,6 +10,7 @@ from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, new_order_id
 from connserver.parts.purchases.fulfillment import FIRST_RETRY_S, Fulfillment, PlacedOrder
 from connserver.parts.purchases.kinds import BOUGHT, UNPAID, PurchaseRecord, is_upgraded
+from connserver.parts.purchases.recovery import Recovery
 from connserver.parts.purchases.throttles import THROTTLE_S, UNPAID_WEIGHT, Throttles
 
 MAX_QUANTITY: Final = 100
@@ -26,9 +27,16 @@ class Orders(part.Part):
     """The method `order`, and `redeem` for its receipts."""
 
     def __init__(
-        self, plugin: Plugin, name: str, catalog: Catalog, fulfillment: Fulfillment, throttles: Throttles
+        self,
+        plugin: Plugin,
+        name: str,
+        catalog: Catalog,
+        fulfillment: Fulfillment,
+        throttles: Throttles,
+        recovery: Recovery,
     ) -> None:
         self._catalog, self._fulfillment, self._throttles = catalog, fulfillment, throttles
+        self._recovery = recovery
         super().__init__(plugin, name)
 
     @part.method("order")
@@ -43,7 +51,24 @@ class Orders(part.Part):
     ) -> Reply[PlacedOrder]:
         """Begin a purchase on Steam. Redeem the returned `receipt` when the player has approved it."""
         self._throttles.check(ctx, me)
-        return self._place(ctx, me, store, product, quantity, language)
+        entry, buyer = self._catalog.products.get(product), self._catalog.buyer(ctx, me, store)
+        if not (entry and entry.permanent and buyer and is_upgraded(ctx)):
+            return self._place(ctx, me, store, product, quantity, language)
+        unclaimed = self._fulfillment.owners.unclaimed  # the player may have paid for it before a restore
+        order = {"store": store, "product": product, "quantity": quantity, "language": language}
+        source = unclaimed.list_of(ctx, f"{store} {buyer}")
+        return ctx.call(source, unclaimed.list_products, then=self._on_listed, order=order)
+
+    @part.internal("products-listed")
+    def _on_listed(self, ctx: Context, me: Object, result: Result, order: dict[str, Any]) -> Reply | Result:
+        if not result.ok and result.error != "not_found":
+            return result
+        products = self._catalog.store(order["store"]).products
+        if result.ok and order["product"] in map(products.get, result["products"]):
+            self._recovery.collect(ctx, me)
+            return Result.of(None, Refused("already_owned", f"you have bought {order['product']} before"))
+        self._throttles.check(ctx, me)
+        return self._place(ctx, me, **order)
 
     def _place(
         self,
@@ -80,6 +105,7 @@ class Orders(part.Part):
             return ctx.call(
                 earlier, self._fulfillment.advance, then=self._on_replaced, order=order, replaced=earlier.ref
             )
+        self._fulfillment.owners.feeds.probe(ctx, store)
         order_id, is_sandbox = new_order_id(ctx, me.named), self._catalog.may_test(ctx, me, store)
         record = self._fulfillment.create(
             ctx, me, store, product, order_id, receipt=order_id, quantity=quantity, is_sandbox=is_sandbox

@@ -115,8 +115,28 @@ class Owners(part.Part):
         me.is_moving, me.moves = False, me.moves + 1
         if not result.ok:
             return result
-        me.holder = record
+        me.holder, me.is_orphaned = record, False
+        self._unlist(ctx, me)
         return _status(me, record)
+
+    @part.internal("give-up", create=True)
+    def give_up(
+        self,
+        ctx: Context,
+        me: PurchaseOwner,
+        record: Ref[Object],
+        store: str,
+        sale: Transaction,
+        is_owed: bool,
+    ) -> None:
+        """Free the purchase of an erased player: goods that they were still owed, or else their unlock."""
+        if is_owed and me.record in (None, record):
+            me.record, me.holder = None, None if me.holder == record else me.holder
+            self._on_sale(ctx, me, store, sale, is_requested=True)
+        elif record == (me.holder or me.record) and self._catalog.restores_unlocks:
+            me.is_orphaned = True
+            if sale.buyer:  # other stores have receipts to restore it with
+                self._on_sale(ctx, me, store, sale, is_requested=True)
 
     # --- sales ---
 
@@ -130,14 +150,14 @@ class Owners(part.Part):
         receipt: str = "",
         is_requested: bool = False,
     ) -> str | Reply:
-        """List a paid sale that has no record, or say why not. `is_requested`: by an operator."""
+        """List a paid sale that has no record, or say why not. `is_requested`: even if it was before."""
         if sale.refunded > max(me.refunded, me.expected_refund):
             me.expected_refund = sale.refunded
             ctx.timer("refund").set(
                 self._on_refund, after_s=REASON_WAIT_S, units=sale.refunded, reason="refund"
             )
             self.feeds.watch(ctx, store, sale.is_sandbox, at_once=True)
-        if obstacle := self._obstacle(me, sale):
+        if obstacle := self._obstacle(me, sale, is_requested=is_requested):
             return obstacle
         if me.was_listed and not is_requested:
             return "listed"
@@ -145,19 +165,13 @@ class Owners(part.Part):
         if sale.buyer and (is_requested or is_own_order(sale.id)):
             buyer = f"{store} {sale.buyer}"
         self._unlist(ctx, me)
-        me.was_listed, me.quantity, me.listed_in = (
-            True,
-            sale.quantity,
-            self.unclaimed.list_of(ctx, buyer or me.named),
-        )
+        me.was_listed, me.quantity = True, sale.quantity
+        me.listed_in = self.unclaimed.list_of(ctx, buyer or me.named)
         self.feeds.watch(ctx, store, is_sandbox=False)
-        ctx.log.warning(
-            "no player has received a paid purchase; see `cs-cluster purchase list`",
-            store=store,
-            id=sale.id,
-            product=sale.product,
-        )
-        entry = unclaimed_entry(store, sale, has_buyer=bool(buyer))
+        if not me.is_orphaned:
+            problem = "no player has received a paid purchase; see `cs-cluster purchase list`"
+            ctx.log.warning(problem, store=store, id=sale.id, product=sale.product)
+        entry = unclaimed_entry(store, sale, "unlock" if me.is_orphaned else "waiting" if buyer else "listed")
         return ctx.call(
             me.listed_in,
             self.unclaimed.add,
@@ -168,10 +182,10 @@ class Owners(part.Part):
             token=sale.token,
         )
 
-    def _obstacle(self, owner: PurchaseOwner, sale: Transaction) -> str:
+    def _obstacle(self, owner: PurchaseOwner, sale: Transaction, *, is_requested: bool) -> str:
         obstacles = {
             "refunded": max(owner.refunded, sale.refunded) >= sale.quantity,
-            "already_redeemed": owner.record is not None,
+            "already_redeemed": owner.record is not None and not (owner.is_orphaned and is_requested),
             sale.state: sale.state != "paid",
             "sandbox": sale.is_sandbox,
             "shared": sale.is_shared,
@@ -186,7 +200,7 @@ class Owners(part.Part):
         if not result.ok:
             me.was_listed = False  # the next poll reports it again
             return result
-        return "waiting" if entry["has_buyer"] else "listed"
+        return str(entry["state"])
 
     @part.internal("read-listed")
     def read_listed(self, ctx: Context, me: PurchaseOwner) -> dict[str, Any] | Reply:
@@ -255,7 +269,7 @@ class Owners(part.Part):
                 units = min(me.refunded, me.quantity)
                 sale = Transaction(id=refund["id"], product=me.product_id, quantity=units, at=ctx.now)
                 me.listed_in = self.unclaimed.list_of(ctx, f"{store} {refund['buyer']}")
-                entry = unclaimed_entry(store, sale, has_buyer=True, is_debt=True)
+                entry = unclaimed_entry(store, sale, "chargeback")
                 ctx.call(me.listed_in, self.unclaimed.add, key=me.named, entry=entry)
         elif not result.ok and me.record is not None:  # without a `then`, another failure is parked
             self._tell(ctx, me, me.record, missing_ok=True)

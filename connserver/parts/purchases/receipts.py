@@ -12,6 +12,8 @@ from connserver.parts.purchases.kinds import PurchaseRecord, is_upgraded
 from connserver.parts.purchases.refusals import Refusals, refusal
 from connserver.parts.purchases.stores import Transaction
 from connserver.parts.purchases.throttles import UNPAID_WEIGHT, Throttles
+from connserver.parts.schedules import DAY_S
+from connserver.plugin.providers import ProviderError
 
 UNKNOWN_RETRY_MS: Final = 15_000
 """A client that waits this long stays within its throttle."""
@@ -60,7 +62,7 @@ class Receipts(part.Part):
             return self.refuse(ctx, me, store, result)
         transaction: Any = result.value
         sale = Transaction(**transaction)
-        may_restore = self._catalog.restores_unlocks and is_upgraded(ctx)
+        may_restore = self._may_restore(ctx)
         try:
             if (record := self.find(ctx, me, store, sale, receipt)) is None:
                 self._check_player(ctx, me, store, sale, sandbox=sandbox, may_restore=may_restore)
@@ -70,7 +72,7 @@ class Receipts(part.Part):
                 self._fulfillment.owners.report(ctx, store, sale, receipt)
             return self.refuse(ctx, me, store, Result.of(None, refused), sale)
         self._throttles.count(ctx, me, 1)
-        record.may_restore = may_restore and record.permanent
+        record.may_restore = may_restore and self._catalog.is_unlock(record)
         return ctx.call(record, self._fulfillment.update, transaction=transaction)
 
     def refuse(
@@ -96,10 +98,16 @@ class Receipts(part.Part):
                 "unsupported_receipt", "an ID does not prove this purchase; send its signed receipt"
             )
         is_reserved = ctx.now - (sale.at or ctx.now) < RESERVED_S
-        is_unlock = self._catalog.products[self._product(store, sale)].permanent
-        if sale.account and not (may_restore and (is_unlock or not is_reserved)):
+        if sale.account and not (may_restore and (self._is_unlock(store, sale) or not is_reserved)):
             reason = "this purchase was made for another player; sign in as them, or try again later"
             raise Refused("receipt_taken", reason, retry_after_ms=round(1000 * RESERVED_S))
+
+    def _may_restore(self, ctx: Context) -> bool:
+        return self._catalog.restores_unlocks and is_upgraded(ctx)
+
+    def _is_unlock(self, store: str, sale: Transaction) -> bool:
+        product = self._catalog.store(store).products.get(sale.product)
+        return product is not None and self._catalog.products[product].permanent
 
     def _product(self, store: str, sale: Transaction) -> str:
         if (product := self._catalog.store(store).products.get(sale.product)) is None:
@@ -119,7 +127,12 @@ class Receipts(part.Part):
 
     def create(self, ctx: Context, me: Object, store: str, sale: Transaction, receipt: str) -> PurchaseRecord:
         """Give the player a record of a sale. Refuses one that this shop cannot deliver."""
-        if sale.state == "paid" and (sale.at or 0) < self._catalog.not_before:
+        is_old = sale.state == "paid" and (sale.at or 0) < self._catalog.not_before
+        if is_old and abs(ctx.now - (sale.at or 0)) < DAY_S and ctx.now < self._catalog.not_before:
+            raise ProviderError(
+                f"purchases {self.name}: `not_before` is in the future, so nothing is delivered; correct it"
+            )
+        if is_old and not (self._is_unlock(store, sale) and self._may_restore(ctx)):
             raise refusal("too_old")
         return self._fulfillment.create(
             ctx,
@@ -131,4 +144,5 @@ class Receipts(part.Part):
             quantity=sale.quantity,
             is_sandbox=sale.is_sandbox,
             is_shared=sale.is_shared,
+            is_restored=is_old,  # the game's former code has delivered its goods
         )

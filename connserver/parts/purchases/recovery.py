@@ -8,7 +8,7 @@ from connserver import Context, Object, Plugin, Ref, Reply, Result
 from connserver.parts import part
 from connserver.parts.purchases.catalog import Catalog, account_token
 from connserver.parts.purchases.fulfillment import Fulfillment
-from connserver.parts.purchases.kinds import is_upgraded
+from connserver.parts.purchases.kinds import BOUGHT, PurchaseRecord, has_goods, is_upgraded
 from connserver.parts.purchases.receipts import Receipts
 from connserver.parts.purchases.refusals import refusal
 from connserver.parts.purchases.stores import Transaction
@@ -51,15 +51,18 @@ class Recovery(part.Part):
 
     @part.internal("adopt")
     def _adopt(self, ctx: Context, me: Object, entry: dict[str, Any]) -> Reply:
-        transaction = {**entry["sale"], "token": entry["token"]}
+        buyer = self._catalog.buyer(ctx, me, entry["store"])
+        transaction = {**entry["sale"], "token": entry["token"], "buyer": buyer}
         store, sale, receipt = entry["store"], Transaction(**transaction), entry["receipt"]
         record = self._receipts.find(ctx, me, store, sale, receipt)
         record = record or self._receipts.create(ctx, me, store, sale, receipt)
-        if entry["is_debt"] and record.state != "refunded":
+        record.may_restore |= entry["state"] == "unlock"
+        is_debt = entry["state"] == "chargeback"
+        if is_debt and record.state != "refunded":
             record.state, record.refund_reason = "refunded", "chargeback"
             record.held = record.refunded = record.quantity
         # With a receipt, the store is asked again: Google Play refunds what waits for three days.
-        if entry["is_debt"] or (receipt and record.state == "pending"):
+        if is_debt or (receipt and record.state == "pending"):
             return ctx.call(record, self._fulfillment.advance)
         return ctx.call(record, self._fulfillment.update, transaction=transaction)
 
@@ -85,3 +88,15 @@ class Recovery(part.Part):
         if not result["entries"]:
             raise refusal("already_redeemed")
         return self._adopt(ctx, me, result["entries"][0])
+
+    def give_up(self, ctx: Context, record: PurchaseRecord) -> None:
+        """Keep what an erased player was still owed, and their unlock, from being lost with its record."""
+        is_paid = record.state == "paid" or (record.state == "pending" and record.is_confirmed)
+        is_owed = is_paid and has_goods(record) and not record.held
+        if is_upgraded(ctx) and (is_owed or (record.state in BOUGHT and self._catalog.is_unlock(record))):
+            names = ("quantity", "order_number", "at", "is_sandbox", "is_shared", "token", "buyer")
+            fields = {name: getattr(record, name) for name in names}
+            sale = Transaction(id=record.transaction, product=record.product_id, **fields)
+            owners = self._fulfillment.owners
+            owner = owners.owner_of(ctx, record.store, sale.id)
+            ctx.call(owner, owners.give_up, record=record.ref, store=record.store, sale=sale, is_owed=is_owed)

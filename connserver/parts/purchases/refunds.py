@@ -13,6 +13,7 @@ from connserver.parts.purchases.kinds import RefundFeed, is_upgraded
 from connserver.parts.purchases.store_jobs import StoreJobs
 from connserver.parts.purchases.stores import Refund, Transaction
 from connserver.parts.schedules import DAY_S
+from connserver.plugin.providers import is_dev
 
 POLL_S: Final = 600.0
 MIN_POLL_S: Final = 30.0
@@ -58,6 +59,18 @@ class RefundFeeds(part.Part):
         feed = ctx.objects.named(self.Feed, f"{store}.sandbox" if is_sandbox else store)
         ctx.call(feed, self._start, store=store, is_sandbox=is_sandbox, at_once=at_once)
 
+    def probe(self, ctx: Context, store: str) -> None:
+        """Poll a store before its first purchase, because a restored backup can be older than that."""
+        if self._stores[store].lists_sales and self._catalog.reconciles and is_upgraded(ctx) and not is_dev():
+            ctx.call(ctx.objects.named(self.Feed, store), self._start_quietly)
+
+    @part.internal("probe-store", create=True)
+    def _start_quietly(self, ctx: Context, me: RefundFeed) -> None:
+        if not me.store:
+            self._start(ctx, me, me.named, is_sandbox=False)
+            me.is_quiet = True
+            self._schedule(ctx, me, ctx.now)
+
     @part.internal("watch-refunds", create=True)
     def _start(
         self, ctx: Context, me: RefundFeed, store: str, is_sandbox: bool, at_once: bool = False
@@ -65,7 +78,8 @@ class RefundFeeds(part.Part):
         if not me.store:
             me.store, me.is_sandbox, me.read_until = store, is_sandbox, ctx.now
             me.timer_level = int(ctx.level)
-            me.sales_until = ctx.now - SWEEP_S  # a restored backup can be older than the first sale
+            me.sales_until = ctx.now - SWEEP_S
+        me.is_quiet = False
         self._repair(ctx, me)
         if at_once and me.due > ctx.now and not me.failures:
             self._schedule(ctx, me, min(me.due, max(ctx.now, me.read_until + MIN_POLL_S)))
@@ -100,7 +114,10 @@ class RefundFeeds(part.Part):
             self._on_success(ctx, feed)
             return
         job = self._stores[feed.store].refunds
-        ctx.background(job, then=self._on_page, since=since, until=until, page=page, sandbox=feed.is_sandbox)
+        options: dict[str, Any] = {"is_quiet": True} if feed.is_quiet else {}  # unknown to an earlier release
+        ctx.background(
+            job, then=self._on_page, since=since, until=until, page=page, sandbox=feed.is_sandbox, **options
+        )
 
     @part.internal("refunds-read")
     def _on_page(
@@ -152,6 +169,9 @@ class RefundFeeds(part.Part):
         self._schedule(ctx, feed)
 
     def _on_failure(self, ctx: Context, feed: RefundFeed, report: str, result: Result) -> None:
+        if feed.is_quiet:
+            self._schedule(ctx, feed)
+            return
         ctx.log.warning(f"cannot read {report}, will try again", store=feed.store, reason=result.reason)
         feed.failures += 1
         if feed.failures == FAILURES_BEFORE_ALERT:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -15,6 +16,17 @@ from connserver.plugin.providers import resolve
 THREADS: Final = 8
 ACKNOWLEDGE_RETRIES: Final = 20
 """About seven hours, which leaves an operator two of the three days after which Google Play refunds."""
+
+
+@contextmanager
+def _quietly(is_quiet: bool) -> Iterator[None]:
+    """Turn any failure into a refusal, which causes neither an incident nor a retry."""
+    try:
+        yield
+    except Exception:
+        if is_quiet:
+            raise Refused("not_set_up") from None
+        raise
 
 
 class StoreJobs(part.Part):
@@ -70,9 +82,12 @@ class StoreJobs(part.Part):
         resolve(self._store).acknowledge(transaction, product_id, permanent)
 
     @part.background("refunds", durable=True, retries=4, backoff_s=5, timeout_s=300)
-    def refunds(self, since: float, until: float, page: str, sandbox: bool) -> dict[str, Any]:
+    def refunds(
+        self, since: float, until: float, page: str, sandbox: bool, is_quiet: bool = False
+    ) -> dict[str, Any]:
         """Read a page of refunds."""
-        refunds, next_page = resolve(self._store).refunds(since, until, page, sandbox)
+        with _quietly(is_quiet):
+            refunds, next_page = resolve(self._store).refunds(since, until, page, sandbox)
         return {
             "refunds": [[str(refund.id), refund.reason, refund.quantity] for refund in refunds],
             "details": [[refund.at, refund.buyer] for refund in refunds],  # an earlier release lacks these

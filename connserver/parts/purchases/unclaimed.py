@@ -7,7 +7,7 @@ is therefore named after a hash of that ID, and players ask for theirs.
 from __future__ import annotations
 
 from dataclasses import asdict, replace
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from connserver import Context, Object, Ref, sensitive
 from connserver.parts import part
@@ -20,12 +20,13 @@ PAGE_ENTRIES: Final = 10
 MAX_KEPT_RECEIPT_CHARS: Final = 16_384
 
 
-def unclaimed_entry(
-    store: str, sale: Transaction, *, has_buyer: bool, is_debt: bool = False
-) -> dict[str, Any]:
-    """Describe a sale without its buyer and token. A debt is the chargeback of an erased player."""
-    anonymous = replace(sale, account="", buyer="", token="")
-    return {"store": store, "sale": asdict(anonymous), "has_buyer": has_buyer, "is_debt": is_debt}
+EntryState = Literal["waiting", "listed", "unlock", "chargeback"]
+"""A sale with or without a known buyer, or an erased player's unlock or chargeback."""
+
+
+def unclaimed_entry(store: str, sale: Transaction, state: EntryState) -> dict[str, Any]:
+    """Describe a sale without its buyer and token."""
+    return {"store": store, "sale": asdict(replace(sale, account="", buyer="", token="")), "state": state}
 
 
 class Unclaimed(part.Part):
@@ -63,13 +64,19 @@ class Unclaimed(part.Part):
 
     @part.internal("read-unclaimed")
     def read(self, ctx: Context, me: List, after: str = "", only: str = "") -> dict[str, Any]:
-        """Return a page of entries. Debts are removed, so that each is collected once."""
+        """Return a page of entries. Chargebacks are removed, so that each is collected once."""
         keys = sorted(key for key in me.entries if key > after and only in ("", key))[:PAGE_ENTRIES]
         page = [{**me.entries[key], **me.proofs[key], "key": key} for key in keys]
         for entry in page:
-            if entry["is_debt"]:
+            if entry["state"] == "chargeback":
                 self.remove(ctx, me, entry["key"])
         return {"entries": page}
+
+    @part.internal("list-products")
+    def list_products(self, ctx: Context, me: List) -> dict[str, list[str]]:
+        """Return the store's IDs of the products that wait here."""
+        paid = (entry for entry in me.entries.values() if entry["state"] != "chargeback")
+        return {"products": sorted({entry["sale"]["product"] for entry in paid})}
 
     @part.internal("expire-unclaimed")
     def _expire(self, ctx: Context, me: List) -> None:

@@ -84,6 +84,47 @@ def test_another_clusters_order_is_left_to_the_operator(game):
         recover(game, "stream", "42")
 
 
+def test_an_unlock_from_before_the_first_known_sale_is_not_sold_again(game):
+    buy_on_steam(other := Game(seed=99), product="crown")
+    game.steam.transactions |= other.steam.transactions
+    game.bob.call("shop.catalog", store="steam")
+    game.world.advance(1)
+    assert (game.order("crown"), game.owns(), game.field()) == ("already_owned", True, 7)
+
+
+def test_a_store_that_has_sold_nothing_may_lack_its_key(game):
+    game.google.refunds = None
+    game.account()
+    game.world.advance(10 * POLL_S)
+    assert not game.world.logged
+
+
+def test_erasure_loses_neither_owed_goods_nor_a_steam_unlock(game):
+    crown, game.failure = buy_on_steam(game, product="crown"), Refused("full")
+    game.steam.pay(order := game.order())
+    receipt = game.google.buy("gems")
+    assert game.redeem(order) == game.redeem(receipt) == "full"
+    game.ann.call("game.act", verb="erase")
+    game.failure = None
+    game.world.advance(POLL_S)
+    assert listed(game) == {crown: "unlock", order: "waiting", receipt: "listed"}
+    for gems in (200, 0):
+        game.redeem(receipt, again := game.world.login(f"annabel {gems}"))
+        assert (game.owns(again), game.field(player=again), listed(game)) == (True, gems, {})
+        again.call("game.act", verb="erase")
+        game.world.advance(POLL_S)
+    game.steam.refund(crown)
+    game.world.advance(POLL_S)
+    assert not listed(game)
+
+
+def test_a_switch_in_the_future_is_an_incident_and_no_reason_to_discard(game):
+    game.world.use([game.plugin(not_before=game.world.now + 7200)])
+    game.google.transactions["new"] = Transaction(id="new", product="gems", at=game.world.now)
+    assert game.redeem("new") == "plugin_error"
+    assert "`not_before` is in the future" in game.world.incidents.popitem()[1]
+
+
 def test_reconciliation_can_be_turned_off(game):
     game.world.use([game.plugin(reconcile=False)])
     lose_orders(game, 1)

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from connserver.admin.objects import call_object
-from connserver.parts import Refund
+from connserver.parts import Product, Refund, Transaction
 from connserver.testing import FakeStore
 from tests.support.operator import operator
 from tests.unit.connserver.parts.purchases.game import POLL_S, FakeSteam, Game
@@ -77,6 +77,26 @@ def test_an_erased_players_unlock_is_restored_and_keeps_its_guest():
     game.world.drop(guest)
     game.world.advance(3600)
     assert (game.field("has_crown", guest), game.field(player=guest)) == (True, 0)
+
+
+def test_an_unlock_from_before_the_switch_is_restored_without_goods(game):
+    game.world.use([game.plugin(not_before=1000)])
+    game.google.transactions["old"] = Transaction(id="old", product="crown", at=999)
+    assert (game.redeem("old"), game.owns(), game.field()) == ("delivered", True, 0)
+
+
+def test_a_product_can_be_made_permanent_later(game):
+    game.world.use([game.plugin(catalog={"crown": Product()})])
+    game.redeem(game.google.buy("crown"))
+    game.world.use([game.plugin()])
+    assert game.owns()
+
+
+def test_an_open_order_is_not_charged_once_the_unlock_is_restored(game):
+    order = game.order("crown")
+    game.redeem(game.google.buy("crown"))
+    game.steam.pay(order)
+    assert game.redeem(order) == "cancelled"
 
 
 def test_family_copies_unlock_without_goods(game):
