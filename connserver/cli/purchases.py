@@ -70,7 +70,8 @@ def purchase_command() -> None:
 def list_command(context: click.Context, as_json: bool) -> None:
     """List the paid purchases that no player has received.
 
-    Steam and the App Store report them every ten minutes. Google Play has no such report.
+    The reports of Steam and the App Store are read every ten minutes, once a player has opened the shop.
+    Google Play has no such report.
 
     \b
     Example:

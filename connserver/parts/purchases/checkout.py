@@ -56,7 +56,7 @@ class Checkout(part.Part):
 
     def _show(self, ctx: Context, me: Object, store: str, currency: str) -> dict[str, Any]:
         self._recovery.collect(ctx, me)
-        self.fulfillment.owners.feeds.probe(ctx, store)
+        self.fulfillment.owners.feeds.probe(ctx)
         owned, products = self.fulfillment.owned(ctx, me), {}
         for product_id, key in self._catalog.store(store).products.items():
             product = self._catalog.products[key]

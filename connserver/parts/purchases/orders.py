@@ -105,7 +105,7 @@ class Orders(part.Part):
             return ctx.call(
                 earlier, self._fulfillment.advance, then=self._on_replaced, order=order, replaced=earlier.ref
             )
-        self._fulfillment.owners.feeds.probe(ctx, store)
+        self._fulfillment.owners.feeds.probe(ctx)
         order_id, is_sandbox = new_order_id(ctx, me.named), self._catalog.may_test(ctx, me, store)
         record = self._fulfillment.create(
             ctx, me, store, product, order_id, receipt=order_id, quantity=quantity, is_sandbox=is_sandbox

@@ -59,10 +59,12 @@ class RefundFeeds(part.Part):
         feed = ctx.objects.named(self.Feed, f"{store}.sandbox" if is_sandbox else store)
         ctx.call(feed, self._start, store=store, is_sandbox=is_sandbox, at_once=at_once)
 
-    def probe(self, ctx: Context, store: str) -> None:
-        """Poll a store before its first purchase, because a restored backup can be older than that."""
-        if self._stores[store].lists_sales and self._catalog.reconciles and is_upgraded(ctx) and not is_dev():
-            ctx.call(ctx.objects.named(self.Feed, store), self._start_quietly)
+    def probe(self, ctx: Context) -> None:
+        """Poll the stores before their first purchases, because a restored backup can be older than those."""
+        if self._catalog.reconciles and is_upgraded(ctx) and not is_dev():
+            for name, store in self._stores.items():
+                if store.lists_sales:
+                    ctx.call(ctx.objects.named(self.Feed, name), self._start_quietly)
 
     @part.internal("probe-store", create=True)
     def _start_quietly(self, ctx: Context, me: RefundFeed) -> None:
