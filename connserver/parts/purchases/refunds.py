@@ -81,16 +81,22 @@ class RefundFeeds(part.Part):
             me.store, me.is_sandbox, me.read_until = store, is_sandbox, ctx.now
             me.timer_level = int(ctx.level)
             me.sales_until = ctx.now - SWEEP_S
+            self._schedule(ctx, me)
         me.is_quiet = False
-        self._repair(ctx, me)
-        if at_once and me.due > ctx.now and not me.failures:
-            self._schedule(ctx, me, min(me.due, max(ctx.now, me.read_until + MIN_POLL_S)))
+        self._ensure_timer(ctx, me, at_once=at_once)
 
     @part.internal("repair-feed")
     def _repair(self, ctx: Context, me: RefundFeed) -> None:
-        """Set the timer if the feed is new, its last poll never ended, or the clock was set back."""
-        if not ctx.now - OVERLAP_S < me.due <= ctx.now + POLL_S:
-            self._schedule(ctx, me)
+        """Runs hourly and on a new primary, which may have started from a backup."""
+        self._ensure_timer(ctx, me, at_once=True)
+
+    def _ensure_timer(self, ctx: Context, feed: RefundFeed, *, at_once: bool) -> None:
+        if (
+            not ctx.now - OVERLAP_S < feed.due <= ctx.now + POLL_S
+        ):  # a poll never ended, or the clock has jumped
+            self._schedule(ctx, feed, ctx.now)
+        elif at_once and feed.due > ctx.now and not feed.failures:
+            self._schedule(ctx, feed, min(feed.due, max(ctx.now, feed.read_until + MIN_POLL_S)))
 
     def _schedule(self, ctx: Context, feed: RefundFeed, due: float = 0.0) -> None:
         feed.due = due or ctx.now + POLL_S
@@ -101,7 +107,7 @@ class RefundFeeds(part.Part):
         """Begin a poll. The timer with an `outage` stays parked, and alerts, until a poll succeeds."""
         if outage is not None:
             raise RuntimeError(f"the reports of {me.store} cannot be read; polling continues: {outage}")
-        me.sales_until = me.sales_until or me.read_until
+        me.due = ctx.now
         if ctx.now - me.read_until > OVERLAP_S and not (me.failures or me.is_sandbox or self._has_sales(me)):
             ctx.log.warning(
                 "after a restore, pass the store's later orders to `cs-cluster purchase recover`",

@@ -92,6 +92,16 @@ def test_an_unlock_from_before_the_first_known_sale_is_not_sold_again(game):
     assert (game.order("crown"), game.owns(), game.field()) == ("already_owned", True, 7)
 
 
+@pytest.mark.parametrize("downtime_s", [60, 86_400])
+def test_the_reports_are_read_right_after_a_start(game, downtime_s):
+    buy_on_steam(game)
+    game.world.advance(60)
+    orders = lose_orders(game, 1)
+    game.world.restart(downtime_s)
+    game.world.advance(5)
+    assert [*listed(game)] == orders
+
+
 def test_a_store_that_has_sold_nothing_may_lack_its_key(game):
     game.google.refunds = None
     game.account()
