@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from connserver.admin.client import Admin
+from connserver.admin.entities import read_object
 from connserver.admin.methods import call_method, find_parts, part_name
 from connserver.admin.objects import list_objects
 from connserver.admin.operations import Effect, Name, Text, operation
@@ -28,6 +32,7 @@ class SaleRow(AdminRecord):
     quantity: int
     at: str | None
     state: str
+    player: str = ""
 
 
 class SaleList(AdminRecord):
@@ -59,7 +64,11 @@ def recover_order(admin: Admin, store: Name, order: Name, user: Text = "") -> Sa
         if user and state in UNCLAIMED:
             _call(admin, "user", user, f"{shop}.assign", store=store, transaction=sale["id"])
             state = "delivered"
-        rows.append(_row(store, sale, state))
+        player = ""
+        if record := _call(admin, *owner, f"{shop}.find-holder")["record"]:
+            with suppress(NotFound):  # the player was erased
+                player = read_object(admin, parse_oid(record)).fields["player"]
+        rows.append(replace(_row(store, sale, state), player=player))
     if not rows:
         raise NotFound(f"{store} has no order {order} for this game; copy the number from the invoice")
     return SaleList(rows)

@@ -37,20 +37,14 @@ from connserver.util.text_file import decode_text
 MAX_FILE_BYTES: Final = 64 * 2**20
 MAX_FAILURES: Final = 5
 """After this many in a row, the store or the cluster is down."""
-STATES: Final = {
-    "waiting": "waits for its buyer",
-    "listed": "its buyer is unknown",
-    "chargeback": "an erased player's chargeback",
-    "unlock": "an erased player's unlock",
-    "already_redeemed": "already redeemed",
-}
 COLUMNS: Final[list[Column[SaleRow]]] = [
     ("time (UTC)", lambda row: readable_time(row.at) if row.at else ""),
     ("store", lambda row: row.store),
     ("order", lambda row: " = ".join(dict.fromkeys((row.order_number, row.id)))),
     ("product ID", lambda row: row.product),
     ("quantity", lambda row: row.quantity),
-    ("state", lambda row: STATES.get(row.state, row.state)),
+    ("state", lambda row: row.state),
+    ("player", lambda row: row.player),
 ]
 
 
@@ -71,7 +65,8 @@ def list_command(context: click.Context, as_json: bool) -> None:
     """List the paid purchases that no player has received.
 
     The reports of Steam and the App Store are read every ten minutes, once a player has opened the shop.
-    Google Play has no such report.
+    Google Play has no such report. A purchase that is `waiting` reaches its buyer at their next login. One
+    that is only `listed` needs `purchase recover`.
 
     \b
     Example:

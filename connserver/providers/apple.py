@@ -79,7 +79,11 @@ class AppStore(Store):
         self._unproven, self._unproven_lock = Buckets[str](), threading.Lock()
 
     def development_settings(self) -> list[str]:
-        return ["`url` is a test server; remove that option"] if self._url else []
+        settings = {
+            "`url` is a test server; remove that option": self._url,
+            'guests cannot buy in App Review; set sandbox_access="everyone"': self.sandbox_access is None,
+        }
+        return [problem for problem, applies in settings.items() if applies]
 
     def verify(self, receipt: str, sandbox: bool) -> Transaction:
         fields = unwrap(receipt)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from itertools import product
 from typing import Final, TypedDict
 
 from connserver import Context, Login, Object, Plugin, Ref, Refused
@@ -44,6 +45,7 @@ class Records(Part):
 
     def __init__(self, plugin: Plugin, name: str) -> None:
         self.on_new_password: PasswordListener = lambda ctx, record, device, keep: []
+        self.unlink_listeners: list[Callable[[Context, str, str], None]] = []  # get a player and an identity
         self.stamps = Stamps(plugin, name)
         super().__init__(plugin, name)
 
@@ -153,6 +155,8 @@ class Records(Part):
         remaining_ids = {identity_id(identity) for identity in remaining}
         record.identities, record.linking = remaining, []
         record.links = {key: link for key, link in record.links.items() if key in remaining_ids}
+        for listener, identity in product(self.unlink_listeners, unlinked):
+            listener(ctx, record.player, identity)
         return unlinked
 
     @part.internal("take-identity", create=True)

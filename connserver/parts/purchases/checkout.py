@@ -17,6 +17,8 @@ from connserver.parts.purchases.refusals import Refusals
 from connserver.parts.purchases.throttles import Throttles
 
 MAX_RECEIPT_CHARS: Final = 262_144
+ABANDONED_S: Final = 60.0
+"""After this time, an unapproved order no longer keeps a player from moving their identity."""
 
 
 class Checkout(part.Part):
@@ -28,8 +30,8 @@ class Checkout(part.Part):
         self.fulfillment = Fulfillment(plugin, name, catalog, handlers)
         self._throttles, self._refusals = Throttles(plugin, name), Refusals(plugin, name)
         self._receipts = Receipts(plugin, name, catalog, self.fulfillment, self._throttles, self._refusals)
-        self._recovery = Recovery(plugin, name, catalog, self.fulfillment, self._receipts)
-        self._orders = Orders(plugin, name, catalog, self.fulfillment, self._throttles, self._recovery)
+        self.recovery = Recovery(plugin, name, catalog, self.fulfillment, self._receipts)
+        self._orders = Orders(plugin, name, catalog, self.fulfillment, self._throttles, self.recovery)
         super().__init__(plugin, name)
 
     @part.method("catalog")
@@ -55,7 +57,7 @@ class Checkout(part.Part):
         return self._show(ctx, me, store, result["currency"] if result.ok else "")
 
     def _show(self, ctx: Context, me: Object, store: str, currency: str) -> dict[str, Any]:
-        self._recovery.collect(ctx, me)
+        self.recovery.collect(ctx, me)
         self.fulfillment.owners.feeds.probe(ctx)
         owned, products = self.fulfillment.owned(ctx, me), {}
         for product_id, key in self._catalog.store(store).products.items():
@@ -77,13 +79,12 @@ class Checkout(part.Part):
         try:
             takes_orders = self._catalog.store(store).takes_orders
             if not 0 < len(receipt) <= MAX_RECEIPT_CHARS:
-                code = "unsupported_receipt" if receipt else "bad_receipt"
-                raise Refused(code, f"a receipt has 1 to {MAX_RECEIPT_CHARS} characters")
+                raise Refused("unsupported_receipt", f"a receipt has 1 to {MAX_RECEIPT_CHARS} characters")
             if not takes_orders:
                 return self._receipts.redeem(ctx, me, store, receipt)
             for order in self.fulfillment.records(ctx, me.named, transaction=receipt.strip(), store=store):
                 return self._orders.redeem(ctx, me, order)
-            self._recovery.collect(ctx, me)  # a restore may have lost the order
+            self.recovery.collect(ctx, me)  # a restore may have lost the order
             raise Refused(
                 "unknown_receipt", f"you have no such order; send the `receipt` of {self.name}.order"
             )
@@ -93,11 +94,12 @@ class Checkout(part.Part):
     @part.guard("keep-buyer", "expiry")
     def _keep_buyer(self, ctx: Context, me: Object) -> None:
         for record in self.fulfillment.records(ctx, me.named):
-            if record.state in UNFINISHED:
+            is_order = self._catalog.takes_orders(record.store)
+            is_abandoned = self.fulfillment.is_uncharged(record) and ctx.now - record.at > ABANDONED_S
+            if record.state in UNFINISHED and not is_abandoned:
                 raise Refused("buying", "the player has an unfinished purchase")
-            if record.state == "delivered" and not (
-                has_goods(record) or record.is_moved
-            ):  # it was no payment
+            # It was no payment. An order's unlock follows its identity instead.
+            if record.state == "delivered" and not (has_goods(record) or record.is_moved or is_order):
                 raise Refused("buying", "the player holds a restored or shared unlock")
 
     def export(self, ctx: Context, me: Object) -> dict[str, list[dict[str, Any]]]:
@@ -121,7 +123,7 @@ class Checkout(part.Part):
     @part.hook("clean-records", "on_delete")
     def _delete_records(self, ctx: Context, user: str) -> None:
         for record in self.fulfillment.records(ctx, user):
-            self._recovery.give_up(ctx, record)
+            self.recovery.give_up(ctx, record)
         for kind in (self.fulfillment.Record, self._throttles.Throttle, self._refusals.Refusal):
             for stored in ctx.objects.where(kind, player=user):
                 ctx.objects.delete(stored)

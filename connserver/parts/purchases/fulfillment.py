@@ -193,6 +193,16 @@ class Fulfillment(part.Part):
         record.state, record.problem, record.receipt = "cancelled", problem[:500], ""
         ctx.timer("next", on=record).set(self._on_timer, after_s=UNPAID_S)
 
+    def is_uncharged(self, record: PurchaseRecord) -> bool:
+        """Whether a record is an open order for which no check, running or failed, can have charged."""
+        may_be_paid = record.is_confirmed or record.running_checks or record.problem
+        return record.state == "pending" and self._catalog.takes_orders(record.store) and not may_be_paid
+
+    def cancel_uncharged(self, ctx: Context, record: PurchaseRecord, problem: str) -> None:
+        """Cancel a record if it `is_uncharged`."""
+        if self.is_uncharged(record):
+            self._cancel(ctx, record, problem)
+
     # --- payment ---
 
     @part.internal("create-order")
@@ -381,12 +391,8 @@ class Fulfillment(part.Part):
     @part.internal("unlock", payment="refund")  # `on_payment` could repeat a bonus
     def _on_unlock(self, ctx: Context, me: Object, product: str) -> None:
         is_owned = product in self.owned(ctx, me)
-        # A running or failed check may have charged for an order.
-        for order in self.records(
-            ctx, me.named, product=product, state="pending", running_checks=0, problem=""
-        ):
-            if is_owned and self._catalog.takes_orders(order.store) and not order.is_confirmed:
-                self._cancel(ctx, order, "the player has got this unlock elsewhere")
+        for order in self.records(ctx, me.named, product=product) if is_owned else ():
+            self.cancel_uncharged(ctx, order, "the player has got this unlock elsewhere")
         ctx.tell(me, f"{self.name}.unlock", product=product, owned=is_owned)
         if self._handlers.on_unlock:
             finished(self._handlers.on_unlock(ctx, me, product, is_owned))

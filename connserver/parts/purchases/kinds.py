@@ -75,7 +75,7 @@ class PurchaseOwner(Object):
     holder: Ref[Object] | None = None
     """The record that has last restored this unlock."""
     is_orphaned: bool = False
-    """The holder of this unlock was erased."""
+    """The holder of this unlock was erased, or has unlinked its buyer's identity."""
     is_moving: bool = False
     moves: int = 0
     refunded: int = 0

@@ -129,7 +129,7 @@ class Owners(part.Part):
         sale: Transaction,
         is_owed: bool,
     ) -> None:
-        """Free the purchase of an erased player: goods that they were still owed, or else their unlock."""
+        """Free the goods that an erased player was still owed, or else an unlock."""
         if is_owed and me.record in (None, record):
             me.record, me.holder = None, None if me.holder == record else me.holder
             self._on_sale(ctx, me, store, sale, is_requested=True)
@@ -201,6 +201,10 @@ class Owners(part.Part):
             me.was_listed = False  # the next poll reports it again
             return result
         return str(entry["state"])
+
+    @part.internal("find-holder")
+    def _find_holder(self, ctx: Context, me: PurchaseOwner) -> dict[str, Any]:
+        return {"record": me.holder or me.record}
 
     @part.internal("read-listed")
     def read_listed(self, ctx: Context, me: PurchaseOwner) -> dict[str, Any] | Reply:

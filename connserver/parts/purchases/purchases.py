@@ -12,6 +12,7 @@ from typing import Any
 
 from connserver import Context, Object, Plugin, Reply, Result
 from connserver.parts import part
+from connserver.parts.accounts import Accounts
 from connserver.parts.purchases.catalog import Catalog
 from connserver.parts.purchases.checkout import Checkout
 from connserver.parts.purchases.fulfillment import Handlers, RedeemedPurchase
@@ -110,6 +111,8 @@ class Purchases(part.Part):
                 reconcile=reconcile,
             )
             self._checkout = Checkout(plugin, name, shop, Handlers(deliver, on_refund, on_unlock))
+            if isinstance(accounts := getattr(buyer, "__self__", None), Accounts):
+                accounts._records.unlink_listeners.append(self._checkout.recovery.on_unlink)
             if (
                 on_unlock
                 or not (restore_unlocks and reconcile)

@@ -89,8 +89,19 @@ class Recovery(part.Part):
             raise refusal("already_redeemed")
         return self._adopt(ctx, me, result["entries"][0])
 
+    def on_unlink(self, ctx: Context, player: str, identity: str) -> None:
+        """Let ordered unlocks follow their buyer's identity, because they have no receipt to restore."""
+        store, _, buyer = identity.partition(" ")
+        for record in self._fulfillment.records(ctx, player, store=store):
+            if not self._catalog.takes_orders(store) or record.buyer not in ("", buyer):
+                continue
+            if record.state == "delivered":
+                record.buyer = buyer  # an earlier release did not store it
+                self.give_up(ctx, record)
+            self._fulfillment.cancel_uncharged(ctx, record, "its identity was unlinked")
+
     def give_up(self, ctx: Context, record: PurchaseRecord) -> None:
-        """Keep what an erased player was still owed, and their unlock, from being lost with its record."""
+        """Offer an unlock, or what an erased player was still owed, to its buyer's next player."""
         is_paid = record.state == "paid" or (record.state == "pending" and record.is_confirmed)
         is_owed = is_paid and has_goods(record) and not record.held
         if is_upgraded(ctx) and (is_owed or (record.state in BOUGHT and self._catalog.is_unlock(record))):

@@ -21,7 +21,7 @@ MAX_KEPT_RECEIPT_CHARS: Final = 16_384
 
 
 EntryState = Literal["waiting", "listed", "unlock", "chargeback"]
-"""A sale with or without a known buyer, or an erased player's unlock or chargeback."""
+"""A sale with or without a known buyer, an unlock to restore, or an erased player's chargeback."""
 
 
 def unclaimed_entry(store: str, sale: Transaction, state: EntryState) -> dict[str, Any]:

@@ -366,3 +366,9 @@ def test_keys_and_ids_work_as_pasted(apple: AppleServer) -> None:
     ):
         apple.secrets["APP_STORE_KEY"] = pasted
         assert store.verify(apple.buy("gems"), False).state == "paid"
+
+
+def test_the_production_check_asks_for_a_decision_on_the_sandbox() -> None:
+    options = {"bundle_id": "com.example.game", "key_id": "K", "issuer_id": "I"}
+    assert "App Review" in AppStore(**options).development_settings()[0]
+    assert not AppStore(**options, sandbox_access="testers").development_settings()

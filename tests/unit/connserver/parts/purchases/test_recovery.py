@@ -148,6 +148,7 @@ def test_a_consumable_of_the_previous_player_waits_for_them_or_for_support(game)
     rows = show_user(operator(game.world), "bob").refusals
     assert [row.purchase["order_number"] for row in rows] == receipts
     assert recover(game, "google", given, "bob") == ["delivered"]
+    assert recover_order(operator(game.world), "google", given).purchases[0].player == "bob"
     game.google.transactions[void] = replace(game.google.transactions[void], refunded=1)
     game.world.login("annabel")
     assert (game.field(), game.field(player=game.bob), listed(game)) == (100, 100, {})

@@ -5,9 +5,10 @@ from random import Random
 
 import pytest
 
+from connserver import Plugin
 from connserver.admin.objects import call_object
-from connserver.parts import Product, Refund, Transaction
-from connserver.testing import FakeStore
+from connserver.parts import Accounts, Product, Purchases, Refund, Transaction
+from connserver.testing import FakeSignIn, FakeStore, TestWorld
 from tests.support.operator import operator
 from tests.unit.connserver.parts.purchases.game import POLL_S, FakeSteam, Game
 
@@ -97,6 +98,31 @@ def test_an_open_order_is_not_charged_once_the_unlock_is_restored(game):
     game.redeem(game.google.buy("crown"))
     game.steam.pay(order)
     assert game.redeem(order) == "cancelled"
+
+
+def test_a_steam_unlock_follows_its_identity_despite_an_abandoned_order():
+    plugin, steam, sign_in, delivered = Plugin("game", "1"), FakeSteam("steam"), FakeSignIn("steam"), []
+    accounts = Accounts(plugin, "account", providers=[sign_in])
+    catalog = {"crown": Product(permanent=True, prices={"USD": 1}), "gems": Product(prices={"USD": 1})}
+    handlers = dict.fromkeys(("deliver", "on_refund"), lambda ctx, me, purchase: delivered.append(purchase))
+    Purchases(plugin, "shop", catalog=catalog, stores=[steam], buyer=accounts.subject, **handlers)
+    world = TestWorld([plugin])
+    phone, desktop = world.guest("phone"), world.guest("desktop")
+    phone.call("account.register", name="main", password="long enough 1")
+    desktop.call("account.connect", provider="steam", token=sign_in.token("7"))
+    crown, gems = (desktop.call("shop.order", store="steam", product=each)["receipt"] for each in catalog)
+    steam.pay(crown)
+    world.advance(61)
+    desktop.call("account.enter", name="main", password="long enough 1")
+    desktop.call("account.register", name="spare", password="long enough 2")
+    assert phone.call("account.connect", provider="steam", token=sign_in.token("7"), move=True)["user"]
+    phone.call("shop.catalog", store="steam")
+    owned = [
+        each.call("shop.catalog", store="steam")["products"]["crown"]["owned"] for each in (phone, desktop)
+    ]
+    assert (owned, len(delivered)) == ([True, False], 1)
+    assert desktop.call("shop.redeem", store="steam", receipt=gems)["code"] == "cancelled"
+    world.check()
 
 
 def test_family_copies_unlock_without_goods(game):
