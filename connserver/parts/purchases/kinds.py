@@ -102,7 +102,7 @@ class RefundFeed(TimerOwner):
     failures: int = 0
     sales_until: float = 0.0
     is_quiet: bool = False
-    """The store has sold nothing yet. It may not be set up, so its failures are not reported."""
+    """The store has sold nothing yet. It may not be set up, so its failures are only logged."""
 
 
 def is_upgraded(ctx: Context) -> bool:

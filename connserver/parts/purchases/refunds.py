@@ -177,11 +177,9 @@ class RefundFeeds(part.Part):
         self._schedule(ctx, feed)
 
     def _on_failure(self, ctx: Context, feed: RefundFeed, report: str, result: Result) -> None:
-        if feed.is_quiet:
-            self._schedule(ctx, feed)
-            return
         ctx.log.warning(f"cannot read {report}, will try again", store=feed.store, reason=result.reason)
-        feed.failures += 1
+        if not feed.is_quiet:
+            feed.failures += 1
         if feed.failures == FAILURES_BEFORE_ALERT:
             ctx.timer("outage").set(self._poll, after_s=0, outage=result.reason)
         self._schedule(ctx, feed)

@@ -9,6 +9,7 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from connserver import Plugin, Refused
+from connserver.errors import ConnServerError
 from connserver.parts import part
 from connserver.parts.purchases.stores import Order, OrderingStore, Product, Store, Transaction
 from connserver.plugin.providers import resolve
@@ -20,12 +21,12 @@ ACKNOWLEDGE_RETRIES: Final = 20
 
 @contextmanager
 def _quietly(is_quiet: bool) -> Iterator[None]:
-    """Turn any failure into a refusal, which causes neither an incident nor a retry."""
+    """Turn an outage, or a missing or rejected key, into a refusal, without an incident or a retry."""
     try:
         yield
-    except Exception:
+    except ConnServerError as error:
         if is_quiet:
-            raise Refused("not_set_up") from None
+            raise Refused("not_set_up", str(error)) from None
         raise
 
 
