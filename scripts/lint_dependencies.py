@@ -24,7 +24,7 @@ EXTRAS = {
 """The packages and modules that may import an extra's libraries."""
 STANDARD = {*sys.stdlib_module_names, "_typeshed", "compression"}  # `compression` is new in Python 3.14
 COMPETITORS = {"grpc", "nats", "wsproto"}
-"""What benchmarks compare ConnServer with. Whoever runs one installs them."""
+"""Libraries that benchmarks compare ConnServer with. They are installed manually."""
 
 
 def declared_libraries(extra: str | None) -> set[str]:

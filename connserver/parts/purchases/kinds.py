@@ -57,7 +57,7 @@ class PurchaseRecord(Object):
     is_shared: bool = False
     buyer: str = ""
     may_restore: bool = False
-    """The player has presented the receipt of this unlock, so a claim takes it from its holder."""
+    """The player has this unlock's receipt or its buyer's identity, so a claim takes it from its holder."""
     # From the owner's `Status`:
     is_restored: bool = False
     is_moved: bool = False

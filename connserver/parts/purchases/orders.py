@@ -1,4 +1,4 @@
-"""Begins purchases in an `OrderingStore`, and never lets a player pay twice for one unlock."""
+"""Begins purchases in an `OrderingStore`, and refuses to sell an unlock that a player has."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ class Purchases(part.Part):
       away or refunded, for games that copy `owns` into a field. It can run many times, so it gives no goods.
     * `buyer(ctx, me, store)`: returns the player's verified Steam ID. Pass `accounts.subject`.
     * `tester_role`: players with this role can make [test purchases](purchases.md#test-purchases).
-    * `not_before`: refuses purchases from before this Unix time, which your former code has delivered.
+    * `not_before`: purchases from before this Unix time get no goods, because your former code gave them.
     * `restore_unlocks`: whether a permanent product moves to the player who presents its receipt.
     * `reconcile`: whether to search the stores' reports for [lost purchases](purchases.md#lost-purchases).
 

@@ -55,7 +55,7 @@ class RefundFeeds(part.Part):
         self.plugin.internal(create=True)(find_order)
 
     def watch(self, ctx: Context, store: str, is_sandbox: bool, *, at_once: bool = False) -> None:
-        """Start polling a store, if this is its first purchase. `at_once` brings the next poll forward."""
+        """Start polling a store, unless that has begun. `at_once` brings the next poll forward."""
         feed = ctx.objects.named(self.Feed, f"{store}.sandbox" if is_sandbox else store)
         ctx.call(feed, self._start, store=store, is_sandbox=is_sandbox, at_once=at_once)
 
