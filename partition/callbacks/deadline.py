@@ -146,6 +146,7 @@ class Deadline:
         self._interval_s = self._heartbeat_at = self._cpu_s = self._cpu_read_at = 0.0
         self._is_in_alarm = False
         self._missed = 0
+        self._was_idle = False
         self._charged: tuple[float, float, ThreadUsage] | None = None
         """The start of the callback that was charged last, its total, and the counters at that alarm."""
         self._armed = threading.current_thread() is threading.main_thread()
@@ -172,7 +173,8 @@ class Deadline:
         usage, total_s, used_s = ThreadUsage.read(), 0.0, self._interval_s
         if self._charged is not None and self._charged[0] == started:
             _, total_s, earlier = self._charged
-            used_s = usage.used_since(earlier, self._interval_s)
+            used_s = usage.used_since(earlier, self._interval_s, was_idle=self._was_idle)
+            self._was_idle = usage.is_idle_since(earlier)
         used_s += self._missed * self._interval_s
         # A long call of C code delays the alarm as a stall does, but uses CPU time.
         used_s = max(used_s, sampled_thread_time() - self._cpu_s - MAX_KERNEL_TICK_S)

@@ -32,12 +32,23 @@ class ThreadUsage(NamedTuple):
         """Return the current values."""
         return cls(time.monotonic(), time.thread_time(), time.process_time(), *context_switches())
 
-    def used_since(self, earlier: ThreadUsage, interval_s: float) -> float:
-        """Return the seconds that count since the previous alarm: not much more than one interval."""
+    def is_idle_since(self, earlier: ThreadUsage) -> bool:
+        """Whether the thread has had time to compute since the previous alarm, and has not."""
+        return self.cpu_s - earlier.cpu_s < COMPUTING_S <= self.wall_s - earlier.wall_s
+
+    def used_since(self, earlier: ThreadUsage, interval_s: float, *, was_idle: bool) -> float:
+        """Return the seconds that count since the previous alarm: not much more than one interval.
+
+        `was_idle` describes the interval before that alarm.
+        """
         wall_s, cpu_s = self.wall_s - earlier.wall_s, self.cpu_s - earlier.cpu_s
         max_s = LATE_INTERVALS * interval_s
         has_shared_gil = self.process_cpu_s - earlier.process_cpu_s - cpu_s >= COMPUTING_S
-        was_delayed = has_shared_gil or self.preempted != earlier.preempted or wall_s > max_s
+        was_preempted = self.preempted != earlier.preempted
+        was_delayed = has_shared_gil or was_preempted or wall_s > max_s
         has_blocked = self.blocked is None or self.blocked != earlier.blocked
-        has_waited = has_blocked and (cpu_s < COMPUTING_S or not was_delayed)
+        # A thread that is preempted during its turn with the GIL looks like a blocked one, but rarely twice
+        # in a row.
+        has_lost_turn = has_shared_gil and was_preempted and not was_idle
+        has_waited = has_blocked and not has_lost_turn and (cpu_s < COMPUTING_S or not was_delayed)
         return min(max(wall_s if has_waited else cpu_s, MIN_SHARE * interval_s), max_s)

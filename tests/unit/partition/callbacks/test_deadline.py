@@ -6,6 +6,8 @@ import random
 import subprocess
 import sys
 import time
+from itertools import accumulate
+from operator import add
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -140,7 +142,28 @@ def test_only_a_handlers_own_time_counts(
     ],
 )
 def test_the_time_that_counts_between_two_alarms(usage: ThreadUsage, used_s: float) -> None:
-    assert usage.used_since(ThreadUsage(0, 0, 0, 0, 0), 0.03) == pytest.approx(used_s)
+    assert usage.used_since(ThreadUsage(0, 0, 0, 0, 0), 0.03, was_idle=True) == pytest.approx(used_s)
+
+
+COMPUTES, LOSES_TURN = ThreadUsage(0.03, 0.003, 0.01, 5, 2), ThreadUsage(0.03, 0.0005, 0.01, 5, 1)
+
+
+@pytest.mark.parametrize(
+    ("intervals", "total_s"),
+    [
+        pytest.param([COMPUTES, LOSES_TURN] * 2, 0.03 + 4 * 0.003, id="computing"),
+        pytest.param([LOSES_TURN] * 4, 0.003 + 4 * 0.03, id="blocked"),
+    ],
+)
+def test_a_preempted_turn_with_the_gil_is_no_wait(intervals, total_s, monkeypatch) -> None:
+    readings = accumulate([COMPUTES, *intervals], lambda a, b: ThreadUsage(*map(add, a, b)))
+    monkeypatch.setattr(ThreadUsage, "read", readings.__next__)
+    monkeypatch.setattr("partition.callbacks.deadline.set_alarm", Mock())
+    monkeypatch.setattr("partition.callbacks.deadline.sampled_thread_time", lambda: 0.0)
+    deadline = Deadline(0.24, lambda: False)
+    with deadline:
+        totals = [deadline.charge(0.0, 60.0) for _ in range(5)]
+    assert totals[-1] == pytest.approx(total_s)
 
 
 def test_time_limits_of_cluster_toml_apply_by_plugin_and_group(tmp_path: Path) -> None:
