@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import json
 import os
 from collections.abc import Generator
 from pathlib import Path
@@ -15,7 +14,7 @@ from connserver.telemetry import lines
 from tests import distribution, suites
 from tests.support import alert_coverage
 
-pytest_plugins = ["tests.isolation"]
+pytest_plugins = ["tests.isolation", "tests.worker_events"]
 
 ROOT = Path(__file__).resolve().parent
 
@@ -44,6 +43,8 @@ INDEPENDENT = ("install/test_install.py", "simulation/test_whole.py", "simulatio
 
 FILTERS = ("keyword", "markexpr", "deselect", "ignore", "ignore_glob", "lf")
 """The options of pytest that leave tests out."""
+
+LAST_FILE = pytest.StashKey[Path]()
 
 
 class EarlyFailures:
@@ -103,9 +104,16 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup() -> None:
-    """Collect garbage between tests, when a world is scanned only once and is still in the CPU cache."""
-    if gc.get_count()[0] > 3_000:
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Collect garbage between tests, when a world is scanned only once and is still in the CPU cache.
+
+    What survives a file is frozen, so that a test's own full collection does not scan the whole run.
+    """
+    if item.config.stash.get(LAST_FILE, None) != item.path:
+        item.config.stash[LAST_FILE] = item.path
+        gc.collect()
+        gc.freeze()
+    elif gc.get_count()[0] > 3_000:
         gc.collect(1)
 
 
@@ -139,19 +147,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.xdist_group(SERIAL))
         elif name not in INDEPENDENT:
             item.add_marker(pytest.mark.xdist_group(name))
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_report_to_serializable(report: object) -> Generator[None, Any, Any]:
-    """Pack the reports of passed tests. xdist's own serializer takes longer than a typical unit test."""
-    data = yield
-    is_plain = type(report) is pytest.TestReport and report.passed and not report.user_properties
-    return {"packed": json.dumps(data)} if is_plain else data
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_report_from_serializable(data: dict[str, Any]) -> None:
-    data.update(json.loads(data.pop("packed", "{}")))
 
 
 def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:

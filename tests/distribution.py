@@ -59,6 +59,9 @@ class Distribution(LoadGroupScheduling):
     """Gives a worker the first group, in test order, of the load that it prefers."""
 
     def _assign_work_unit(self, node: WorkerController) -> None:
+        assigned = self.assigned_work.get(node, {})
+        for group in [group for group, tests in assigned.items() if all(tests.values())]:
+            del assigned[group]  # xdist would count its tests again after every test
         for load in ADDITIONAL.get(node.gateway.id, tuple(Load)):
             if first := next((group for group in self.workqueue if load_of(group) is load), None):
                 self.workqueue.move_to_end(first, last=False)
