@@ -6,17 +6,18 @@ with its place; reading continues with its default, so that one run of `check` s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import MISSING, dataclass, field, fields
 from os.path import normpath
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin
 
 from connserver import system
 from connserver.config.positions import BACKSLASH_REMEDY, Where
 from connserver.config.schema import LIMIT_RANGES, OTHER_LIMIT, ClusterConfig, Endpoint, Form, OneOf, Range
 from connserver.limits import Limits
+from connserver.protocol.introspection import hints_of
 
 Section = TypeVar("Section")
 
@@ -61,7 +62,7 @@ class Reader:
 
     def document(self, values: dict[str, Any]) -> dict[str, Any]:
         """Read all sections of a cluster.toml; returns the arguments of ClusterConfig."""
-        hints = get_type_hints(ClusterConfig)
+        hints = hints_of(ClusterConfig)
         sections = {name: hint for name, hint in hints.items() if name not in ("file", "local")}
         self._report_unknown(values, sections, (), "section")
         out: dict[str, Any] = {}
@@ -215,9 +216,9 @@ def shown(value: Any) -> str:
     return text if len(text) <= MAX_VALUE_CHARS else text[: MAX_VALUE_CHARS - 1] + "…"
 
 
-def section_hints(cls: type[Any]) -> dict[str, Any]:
+def section_hints(cls: type[Any]) -> Mapping[str, Any]:
     """The annotations of a section's keys, with their ranges."""
-    hints = get_type_hints(cls, include_extras=True)
+    hints = hints_of(cls, include_extras=True)
     if cls is Limits:
         return {name: Annotated[hint, LIMIT_RANGES.get(name, OTHER_LIMIT)] for name, hint in hints.items()}
     return hints

@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 from dataclasses import fields, is_dataclass, replace
 from pathlib import Path
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, get_args, get_origin
 
 from connserver.config.schema import ClusterConfig
+from connserver.protocol.introspection import hints_of
 
 
 def to_text(config: ClusterConfig) -> str:
@@ -43,7 +44,7 @@ def _plain(value: Any) -> Any:
 def _build(hint: Any, value: Any) -> Any:
     """Convert JSON to the value of a field with this annotation."""
     if is_dataclass(hint) and isinstance(hint, type):
-        hints = get_type_hints(hint)
+        hints = hints_of(hint)
         return hint(**{name: _build(hints[name], item) for name, item in value.items() if name in hints})
     options = (hint, *get_args(hint))
     if isinstance(value, list):

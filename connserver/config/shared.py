@@ -14,12 +14,13 @@ from collections.abc import Iterator
 from dataclasses import Field, fields, replace
 from hashlib import blake2b
 from pathlib import Path
-from typing import Any, Final, get_args, get_type_hints
+from typing import Any, Final, get_args
 
 from connserver.config.changes import Change, change_of
 from connserver.config.differences import Difference, differences
 from connserver.config.reading import Reader
 from connserver.config.schema import CLUSTER_SECTIONS, HOST_KEYS, ClusterConfig, Endpoint
+from connserver.protocol.introspection import hints_of
 
 NOT_SHARED: Final = frozenset({"file", "local"})
 
@@ -36,7 +37,7 @@ def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
     """Return this host's configuration with the shared settings in `text`. Raises ValueError if invalid."""
     try:
         document = json.loads(text)
-        hints = get_type_hints(ClusterConfig)
+        hints = hints_of(ClusterConfig)
         known = {
             name: _drop_unknown(hints[name], document[name]) for name, _ in _sections() if name in document
         }

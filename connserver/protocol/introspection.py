@@ -17,16 +17,23 @@ from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_built_ins: dict[int, object] = {}
+"""By ID, because a plugin's class need not be hashable."""
+
 
 def is_built_in(definition: object) -> bool:
     """Whether this is a class or function of Python or the server, and not a copy or wrapper of one."""
     if not isinstance(definition, (type, FunctionType)):
         return False
+    if id(definition) in _built_ins:
+        return True
     if str(definition.__module__).partition(".")[0] not in ("builtins", "connserver", "partition"):
         return False
     owner: object = sys.modules.get(definition.__module__)
     for name in definition.__qualname__.split("."):
         owner = getattr(owner, name, None)
+    if owner is definition:
+        _built_ins[id(definition)] = definition
     return owner is definition
 
 

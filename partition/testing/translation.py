@@ -35,7 +35,7 @@ def translate(value: Any, counterpart: Callable[[type], type | None]) -> Any:
     cls = type(value)
     if value is None or cls in (str, int, float, bool, bytes):
         return value
-    if members_of(cls):
+    if cls not in (dict, list, tuple) and members_of(cls):
         return _translate_record(value, counterpart)
     if not issubclass(cls, dict | list | tuple | set | frozenset):
         return value
