@@ -436,15 +436,24 @@ def assemble_once() -> Iterator[None]:
         yield
 
 
+def outcome(name: str, fault: str, groups: int) -> str:
+    scene = Scene(groups, HANDLERS[name].target)
+    result = FAULTS[fault](scene, name)
+    for group in scene.cluster.groups:
+        group.check_invariants()
+    return result
+
+
 @pytest.mark.parametrize(("name", "fault"), CELLS)
 def test_rule(name: str, fault: str) -> None:
-    outcomes = {}
-    for groups in (2, 4) if fault in OUTAGES else (1, 2, 4):
-        scene = Scene(groups, HANDLERS[name].target)
-        outcomes[groups] = FAULTS[fault](scene, name)
-        for group in scene.cluster.groups:
-            group.check_invariants()
-    expected = dict.fromkeys(outcomes, rule(name, fault))
-    if 1 in expected:  # a single group lends nothing, so no read is stale and nothing is skipped
-        expected[1] = RULES[fault][HANDLERS[name].policy] if fault in SKIPPED else expected[1]
-    assert outcomes == expected, outcomes
+    assert outcome(name, fault, groups=2) == rule(name, fault)
+
+
+@pytest.mark.slow
+@pytest.mark.ci
+@pytest.mark.parametrize(("name", "fault"), CELLS)
+def test_a_rule_holds_with_any_number_of_groups(name: str, fault: str) -> None:
+    assert outcome(name, fault, groups=4) == rule(name, fault)
+    if fault not in OUTAGES:  # a single group lends nothing, so no read is stale and nothing is skipped
+        expected = RULES[fault][HANDLERS[name].policy] if fault in SKIPPED else rule(name, fault)
+        assert outcome(name, fault, groups=1) == expected
