@@ -54,7 +54,7 @@ def append_attachments(
 
 def _served_files(config: ClusterConfig, warn: Callable[[str], None]) -> Iterator[tuple[PurePath, Path]]:
     """Yield the name and real path of each file that gateways serve, which excludes secrets and backups."""
-    from connserver.runtime.web_files.lookup import WELL_KNOWN
+    from connserver.runtime.web_files.lookup import WELL_KNOWN, is_hidden
     from connserver.runtime.web_files.site import Site
 
     if config.gateway.files is None:
@@ -71,7 +71,7 @@ def _served_files(config: ClusterConfig, warn: Callable[[str], None]) -> Iterato
                     yield relative, path
             elif real.is_relative_to(root) and real not in parents:  # a link can lead to a parent
                 for child in () if site.private.classify_directory(real) else sorted(real.iterdir()):
-                    if not child.name.startswith(".") or (child.name == WELL_KNOWN and not parents):
+                    if not is_hidden(child.name) or (child.name == WELL_KNOWN and not parents):
                         yield from walk(relative / child.name, (*parents, real))
         except OSError as error:
             warn(f"Warning: the backup lacks {root / relative}: {error.strerror}.")

@@ -15,6 +15,13 @@ from connserver import system
 
 INDEX: Final = "index.html"
 WELL_KNOWN: Final = ".well-known"
+HIDDEN_ON_WINDOWS: Final = ("desktop.ini", "thumbs.db")
+"""Explorer leaves these in folders. Thumbs.db has thumbnails even of pictures that were deleted."""
+
+
+def is_hidden(name: str) -> bool:
+    """Whether a file manager hides this name, so that the author does not know that the file is there."""
+    return name.startswith(".") or name.lower() in HIDDEN_ON_WINDOWS
 
 
 def requested_path(target: str) -> PurePath | None:
@@ -30,7 +37,7 @@ def requested_path(target: str) -> PurePath | None:
         return None
     names = [name for name in path.split("/") if name]
     visible = names[1:] if names[:1] == [WELL_KNOWN] else names
-    if any(name.startswith(".") for name in visible):
+    if any(map(is_hidden, visible)):
         return None
     if names and not system.is_safe_relative_path("/".join(names)):
         return None
@@ -46,7 +53,7 @@ def resolve(root: Path, relative: PurePath) -> Path | None:
             return None
         # Path.resolve raises RuntimeError for a loop of links before Python 3.13.
         path = Path(os.path.realpath(requested, strict=True))
-        is_served = path.is_relative_to(root) and not path.name.startswith(".") and path.is_file()
+        is_served = path.is_relative_to(root) and not is_hidden(path.name) and path.is_file()
     except OSError:
         return None
     return path if is_served else None

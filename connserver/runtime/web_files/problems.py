@@ -10,7 +10,7 @@ from typing import Final
 
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError
-from connserver.runtime.web_files.lookup import WELL_KNOWN, resolve
+from connserver.runtime.web_files.lookup import WELL_KNOWN, is_hidden, resolve
 from connserver.runtime.web_files.private import PrivateFiles
 from connserver.runtime.web_files.site import Site
 
@@ -85,7 +85,7 @@ def _classify_entries(
     for parent, directories, files in os.walk(root, followlinks=follow_links):
         subdirectories, directories[:] = set(directories), []
         for name in sorted([*subdirectories, *files]):
-            if name.startswith(".") and name != WELL_KNOWN:
+            if is_hidden(name) and name != WELL_KNOWN:
                 continue
             path = Path(parent, name)
             kind = _classify(private, root, path)

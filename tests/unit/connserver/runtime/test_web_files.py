@@ -99,7 +99,7 @@ def test_any_file_name_is_served(tmp_path: Path, name: str) -> None:
 
 @pytest.mark.posix("symbolic links")
 def test_only_the_top_level_well_known_directory_is_not_hidden(tmp_path: Path) -> None:
-    hidden = [".env", ".well-known/.env", "sub/.well-known/x", ".git/config"]
+    hidden = [".env", ".well-known/.env", "sub/.well-known/x", ".git/config", "art/Thumbs.db"]
     site = serve(tmp_path, dict.fromkeys([*hidden, ".well-known/apple-app-site-association"], b"{}"))
     assert get(site, "/.well-known/apple-app-site-association").headers["content-type"] == "application/json"
     for name in (*hidden, ".well-known/../.env", "x" * 5_000):
