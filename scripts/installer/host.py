@@ -8,10 +8,18 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from io import TextIOWrapper
 from pathlib import Path
 from typing import NoReturn
 
 CAN_PROFILE = sys.platform != "win32"
+
+
+def configure_output() -> None:
+    """Write UTF-8, as cs-cluster does. Windows would write its ANSI code page to pipes and files."""
+    needs_utf8 = sys.platform == "win32" and "PYTHONIOENCODING" not in os.environ
+    if needs_utf8 and isinstance(sys.stderr, TextIOWrapper):
+        sys.stderr.reconfigure(encoding="utf-8", errors="backslashreplace")
 
 
 def succeeds(command: list[str]) -> bool:

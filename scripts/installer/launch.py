@@ -17,6 +17,7 @@ INTERRUPTED = 130
 
 
 def main(clone: Path, script: str, arguments: list[str]) -> NoReturn:
+    host.configure_output()
     try:
         call = Call(Environment(clone), host.as_typed(script, clone), arguments)
         if not call.can_run_here():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import io
 import re
 import shutil
 import subprocess
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.installer import host
+from scripts.installer import host, say
 from scripts.installer.environment import Environment
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -45,6 +46,17 @@ def test_an_environment_whose_libraries_are_loaded_is_in_use(environment: Enviro
     import zmq  # noqa: F401
 
     assert host.runs_cluster(Path(sys.prefix)) and not host.runs_cluster(environment.path)
+
+
+def test_piped_messages_are_utf8_on_windows(monkeypatch: pytest.MonkeyPatch) -> None:
+    pipe = io.BytesIO()
+    with monkeypatch.context() as patch:
+        patch.delenv("PYTHONIOENCODING", raising=False)
+        patch.setattr(sys, "platform", "win32")
+        patch.setattr(sys, "stderr", io.TextIOWrapper(pipe, "cp1252"))
+        host.configure_output()
+        say("Zoë's 游戏")
+        assert pipe.getvalue().rstrip() == "cs: Zoë's 游戏".encode()
 
 
 def test_the_installer_needs_only_the_standard_library_of_an_old_python() -> None:
