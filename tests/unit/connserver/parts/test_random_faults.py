@@ -147,10 +147,11 @@ def test_chat_follows_names_and_an_erasure_leaves_nothing(seed: int) -> None:
     assert {(line["user"], line["name"]) for line in channel["lines"].values()} <= names.items()
 
 
-def test_every_ranked_match_is_rated_and_rewarded_once(seed: int) -> None:
+@pytest.mark.parametrize("deployments", [3, 8])
+def test_every_ranked_match_is_rated_and_rewarded_once(seed: int, deployments: int) -> None:
     world, players = crowd(seed)
     methods = ["ranked.search"] * 7 + ["ranked.cancel"]
-    for deployment in range(8):
+    for deployment in range(deployments):
         play(
             world,
             8 * seed + deployment,

@@ -386,6 +386,7 @@ def test_an_erased_purchase_leaves_no_trace_and_stays_redeemed(game: Game) -> No
     assert game.field(player=again) == 0
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize("seed", range(6))
 def test_overlapping_requests_and_refunds_leave_the_balances_right(seed: int) -> None:
     game, random = Game(seed=seed, delay_s=3), Random(seed)

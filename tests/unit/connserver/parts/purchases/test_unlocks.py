@@ -142,7 +142,7 @@ def test_neither_a_guessed_id_nor_a_shop_that_does_not_restore_moves_an_unlock(g
     assert (game.redeem(receipt, game.bob), holders(game)) == ("receipt_taken", ["annabel"])
 
 
-@pytest.mark.slow(after=3)
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("seed", range(8))
 def test_overlapping_restores_refunds_and_reversals(seed):
     game, random = Game(seed=seed, delay_s=2, partitions=4), Random(seed)
