@@ -9,12 +9,14 @@ import pytest
 from connserver import Plugin
 from connserver.parts import Blocks, Presence, blocks
 from partition.testing import Client, TestWorld
+from tests.support.assembled import assembled_world
 from tests.support.social_game import social_game
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 
 @pytest.fixture
 def world() -> TestWorld:
-    return TestWorld([social_game()], partitions=3)
+    return assembled_world([shared_plugin(social_game)], partitions=3)
 
 
 def friends(client: Client) -> dict[str, Any]:

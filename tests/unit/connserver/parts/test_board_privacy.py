@@ -10,7 +10,9 @@ from connserver.limits import LARGEST_INTEGER
 from connserver.parts import leaderboard
 from connserver.parts.ranking import order
 from partition.testing import TestWorld
+from tests.support.assembled import assembled_world
 from tests.support.boards import DAY_S, WEDNESDAY, all_rows, call, game, kinds_that_mention
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 
 def handlers_since(world: TestWorld, step: int) -> list[str]:
@@ -22,7 +24,7 @@ def test_deleted_players_leave_no_name_and_the_others_keep_their_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(order, "MAX_PAGE_ROWS", 4)
-    world, chance = TestWorld([game()], partitions=3, now=WEDNESDAY), random.Random(1)
+    world, chance = assembled_world([shared_plugin(game)], partitions=3, now=WEDNESDAY), random.Random(1)
     names = [f"player-{number:02}" for number in range(20)]
     for _ in range(2):
         world.advance(7 * DAY_S)
@@ -37,7 +39,7 @@ def test_deleted_players_leave_no_name_and_the_others_keep_their_order(
 
 
 def test_a_deletion_survives_a_crash_at_every_step() -> None:
-    world = TestWorld([game()], partitions=3, now=WEDNESDAY)
+    world = assembled_world([shared_plugin(game)], partitions=3, now=WEDNESDAY)
     for _ in range(2):
         world.advance(7 * DAY_S)
         for name in ("annabel", "bob"):
@@ -48,7 +50,7 @@ def test_a_deletion_survives_a_crash_at_every_step() -> None:
 
 
 def test_a_temporary_guest_stays_on_the_boards() -> None:
-    world = TestWorld([game()], now=WEDNESDAY)
+    world = assembled_world([shared_plugin(game)], now=WEDNESDAY)
     guest = world.login("visitor", roles=["guest"])
     guest.call("game.score", points=1)
     guest.call("logout")
@@ -57,7 +59,7 @@ def test_a_temporary_guest_stays_on_the_boards() -> None:
 
 def test_players_who_never_scored_cost_the_boards_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leaderboard, "FILTERS", 1)
-    world = TestWorld([game()], now=WEDNESDAY)
+    world = assembled_world([shared_plugin(game)], now=WEDNESDAY)
     call(world, "ann", "game.score", points=1)
     world.advance(7 * DAY_S)
     call(world, "first", "profile.set", name="Fetches the checksums")
@@ -82,14 +84,14 @@ def test_a_filter_that_discards_its_checksums_misses_no_player(monkeypatch: pyte
 
 
 def test_a_row_without_a_profile_gets_none() -> None:
-    world = TestWorld([game()], now=WEDNESDAY)
+    world = assembled_world([shared_plugin(game)], now=WEDNESDAY)
     call(world, "ann", "game.score", points=1, profile={})
     call(world, "ann", "profile.set", name="Annabel")
     assert all_rows(world, "shown") == [[None], [], [None], [None]]
 
 
 def test_an_export_has_the_scores_and_the_streak() -> None:
-    world = TestWorld([game()], now=WEDNESDAY)
+    world = assembled_world([shared_plugin(game)], now=WEDNESDAY)
     assert call(world, "ann", "game.export")["data"]["game.week.export"] == {"standing": None}
     for points in (5, 3):
         world.advance(7 * DAY_S)
@@ -103,7 +105,7 @@ def test_an_export_has_the_scores_and_the_streak() -> None:
 
 @pytest.mark.parametrize("sign", [1, -1])
 def test_scores_stop_at_the_largest_integer(sign: int) -> None:
-    world = TestWorld([game()], now=WEDNESDAY)
+    world = assembled_world([shared_plugin(game)], now=WEDNESDAY)
     for times in (1, 1, 1000):
         call(world, "ann", "game.score", points=sign * LARGEST_INTEGER, times=times)
     assert all_rows(world, "score") == [[sign * LARGEST_INTEGER], [], *[[sign * LARGEST_INTEGER]] * 2]
@@ -112,7 +114,7 @@ def test_scores_stop_at_the_largest_integer(sign: int) -> None:
 
 def test_long_profiles_do_not_overfill_a_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(order, "MAX_PAGE_BYTES", 5000)
-    world = TestWorld([game()], now=WEDNESDAY)
+    world = assembled_world([shared_plugin(game)], now=WEDNESDAY)
     for number in range(10):
         call(world, f"p{number}", "game.score", points=-number, profile={"name": "😀" * 256})
     assert all(len(page["players"]) < 5 for page in world.all("week-page").values())

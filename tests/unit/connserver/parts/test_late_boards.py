@@ -10,34 +10,40 @@ import pytest
 from connserver import Context, Object, Plugin, parts
 from connserver.admin.boards import remove_from_board
 from connserver.parts.ranking import boards, order
-from connserver.testing import TestWorld
+from tests.support.assembled import assembled_world
 from tests.support.late_handlers import catch_up, failing, release_parked
 from tests.support.operator import operator
 from tests.unit.connserver.parts.every_part import DAY_S, rows
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
+
+
+def board_game(keep: Any, has_seasons: bool) -> Plugin:
+    plugin = Plugin("game", "1")
+
+    @plugin.kind("player")
+    class Player(Object):
+        prizes: list[int] = []  # noqa: RUF012
+
+    @plugin.internal
+    def win(ctx: Context, me: Player, place: int, score: int) -> None:
+        me.prizes.append(place)
+
+    seasons: Any = {"season": parts.Schedule("00:00"), "prize": win, "winners": 2} if has_seasons else {}
+    board = parts.Ranking(plugin, "b", keep=keep, **seasons) if keep else parts.Leaderboard(plugin, "b")
+
+    @plugin.method("game.do")
+    def do(ctx: Context, me: Player, action: str, arguments: list[Any]) -> None:
+        getattr(board, action)(ctx, *arguments)
+
+    return plugin
 
 
 class Game:
     """One board, ten minutes before midnight: a `Ranking` with this `keep`, or else a `Leaderboard`."""
 
     def __init__(self, keep: Any = None, *, has_seasons: bool = False) -> None:
-        plugin = Plugin("game", "1")
-
-        @plugin.kind("player")
-        class Player(Object):
-            prizes: list[int] = []  # noqa: RUF012
-
-        @plugin.internal
-        def win(ctx: Context, me: Player, place: int, score: int) -> None:
-            me.prizes.append(place)
-
-        seasons: Any = {"season": parts.Schedule("00:00"), "prize": win, "winners": 2} if has_seasons else {}
-        board = parts.Ranking(plugin, "b", keep=keep, **seasons) if keep else parts.Leaderboard(plugin, "b")
-
-        @plugin.method("game.do")
-        def do(ctx: Context, me: Player, action: str, arguments: list[Any]) -> None:
-            getattr(board, action)(ctx, *arguments)
-
-        self.world = TestWorld([plugin], partitions=3, now=20_000 * DAY_S - 600)
+        plugin = shared_plugin(board_game, keep=keep, has_seasons=has_seasons)
+        self.world = assembled_world([plugin], partitions=3, now=20_000 * DAY_S - 600)
         self.ann, self.bob = self.world.login("ann"), self.world.login("bob")
 
     def do(self, action: str, *arguments: Any, pause_s: float = 2) -> None:
@@ -134,6 +140,7 @@ def test_a_late_score_does_not_survive_a_removal(keep: Any, step: str, by_operat
     assert not game.final_rows()
 
 
+@pytest.mark.slow(after=6)
 @pytest.mark.parametrize("keep", [None, "best", "latest"])
 @pytest.mark.parametrize("seed", range(3))
 def test_rising_scores_and_removals_have_the_same_result_with_faults(keep: Any, seed: int) -> None:

@@ -12,7 +12,9 @@ from connserver.parts import mentions
 from connserver.parts.chat import Channel
 from connserver.parts.mentions import Mentions
 from partition.testing import Client, TestWorld
+from tests.support.assembled import assembled_world
 from tests.support.social_game import ask, cases, kinds_containing, lines, social_game
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 ANN = "ann-4711"
 TRACES = (ANN, "Marlow", "Mill Lane")
@@ -27,7 +29,7 @@ class Town(NamedTuple):
 
 def town(level: int = FeatureLevel.PRIVACY) -> Town:
     """Ann has left traces everywhere, and is no longer in any channel."""
-    world = TestWorld([social_game()], partitions=3)
+    world = assembled_world([shared_plugin(social_game)], partitions=3)
     world._cluster.set_level(level)
     ann = world.login(ANN, roles=["moderator"])
     bob, eve = world.login("bob", roles=["moderator"]), world.login("eve")

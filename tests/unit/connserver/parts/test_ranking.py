@@ -99,6 +99,7 @@ def test_everyone_has_an_exact_place(keep: str, lowest: bool, monkeypatch: pytes
     world.check()
 
 
+@pytest.mark.usefixtures("weekly_timer_checks")
 def test_prizes_are_paid_once_despite_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ranking_boards, "BATCH_SIZE", 2)
     week = Schedule("monday 00:00")

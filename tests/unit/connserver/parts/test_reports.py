@@ -8,7 +8,9 @@ import pytest
 
 from connserver.parts.moderation import evidence, reports
 from partition.testing import Client, TestWorld
+from tests.support.assembled import assembled_world
 from tests.support.social_game import ask, cases, social_game
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 DAY_S = 86_400
 INSULT = "you are all worthless"
@@ -16,7 +18,7 @@ INSULT = "you are all worthless"
 
 @pytest.fixture
 def world() -> TestWorld:
-    return TestWorld([social_game()], partitions=3)
+    return assembled_world([shared_plugin(social_game)], partitions=3)
 
 
 @pytest.fixture

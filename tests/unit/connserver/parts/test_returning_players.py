@@ -13,15 +13,17 @@ from connserver.errors import ClientError, ClusterError
 from connserver.parts import mentions
 from connserver.parts.mentions import PSEUDONYM_RETENTION_S, pseudonym_of
 from partition.testing import Client, TestWorld
+from tests.support.assembled import assembled_world
 from tests.support.operator import operator
 from tests.support.social_game import ask, cases, kinds_containing, social_game
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 TROLL = "troll-4711"
 
 
 @pytest.fixture
 def world() -> Iterator[TestWorld]:
-    world = TestWorld([social_game()], partitions=3)
+    world = assembled_world([shared_plugin(social_game)], partitions=3)
     yield world
     assert not world.incidents
     world.check()

@@ -21,7 +21,9 @@ from connserver.parts.ranking import boards as ranking_boards
 from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import period_s
 from partition.testing import TestWorld
+from tests.support.assembled import assembled_world
 from tests.support.operator import operator
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 HOUR_S, DAY_S = 3600, 86_400
 MONDAY = datetime(2027, 1, 4, tzinfo=UTC).timestamp()
@@ -60,7 +62,7 @@ def game(errors: list[Exception] | None = None, **options: Any) -> Plugin:
 
 def played(plugin: Plugin) -> TestWorld:
     """A world one hour before the end of a season."""
-    world = TestWorld([plugin], partitions=3, now=MONDAY - HOUR_S)
+    world = assembled_world([plugin], partitions=3, now=MONDAY - HOUR_S)
     for name, points in SCORES.items():
         world.login(name).call("game.score", points=points)
     return world
@@ -81,7 +83,7 @@ def names(world: TestWorld, method: str = "week.top", **fields: Any) -> list[str
 
 @pytest.mark.parametrize("has_scored_again", [False, True])
 def test_a_cheater_is_removed_during_the_review(has_scored_again: bool) -> None:
-    world = played(game(review_s=DAY_S))
+    world = played(shared_plugin(game, review_s=DAY_S))
     world.advance(20 * HOUR_S)
     if has_scored_again:
         world.login("mallory").call("game.score", points=1)
@@ -97,7 +99,7 @@ def test_a_cheater_is_removed_during_the_review(has_scored_again: bool) -> None:
 
 
 def test_a_removal_from_the_current_season_leaves_the_previous_one() -> None:
-    world = played(game())
+    world = played(shared_plugin(game))
     world.advance(2 * HOUR_S)
     world.login("ann").call("game.score", points=1)
     for player in ("ann", "bob"):
@@ -138,7 +140,7 @@ def command(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 def test_an_operator_removes_a_cheater(command: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("connserver.admin.boards.PAGE_ROWS", 1)
-    world = played(game(review_s=DAY_S))
+    world = played(shared_plugin(game, review_s=DAY_S))
     world.advance(2 * HOUR_S)
     shown = command(world, "show", "week", "--previous")
     assert re.search(r"1 +mallory +9000", shown) and "prizes will be paid at 2027-01-05 00:00 UTC" in shown
@@ -162,14 +164,14 @@ def test_an_operator_removes_a_cheater(command: Any, monkeypatch: pytest.MonkeyP
     ],
 )
 def test_a_mistaken_command_says_why_and_changes_nothing(command: Any, words: Any, error: str) -> None:
-    world = played(game())
+    world = played(shared_plugin(game))
     before = world.all("week-ranking")
     assert error in command(world, *words)
     assert world.all("week-ranking") == before
 
 
 def test_the_previous_season_is_not_changed_during_an_upgrade() -> None:
-    world = played(game())
+    world = played(shared_plugin(game))
     world._cluster.set_level(FeatureLevel.SPLIT)
     assert world.login("admin").call("game.disqualify", player="mallory")["code"] == "upgrading"
 
@@ -242,9 +244,10 @@ def follow_advice(error: Exception) -> dict[str, Any]:
     return {"former_season": Schedule(advice[1], advice[2]), "switch_on": advice[3]}
 
 
+@pytest.mark.usefixtures("weekly_timer_checks")
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York"])
 def test_the_advice_for_a_corrected_zone_keeps_the_scores_and_pays_once(zone: str) -> None:
-    world, season = played(game()), Schedule("monday 00:00", zone)
+    world, season = played(shared_plugin(game)), Schedule("monday 00:00", zone)
     with pytest.raises(PluginLoadError) as refusal:
         world.use([game(season=season)])
     world.use([game(season=season, **follow_advice(refusal.value))])

@@ -9,7 +9,8 @@ import pytest
 
 from connserver.parts import passwords
 from partition.testing import TestWorld
-from tests.unit.connserver.parts.accounts.game import new_game
+from tests.support.assembled import assembled_world
+from tests.unit.connserver.parts.accounts.game import shared_game
 
 
 @pytest.fixture(autouse=True)
@@ -20,7 +21,7 @@ def cheap_hashes() -> Iterator[None]:
 
 @pytest.fixture
 def world() -> Iterator[TestWorld]:
-    world = TestWorld([new_game()], partitions=16)
+    world = assembled_world([shared_game()], partitions=16)
     yield world
     assert not world.incidents
     world.check()

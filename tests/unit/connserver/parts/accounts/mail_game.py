@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.testing import Client, FakeMailer, TestWorld
+from connserver.testing import Client, FakeMailer
 from tests.support.accounts import (
     PASSWORD,
     ask,
@@ -12,9 +12,11 @@ from tests.support.accounts import (
     outcome,
     register,
 )
-from tests.unit.connserver.parts.accounts.game import new_game
+from tests.support.assembled import assembled_world
+from tests.unit.connserver.parts.accounts.game import shared_game
 
 ANN, OTHER, NEW = "annika@example.com", "other@example.com", "a new password"
+_REPLACED_MAILER = FakeMailer()
 
 
 class Game:
@@ -23,8 +25,8 @@ class Game:
     def __init__(self, partitions: int = 3, seed: int = 0, **options: Any) -> None:
         self.mail = FakeMailer()
         self.mail._code_source.seed(seed)
-        plugin = new_game(mailer=FakeMailer(), **options)
-        self.world = TestWorld([plugin], partitions=partitions, seed=seed, fakes=[self.mail])
+        plugin = shared_game(mailer=_REPLACED_MAILER, **options)
+        self.world = assembled_world([plugin], partitions=partitions, seed=seed, fakes=[self.mail])
         self.ann, self.guest = register(self.world, "annika"), open_as(self.world, "guest")
         assert self.confirm(self.ann, ANN) == "ok"
         self.mail.sent.clear()

@@ -20,6 +20,7 @@ from tests.unit.connserver.parts.accounts.game import ISSUER, provider, token
 from tests.unit.connserver.parts.accounts.mail_game import NEW, Game
 
 STEAM, DISCORD = FakeSignIn("steam"), FakeSignIn("discord")
+ACCEPTED = parts.IdentityProvider(ISSUER, "web", provider.address)
 TICKET = {"provider": "steam", "token": STEAM.token("1")}
 
 
@@ -27,8 +28,7 @@ class Platforms(Game):
     """`ann` has an account. `first` is the player of her first start on the device "desktop"."""
 
     def __init__(self, fields: dict[str, Any] = TICKET, **options: Any) -> None:
-        accepted = parts.IdentityProvider(ISSUER, "web", provider.address)
-        super().__init__(providers=[STEAM, DISCORD, accepted], **options)
+        super().__init__(providers=[STEAM, DISCORD, ACCEPTED], **options)
         self.fields, self.first = fields, open_as(self.world, "desktop")
         assert self.start(self.first) == self.first.user
 
@@ -102,6 +102,7 @@ def test_a_client_that_sends_only_an_id_token_still_switches() -> None:
     assert game.start(game.leave("game.earn")) == game.first.user
 
 
+@pytest.mark.usefixtures("weekly_timer_checks")
 def test_the_former_owner_expires_like_any_guest(game: Platforms) -> None:
     game.start(game.leave("game.earn"), move=True)
     before = len(game.world.all("player"))

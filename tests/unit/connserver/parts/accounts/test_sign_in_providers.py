@@ -10,7 +10,9 @@ from connserver import Context, Object, Plugin, parts, sensitive, shared, transi
 from connserver.parts.accounts.progress import NEW_GUEST_S
 from connserver.testing import Client, FakeSignIn, FakeStore, TestWorld
 from tests.support.accounts import ask, can_open, open_as, outcome, register, stored_bytes
+from tests.support.assembled import assembled_world
 from tests.unit.connserver.parts.accounts.game import ISSUER, new_game, provider, token
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 
 @pytest.fixture
@@ -23,8 +25,7 @@ def store() -> FakeStore:
     return FakeStore("google")
 
 
-@pytest.fixture
-def world(steam: FakeSignIn, store: FakeStore) -> Iterator[TestWorld]:
+def game() -> Plugin:
     plugin = Plugin("game", "1.0")
     accounts = parts.Accounts(plugin, "account", providers=[FakeSignIn("steam"), FakeSignIn("other")])
 
@@ -47,8 +48,15 @@ def world(steam: FakeSignIn, store: FakeStore) -> Iterator[TestWorld]:
         pass
 
     catalog = {"gems": parts.Product(goods={"gems": 1})}
-    parts.Purchases(plugin, "shop", catalog=catalog, stores=[store], deliver=ignore, on_refund=ignore)
-    world = TestWorld([plugin], partitions=4, fakes=[steam, store])
+    parts.Purchases(
+        plugin, "shop", catalog=catalog, stores=[FakeStore("google")], deliver=ignore, on_refund=ignore
+    )
+    return plugin
+
+
+@pytest.fixture
+def world(steam: FakeSignIn, store: FakeStore) -> Iterator[TestWorld]:
+    world = assembled_world([shared_plugin(game)], partitions=4, fakes=[steam, store])
     yield world
     world.check()
 

@@ -1,6 +1,6 @@
 """A game that sells in two fake stores."""
 
-from typing import Any
+from typing import Any, ClassVar
 
 from connserver import Context, Object, Plugin
 from connserver.parts import (
@@ -9,7 +9,9 @@ from connserver.parts import (
     Product,
     Purchases,
 )
-from connserver.testing import Client, FakeStore, TestWorld
+from connserver.testing import Client, FakeStore
+from tests.support.assembled import assembled_world
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 POLL_S = 601
 
@@ -19,17 +21,26 @@ class FakeSteam(FakeStore, OrderingStore):
 
 
 class Game:
+    """`failure`: what the handlers that deliver and take back goods raise."""
+
+    current: ClassVar["Game"]
+    """The game whose `failure` the handlers read, because games share their plugin."""
+
     def __init__(self, *, has_accounts: bool = False, **options: Any) -> None:
         self.google, self.steam = FakeStore("google"), FakeStore("steam")
         self.has_accounts = has_accounts
         self.failure: Exception | None = None
-        self.world = TestWorld(
-            [self.plugin()], fakes=[self.google, self.steam], check_logins=False, **options
-        )
+        Game.current = self
+        plugin = shared_plugin(Game._define, has_accounts=has_accounts)
+        self.world = assembled_world([plugin], fakes=[self.google, self.steam], check_logins=False, **options)
         self.ann = self.world.login("annabel")
         self.bob = self.world.login("bob", apart_from=self.ann)
 
-    def plugin(self, gems: int = 100, **changes: Any) -> Plugin:
+    def plugin(self, **changes: Any) -> Plugin:
+        return self._define(self.has_accounts, **changes)
+
+    @staticmethod
+    def _define(has_accounts: bool, gems: int = 100, **changes: Any) -> Plugin:
         plugin = Plugin("game", "1.0")
 
         @plugin.kind("player")
@@ -41,8 +52,8 @@ class Game:
 
         def deliver(ctx: Context, me: Player, purchase: dict[str, Any]) -> None:
             me.gems += purchase["goods"].pop("gems", 0) * purchase["quantity"]
-            if self.failure:
-                raise self.failure
+            if Game.current.failure:
+                raise Game.current.failure
 
         def take_back(ctx: Context, me: Player, purchase: dict[str, Any]) -> None:
             me.refunds += f"{purchase['quantity']} {purchase['reason']};"
@@ -60,7 +71,7 @@ class Game:
         def gift(ctx: Context, me: Player, friend: Player) -> None:
             friend.gems += 1
 
-        if self.has_accounts:
+        if has_accounts:
             Accounts(plugin, "account", guest_days=0.01)
         options = {
             "catalog": {
