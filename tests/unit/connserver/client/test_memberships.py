@@ -322,9 +322,9 @@ class Program:
 
 
 @pytest.mark.slow(after=1)
-@pytest.mark.parametrize("part", range(4))
-def test_the_application_and_the_cluster_agree_on_memberships(part: int) -> None:
-    for seed in range(part, 800, 4):
+@pytest.mark.parametrize("first_seed", range(0, 800, 80))
+def test_the_application_and_the_cluster_agree_on_memberships(first_seed: int) -> None:
+    for seed in range(first_seed, first_seed + 80):
         program = Program(seed)
         for _ in range(5):
             for _ in range(30):

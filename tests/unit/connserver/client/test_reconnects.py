@@ -7,7 +7,6 @@ the client must get every event of the room once and in order, wherever the conn
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from itertools import product
 from typing import Any
 
 import pytest
@@ -28,6 +27,7 @@ from tests.support.user_names import user_in
 ROOM = "lobby"
 HOME = even_groups(2).of(named_id("room", ROOM))
 SPEAKER = 1
+NO_PLUGINS = assemble([])
 
 
 class Line:
@@ -37,6 +37,7 @@ class Line:
     def __init__(self, shards: Shards, user: str, cuts: tuple[int, ...]) -> None:
         self.shards, self.user, self.cuts = shards, user, list(cuts)
         self.broken = cuts
+        self.breaks = 0
         self.now = 0.0
         self.seen: list[RoomMessage | RoomGap] = []
         self.values: dict[str, Any] = {}
@@ -90,6 +91,7 @@ class Line:
         if self.left >= 0:
             return True
         self.connected = False
+        self.breaks += 1
         self.meanwhile()
         self.shards.send(self.connection, RequestKind.GONE, None)
         self.arm()
@@ -138,7 +140,7 @@ def speak(shards: Shards, count: int = 1) -> None:
 
 def a_room() -> Shards:
     """A room in which three events have been sent."""
-    shards = Shards(assemble([]))
+    shards = Shards(NO_PLUGINS)
     shards.login(SPEAKER, user_in(1, beginning="speaker"))
     shards.call(SPEAKER, "room.join", room=ROOM)
     speak(shards, 3)
@@ -146,13 +148,21 @@ def a_room() -> Shards:
 
 
 def every_cut(group: int) -> Iterator[Line]:
-    """Yield a client for every pair of points at which to disconnect. Two events are sent meanwhile."""
-    for cuts in product(range(12), range(0, 12, 3)):
-        shards = a_room()
-        line = Line(shards, user_in(group), cuts)
-        line.meanwhile = lambda shards=shards: speak(shards, 2)
-        line.arm()
-        yield line
+    """Yield a client for every pair of points at which to disconnect. Two events are sent meanwhile.
+
+    Once a run ends before it reaches a point, later points would only repeat that run.
+    """
+    for first in range(12):
+        for second in range(0, 12, 3):
+            shards = a_room()
+            line = Line(shards, user_in(group), (first, second))
+            line.meanwhile = lambda shards=shards: speak(shards, 2)
+            line.arm()
+            yield line
+            if line.breaks == 0:
+                return
+            if line.breaks == 1:
+                break
 
 
 def saw_from(line: Line, first: int) -> None:
@@ -263,8 +273,8 @@ def test_a_resume_reports_that_a_room_has_lost_its_values() -> None:
 @pytest.mark.parametrize("group", [0, 1])
 def test_a_recreated_room_restarts_its_sequence_after_a_new_login(group: int) -> None:
     """The new room has fewer events than the client received from the old one."""
-    for cuts in product(range(12), range(0, 12, 3)):
-        line = Line(a_room(), user_in(group), cuts)
+    for cut in range(12):
+        line = Line(a_room(), user_in(group), ())
         line.ask("room.join")
         line.run()
         speak(line.shards, 3)
@@ -279,6 +289,6 @@ def test_a_recreated_room_restarts_its_sequence_after_a_new_login(group: int) ->
         speak(line.shards, 2)
         line.seen.clear()
         line.meanwhile = lambda shards=line.shards: speak(shards)
-        line.arm()
+        line.broken, line.left = (cut,), cut
         line.run()
         saw_from(line, 1)
