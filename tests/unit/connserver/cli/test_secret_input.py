@@ -34,6 +34,7 @@ def pasted(text: str) -> str:
     with os.fdopen(keyboard), os.fdopen(terminal) as stdin, pytest.MonkeyPatch.context() as patch:
         patch.setattr("sys.stdin", stdin)
         patch.setattr("click.echo", paste)
+        patch.setattr("connserver.cli.secret_input.PASTE_GAP_S", 0.05)  # the paste is a single write
         return read_secret("PAY", None)
 
 

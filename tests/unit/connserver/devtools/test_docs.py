@@ -25,6 +25,8 @@ ROOT = Path(__file__).parents[4]
 GROUPS = ["Get started", "Build a game", "Clients", "Operate", "Reference", "Internals"]
 FILES = {"index.html": b"home", "docs/page.html": b"page"}
 FINGERPRINT = "0123456789abcdef"
+HIGHLIGHTING = re.compile(r'<span class="[\w -]*">|</span>')
+"""Most of the manual's tags. They have neither anchors nor URLs, and are slow to parse."""
 
 
 class Html(HTMLParser):
@@ -35,7 +37,7 @@ class Html(HTMLParser):
         self.ids: list[str] = []
         self.links: list[str] = []
         self.loads: list[str] = []
-        self.feed(content.decode())
+        self.feed(HIGHLIGHTING.sub("", content.decode()))
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         for name, value in attrs:
