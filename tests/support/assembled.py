@@ -13,7 +13,7 @@ from partition.callbacks.plugin_table import PluginTable
 from partition.testing import TestWorld, deployment
 
 
-@lru_cache(maxsize=8)
+@lru_cache(maxsize=64)
 def _table_of(*plugins: Plugin) -> PluginTable:
     return assemble(plugins, is_test=True)
 
