@@ -10,9 +10,11 @@ from __future__ import annotations
 from connserver.cluster.messages import PRIMARY, BarrierPassed, Refused, Role
 from gossip.consensus.protocol import Status
 from gossip.consensus.records import Append, Install
+from tests.simulation.cloning import built_once
 from tests.simulation.stage import Stage, before
 
 
+@built_once
 def formed(*working: str) -> Stage:
     """Return a group in view 0 with primary n1, and with workers on the named nodes."""
     stage = Stage()

@@ -5,10 +5,12 @@ from __future__ import annotations
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.cluster.messages import BACKUP, PRIMARY, BarrierPassed, Rebase, Role
 from gossip.consensus.protocol import CurrentConfig, GetView, Higher, Status
+from tests.simulation.cloning import built_once
 from tests.simulation.directed import formed
 from tests.simulation.stage import GROUP, NAMES, Stage
 
 
+@built_once
 def two_disks_lost(survivor: str = "n1") -> Stage:
     """Op 1 is committed everywhere; then two replicas lose their disks."""
     stage = formed()

@@ -9,6 +9,7 @@ from connserver.cluster.messages import BarrierPassed, Committed
 from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import LEASE_S, NO_LEASE, PROMISE_S
 from gossip.consensus.replica_state import ReplicaTiming
+from tests.simulation.cloning import built_once
 from tests.simulation.directed_worlds import serving, steady_world
 from tests.simulation.machines import Node
 from tests.simulation.stage import GROUP, Stage
@@ -19,6 +20,7 @@ LEASED = ReplicaTiming(heartbeat_ms=60, suspicion_ms=180, read_leases=True, tail
 MAX_MS = 1_000
 
 
+@built_once
 def leased() -> Stage:
     """A group under n1, whose worker has a lease."""
     stage = Stage(LEASED)

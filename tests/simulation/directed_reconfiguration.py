@@ -9,6 +9,7 @@ from connserver.cluster.messages import PRIMARY, Role
 from gossip.consensus.protocol import UNASKED, VIEWS_PER_CONFIG, RecoverResponse, Status
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Bundle
+from tests.simulation.cloning import built_once
 from tests.simulation.operators import holding
 from tests.simulation.stage import GROUP, Stage
 
@@ -17,6 +18,7 @@ HELD = ("n1", "n2", "n3")
 MAX_STEPS = 60
 
 
+@built_once
 def serving(
     names: tuple[str, ...] = FIVE,
     held: tuple[str, ...] = HELD,

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from typing import Any
 from unittest.mock import patch
 
+from tests.simulation.cloning import without_clones
+
 Patch = tuple[Any, str, Any]
 
 
@@ -43,7 +45,7 @@ def mutation(
 @contextmanager
 def inject_bug(name: str | None) -> Iterator[None]:
     """Inject the named bug for the duration of the block. None injects nothing."""
-    with ExitStack() as stack:
+    with without_clones(), ExitStack() as stack:
         for target, attribute, value in MUTATIONS[name].patches() if name else []:
             stack.enter_context(patch.object(target, attribute, value))
         yield

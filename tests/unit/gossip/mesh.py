@@ -60,6 +60,7 @@ from gossip.workers.replication import (
     SendToProcess,
     WatchProcesses,
 )
+from tests.simulation.cloning import built_once
 from tests.support import alert_coverage
 from tests.support.cluster_state import group_archive
 from tests.unit.gossip.mesh_host import Host, HostLogs
@@ -67,6 +68,7 @@ from tests.unit.gossip.model_worker import ModelWorker
 
 BEGIN_S, WALL_MS = 1000.0, 1_700_000_000_000
 """The start by the monotonic and by the wall clock."""
+ROUNDING_S = 1e-6
 
 
 class Mesh:
@@ -202,8 +204,11 @@ class Mesh:
             self._perform(host, host.machine.tick(self.now))
         if host.machine.due <= self.now:
             self._perform(host, host.machine.wake(self.now))
+        elif not beat and self.now + ROUNDING_S < host.log.due(self.now)[0]:
+            return  # the logs have nothing to do yet
         host.log.tick(self.now)
-        self._settle(host)
+        if self._perform_log_effects(host) or beat:
+            host.log.check_invariants()
 
     def _tick_workers(self, host: Host) -> None:
         for worker in host.workers.values():
@@ -428,14 +433,20 @@ class Mesh:
         host.machine.check_invariants()
 
     def _settle(self, host: Host) -> None:
-        """The end of a turn: perform the effects of the logs, and what follows from them."""
+        """The end of a turn."""
+        self._perform_log_effects(host)
+        host.log.check_invariants()
+
+    def _perform_log_effects(self, host: Host) -> bool:
+        """Perform the effects of the logs, and what follows from them. Return whether there were any."""
         logs = host.log
         write = logs.host.take_write()
+        has_effects = write is not None
         if write is not None:
             host.disk.records.extend(write.records)
             logs.written(write.upto, self.now)
         while effects := logs.drain(self.now):
-            incarnation = logs.host.generation
+            has_effects, incarnation = True, logs.host.generation
             for effect in effects:
                 match effect:
                     case protocol.Write(records, upto):
@@ -455,7 +466,7 @@ class Mesh:
                         host.watched = set(pids)
                     case GroupsChanged():
                         self._perform(host, host.machine.groups_changed(effect, self.now))
-        logs.check_invariants()
+        return has_effects
 
     def _send_worker(self, host: Host, identity: bytes, message: Any) -> None:
         message = decode(encode(message))
@@ -500,15 +511,16 @@ def heartbeat(mesh: Mesh, name: str) -> Heartbeat:
     )
 
 
-def serving(timing: replica_state.ReplicaTiming | None = None) -> Mesh:
+@built_once
+def serving(timing: replica_state.ReplicaTiming | None = None, groups: int = 4) -> Mesh:
     """Three nodes that serve; the primary of group 1 is n2, then n3, then n1."""
-    mesh = Mesh()
+    mesh = Mesh(groups=groups)
     mesh.log_timing = timing or mesh.log_timing
     mesh.start()
     mesh.run(1.0)
     mesh.attach_all()
     mesh.run(0.3)
-    assert mesh.route_states("n1") == ["ready"] * 4
+    assert mesh.route_states("n1") == ["ready"] * groups
     return mesh
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
-from itertools import count
 from typing import Any
 
 from connserver.cluster.feature_levels import KNOWN
@@ -23,6 +22,7 @@ from connserver.errors import AwaitingSplit
 from connserver.limits import Limits
 from connserver.protocol.ids import SPLIT_ERA, split_base_op
 from gossip.settings.tracker import StartupSettings
+from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.mesh_host import Host
 from tests.unit.gossip.model_worker import ModelWorker
@@ -63,7 +63,7 @@ class OperationsMesh(Mesh):
         self.tasks: dict[str, OperationRecord] = {}
         self.worker_operations: list[OperationRecord] = []
         self._files = dict.fromkeys(names, settings(*names))
-        self._pids = count(2)
+        self._last_pid = 1
         self._starts_at: dict[str, float] = {}
         self._loaded_at: dict[int, float] = {}
         self._requests: list[tuple[str, bytes, AdminRequest]] = []
@@ -184,7 +184,8 @@ class OperationsMesh(Mesh):
         self.local(name, SUPERVISOR, ProcessTable(name, rows, {}, task=self.tasks.get(name)))
 
     def _new_worker(self, name: str, group: int) -> ModelWorker:
-        worker = ModelWorker(group, next(self._pids), f"tcp://{name}:{9402 + group}", self.now, loaded=False)
+        self._last_pid += 1
+        worker = ModelWorker(group, self._last_pid, f"tcp://{name}:{9402 + group}", self.now, loaded=False)
         if group:
             worker.era, worker.applied = SPLIT_ERA, split_base_op(group)
         self._loaded_at[worker.pid] = self.now + LOAD_S
@@ -208,3 +209,9 @@ class OperationsMesh(Mesh):
         self.report(name, worker.identity, self._applied(name, worker), 0, **facts)
         state = "ready" if worker.loaded else "starting"
         return ProcessRecord(name, "worker", f"w-{name}-{group}", worker.pid, state, 0, "", reason)
+
+
+@built_once
+def idle_mesh() -> OperationsMesh:
+    """Three nodes that serve one group, with no operation in progress."""
+    return OperationsMesh()

@@ -12,11 +12,13 @@ from connserver.supervisor import shortages
 from gossip.alerts.detection import BEHIND_ENTRIES
 from gossip.alerts.registry import AFTER_S, EXPECTED_S, ActiveAlerts, Alert
 from gossip.workers.replication import LogProblem
-from tests.unit.gossip.mesh import Mesh
-from tests.unit.gossip.operations_mesh import OperationsMesh, settings
+from tests.simulation.cloning import built_once
+from tests.unit.gossip.mesh import Mesh, serving
+from tests.unit.gossip.operations_mesh import idle_mesh, settings
 
 
 @pytest.fixture
+@built_once
 def mesh() -> Mesh:
     """A cluster whose workers are ready."""
     made = Mesh()
@@ -51,7 +53,9 @@ def test_a_dead_node_is_the_only_alert(mesh: Mesh) -> None:
 
 @pytest.mark.slow(after=1)
 @pytest.mark.parametrize("wrong", ["n1", "n3"])
-def test_the_node_whose_clock_is_wrong_is_named_by_all(mesh: Mesh, wrong: str) -> None:
+def test_the_node_whose_clock_is_wrong_is_named_by_all(wrong: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(AFTER_S, "clock-off", 4.0)
+    mesh = serving(groups=1)
     mesh.hosts[wrong].clock_off_ms = 1_500
     mesh.run(AFTER_S["clock-off"] + 3)
     assert names(mesh) == []
@@ -84,7 +88,8 @@ def test_a_worker_that_lacks_memory_stays_an_alert_while_it_is_retried(mesh: Mes
         assert names(mesh) == expected
 
 
-def test_a_full_disk_is_one_alert_in_the_place_of_the_warning(mesh: Mesh) -> None:
+def test_a_full_disk_is_one_alert_in_the_place_of_the_warning() -> None:
+    mesh = serving(groups=1)
     rows = [ProcessRecord("n2", "supervisor", "supervisor", 1, "ready", 0, "", "")]
     for problems, expected in (
         ([LogProblem("no room", is_disk_full=True)], ["node-log"]),
@@ -129,7 +134,7 @@ def test_an_archive_that_is_being_moved_raises_its_alert_only_after_a_while() ->
 def test_a_node_that_is_being_added_counts_as_dead_only_after_a_while(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.propose(settings("n1", "n2", "n3", "n4"))
     mesh.until(lambda: mesh.operations().keys() == {"add"} and mesh.states("n1").get("n4") == "dead")
     assert ("node-dead", "node:n4") not in names(mesh)

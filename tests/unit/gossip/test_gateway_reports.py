@@ -82,7 +82,7 @@ def test_a_fourth_node_with_an_old_configuration_knows_no_worker() -> None:
 
 
 def test_a_gateway_that_refuses_clients_is_an_alert_on_all_nodes() -> None:
-    mesh = serving()
+    mesh = serving(groups=1)
     advice(mesh, "n3", [0], "a broken link")
     assert not mesh.alerts("n1"), "it can be about to exit"
     mesh.run(4.0)

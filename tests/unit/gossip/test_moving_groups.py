@@ -20,7 +20,7 @@ from gossip.settings.tracker import StartupSettings
 from gossip.workers.replication import Replication
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.mesh_host import Host
-from tests.unit.gossip.operations_mesh import OperationsMesh, settings
+from tests.unit.gossip.operations_mesh import idle_mesh, settings
 
 GROUPS = 2
 STEP_S = 0.5
@@ -207,10 +207,11 @@ def test_a_move_continues_after_all_processes_were_killed(deaf: pytest.MonkeyPat
 
 
 def test_a_move_that_does_not_end_is_an_alert(deaf: pytest.MonkeyPatch) -> None:
-    deaf.setitem(AFTER_S, "group-moving", 5.0)
+    deaf.setitem(AFTER_S, "group-moving", 1.0)
+    deaf.setattr("gossip.consensus.reconfiguration.SLOW_RECONFIG_S", 1.0)
     cluster = Cluster("n1", "n2", "n3")
     cluster.change("n1", "n2", "n3", "n4")
-    cluster.go_on(10.0)
+    cluster.go_on(2.0)
     assert any("is being copied to n4" in text for text in cluster.alerts("n1"))
     cluster.change("n1", "n2", "n3")
     assert cluster.alerts("n1") == []
@@ -239,7 +240,7 @@ def test_a_group_is_prepared_for_its_split_when_no_other_moves(deaf: pytest.Monk
 def test_groups_do_not_move_back_to_a_dropped_node_before_the_others_have_restarted(
     staying: tuple[str, ...],
 ) -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.propose(settings("n1", "n2", "n3", draining="n3"))
     mesh.until(lambda: mesh.route("n1", 0).replicas == ["n1"] and mesh.is_idle)
     mesh.propose(settings(*staying))

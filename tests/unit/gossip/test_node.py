@@ -10,10 +10,12 @@ from gossip.publisher import ROUTES_REPEAT_S
 from gossip.update_schedule import GRANTS_S
 from gossip.workers.replication import GroupsChanged
 from gossip.workers.worker_processes import Urgency
+from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import Mesh, serving
 
 
 @pytest.fixture
+@built_once
 def mesh() -> Mesh:
     """Three nodes that have been running for a second, with all their workers attached."""
     mesh = serving()
@@ -339,7 +341,8 @@ def test_the_minority_of_a_network_partition_serves_nothing_until_it_heals(mesh:
     assert cut_off.ended == "it executed what may not have been committed"
 
 
-def test_the_sockets_to_silent_peers_are_replaced_repeatedly(mesh: Mesh) -> None:
+def test_the_sockets_to_silent_peers_are_replaced_repeatedly() -> None:
+    mesh = serving(groups=1)
     mesh.kill("n2")
     mesh.run(10.0)
     assert 2 <= mesh.hosts["n1"].reconnects.count("n2") <= 4
@@ -400,7 +403,8 @@ def test_a_full_disk_of_the_log_files_is_an_alert(mesh: Mesh) -> None:
     assert mesh.alerts("n1") == ["Node n2 is losing log lines: the disk of /log is full."]
 
 
-def test_a_supervisor_that_falls_silent_is_an_alert(mesh: Mesh) -> None:
+def test_a_supervisor_that_falls_silent_is_an_alert() -> None:
+    mesh = serving(groups=1)
     mesh.local("n2", b"supervisor:1", ProcessTable("host", [], {"state": "ok"}))
     mesh.run(4.0)
     assert mesh.alerts("n2") == []

@@ -25,6 +25,7 @@ from gossip.consensus.wire import Encoder
 from gossip.effects import Publish, SendPeer
 from gossip.membership.node_records import empty_record
 from gossip.placement.placement import compute
+from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import Mesh, heartbeat, serving
 
 STAGING = compute("demo", "f" * 16, ("n1", "n2", "n3"), 4)
@@ -34,6 +35,7 @@ ATTACH = Attach(0, 100, "ipc://x", 1, 1, 0, 0)
 
 
 @pytest.fixture
+@built_once
 def mesh() -> Mesh:
     """Three nodes that serve."""
     mesh = serving()

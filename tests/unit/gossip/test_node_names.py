@@ -6,6 +6,7 @@ from copy import deepcopy
 
 import pytest
 
+from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import Mesh, everywhere, serving
 from tests.unit.gossip.mesh_host import Host
 
@@ -14,6 +15,7 @@ TOLD = "This process is not serving, because the other nodes already know a diff
 
 
 @pytest.fixture
+@built_once
 def mesh() -> Mesh:
     """Three nodes that serve."""
     mesh = serving()
@@ -44,13 +46,17 @@ def write(mesh: Mesh, payload: bytes) -> None:
 
 
 @pytest.mark.slow(after=1)
-@pytest.mark.parametrize("digest", ["e" * 32, "d" * 32], ids=["old file", "same file"])
-def test_an_old_machine_that_boots_again_changes_nothing(mesh: Mesh, digest: str) -> None:
+@pytest.mark.parametrize(
+    ("digest", "steps"),
+    [("e" * 32, 5), ("e" * 32, 10), ("d" * 32, 10)],
+    ids=["briefly", "old file", "same file"],
+)
+def test_an_old_machine_that_boots_again_changes_nothing(mesh: Mesh, digest: str, steps: int) -> None:
     old = old_machine(mesh, digest=digest)
     write(mesh, b"since then")
     known = [mesh.hosts[name].machine.membership.incarnation_of("n2") for name in mesh.names]
     mesh.start("old")
-    for step in range(10):
+    for step in range(steps):
         mesh.run(0.5)
         write(mesh, b"step %d" % step)
         assert mesh.route_states("n1") == ["ready"] * 4

@@ -31,6 +31,7 @@ from connserver.limits import INCARNATION_LIMIT, RECORD_ROWS
 from connserver.protocol.ids import MAX_GROUPS
 from connserver.protocol.records import replace
 from gossip.effects import SendPeer
+from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import Mesh, heartbeat, serving
 
 POSITION = GroupPosition(0, 1, 0, "normal", 0, 0, 0, 0, True, "")
@@ -38,6 +39,7 @@ ATTACH = Attach(0, 100, "ipc://x", 1, 1, 0, 0)
 
 
 @pytest.fixture
+@built_once
 def mesh() -> Mesh:
     """Three nodes that serve."""
     mesh = serving()

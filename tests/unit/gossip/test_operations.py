@@ -8,7 +8,7 @@ from connserver.cluster.admin_api.status import UPGRADE_STEPS
 from connserver.cluster.messages import OperationRecord
 from connserver.config.shared import nodes_in
 from gossip.alerts.registry import AFTER_S
-from tests.unit.gossip.operations_mesh import NODES, OperationsMesh, settings
+from tests.unit.gossip.operations_mesh import NODES, OperationsMesh, idle_mesh, settings
 
 HALVES = [0, 32_768]
 VICTIMS = pytest.mark.parametrize("victims", [("n1",), NODES], ids=["coordinator", "all"])
@@ -34,7 +34,7 @@ def soon_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
 @VICTIMS
 @pytest.mark.parametrize("step", [1, 2, 3, 4])
 def test_a_reserved_split_finishes_after_a_crash_at_any_step(step: int, victims: tuple[str, ...]) -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.reserved = HALVES
     mesh.until_step("split", step)
     assert mesh.operations()["split"]["subject"] == "group 0"
@@ -44,7 +44,7 @@ def test_a_reserved_split_finishes_after_a_crash_at_any_step(step: int, victims:
 
 
 def test_a_split_whose_reservation_was_lost_in_a_failover_reserves_again() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.reserved = HALVES
     mesh.until_step("split", 2)
     mesh.reserved = []
@@ -55,7 +55,7 @@ def test_a_split_whose_reservation_was_lost_in_a_failover_reserves_again() -> No
 @pytest.mark.parametrize("step", [0, 3])
 def test_a_split_finishes_if_a_node_is_lost_for_good(step: int) -> None:
     """At step 0 the new group has no log yet, whose first start would need the lost node."""
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     if not step:
         mesh.kill("n3")
     mesh.reserved = HALVES
@@ -73,7 +73,7 @@ def test_a_split_finishes_if_a_node_is_lost_for_good(step: int) -> None:
 
 
 def test_waiting_workers_are_no_storage_problem_and_the_split_waits_for_the_archive() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.reserved, mesh.storage = HALVES, "lagging"
     mesh.until_step("split", 3)
     mesh.pass_time(1.0)
@@ -86,7 +86,7 @@ def test_waiting_workers_are_no_storage_problem_and_the_split_waits_for_the_arch
 
 @pytest.mark.usefixtures("soon_blocked")
 def test_a_blocked_port_holds_up_the_split_and_every_node_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    mesh, blocked = OperationsMesh(), {"tcp://n2:9403": "a firewall blocks it"}
+    mesh, blocked = idle_mesh(), {"tcp://n2:9403": "a firewall blocks it"}
     monkeypatch.setattr(
         mesh.hosts["n1"].machine._operations, "_probe", lambda endpoint: blocked.get(endpoint, "")
     )
@@ -100,7 +100,7 @@ def test_a_blocked_port_holds_up_the_split_and_every_node_says_so(monkeypatch: p
 
 @pytest.mark.slow
 def test_a_split_that_fails_is_retried_at_growing_intervals() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.reserved, mesh.split_error = HALVES, "a gateway has not confirmed"
     mesh.until(lambda: mesh.split_requests)
     mesh.pass_time(6.0)
@@ -116,7 +116,7 @@ def test_a_split_that_fails_is_retried_at_growing_intervals() -> None:
 def test_a_replacement_finishes_after_a_crash_at_any_step(
     kind: str, step: int, victims: tuple[str, ...]
 ) -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.propose(settings(*NODES, "n4", removing="n3"))
     assert mesh.operations()["replace"]["cancel"] == "cs-cluster node remove n3 --cancel"
     assert [mesh.operations()[kind]["cancel"] for kind in ("add", "apply")] == ["", ""], (
@@ -134,7 +134,7 @@ def test_a_replacement_finishes_after_a_crash_at_any_step(
 
 
 def test_a_replaced_node_keeps_its_groups_until_its_successor_runs() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.propose(settings(*NODES, "n4", removing="n3"))
     mesh.until(lambda: mesh.operations().keys() == {"add", "replace"} and len(mesh.running) == 3)
     mesh.pass_time(1.0)
@@ -147,7 +147,7 @@ def test_a_replaced_node_keeps_its_groups_until_its_successor_runs() -> None:
 @pytest.mark.slow(after=1)
 @pytest.mark.parametrize("victim", ["n3", "n4"], ids=["old", "new"])
 def test_a_replacement_finishes_after_a_crash_of_either_of_its_nodes(victim: str) -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.propose(settings(*NODES, "n4", removing="n3"))
     mesh.start_machine("n4")
     mesh.until_step("move", 1)
@@ -162,7 +162,7 @@ def test_a_replacement_finishes_after_a_crash_of_either_of_its_nodes(victim: str
     [("remove", 1, ("n1",)), ("move", 1, ("n3",)), ("move", 1, NODES), ("remove", 2, NODES)],
 )
 def test_a_removal_finishes_after_a_crash_at_any_step(kind: str, step: int, victims: tuple[str, ...]) -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.propose(settings(*NODES, removing="n3"))
     mesh.until_step(kind, step)
     mesh.crash(*(name for name in victims if mesh.hosts[name].node))
@@ -183,7 +183,7 @@ def test_a_removal_says_which_node_it_needs() -> None:
 
 
 def test_a_node_that_is_only_drained_stays_in_the_cluster() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.propose(settings(*NODES, draining="n3"))
     mesh.until(lambda: placement(mesh) == [{"n1"}] and mesh.is_idle)
     mesh.pass_time(2.0)
@@ -191,7 +191,7 @@ def test_a_node_that_is_only_drained_stays_in_the_cluster() -> None:
 
 
 def test_a_cancelled_removal_brings_the_groups_back() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.propose(settings(*NODES, removing="n3"))
     mesh.until_step("move", 1)
     mesh.propose(settings(*NODES))
@@ -204,7 +204,7 @@ def test_a_cancelled_removal_brings_the_groups_back() -> None:
 @VICTIMS
 @pytest.mark.parametrize("step", [1, 2, 3])
 def test_new_settings_are_applied_after_a_crash_at_any_step(step: int, victims: tuple[str, ...]) -> None:
-    mesh, text = OperationsMesh(), settings(*NODES, burst=2)
+    mesh, text = idle_mesh(), settings(*NODES, burst=2)
     mesh.propose(text)
     mesh.until_step("apply", step)
     assert mesh.operations()["apply"]["cancel"] == "cs-cluster apply --undo"
@@ -217,7 +217,7 @@ def test_new_settings_are_applied_after_a_crash_at_any_step(step: int, victims: 
 @pytest.mark.slow(after=1)
 @pytest.mark.parametrize("step", [1, 2, 3])
 def test_new_settings_can_be_undone_at_any_step(step: int) -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.propose(settings(*NODES, burst=2))
     mesh.until_step("apply", step)
     mesh.propose(settings(*NODES))
@@ -228,7 +228,7 @@ def test_new_settings_can_be_undone_at_any_step(step: int) -> None:
 
 
 def test_the_steps_of_new_settings_count_only_the_nodes_that_run() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.kill("n3")
     mesh.until(lambda: mesh.states("n1")["n3"] == "dead")
     mesh.propose(settings(*NODES, burst=2))
@@ -243,7 +243,7 @@ def test_the_steps_of_new_settings_count_only_the_nodes_that_run() -> None:
 
 @pytest.mark.slow
 def test_no_node_restarts_with_new_settings_while_another_is_upgraded() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.tasks["n3"] = OperationRecord("upgrade", "n3", 2, UPGRADE_STEPS, "handing off")
     mesh.until(lambda: "upgrade" in mesh.operations())
     mesh.propose(settings(*NODES, burst=2))
@@ -257,7 +257,7 @@ def test_no_node_restarts_with_new_settings_while_another_is_upgraded() -> None:
 
 @pytest.mark.usefixtures("soon_blocked")
 def test_a_node_that_stays_down_in_its_upgrade_raises_an_alert() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.tasks["n1"] = OperationRecord("upgrade", "n1", 2, 3, "restarting")
     mesh.until(lambda: "upgrade" in mesh.operations("n2"))
     mesh.perform("n1", mesh.hosts["n1"].machine.stopping(mesh.now))
@@ -272,7 +272,7 @@ def test_a_node_that_stays_down_in_its_upgrade_raises_an_alert() -> None:
 
 
 def test_an_erasure_is_shown_once_and_by_the_next_primary() -> None:
-    mesh = OperationsMesh()
+    mesh = idle_mesh()
     mesh.worker_operations = [OperationRecord("erase", "1 user in group 0", 2, 3, "deleting")]
     mesh.until(lambda: "erase" in mesh.operations("n2"))
     mesh.kill("n1")

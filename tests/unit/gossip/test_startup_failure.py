@@ -10,12 +10,14 @@ from connserver.limits import FAILURE_CHARS, INCARNATION_LIMIT
 from connserver.protocol.records import replace
 from gossip.membership.membership import NodeState
 from gossip.startup_failure import StartupFailure
+from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import Mesh
 
 REASON = "/x holds the log of node n9 of cluster other: start it with its own --state-dir"
 
 
 @pytest.fixture
+@built_once
 def mesh() -> Mesh:
     """Three nodes, of which the third is down."""
     made = Mesh()

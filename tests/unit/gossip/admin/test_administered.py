@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.simulation.cloning import built_once
 from tests.support.cluster_state import group_archive
 from tests.unit.gossip.mesh import Mesh
 
@@ -14,6 +15,7 @@ GROUP = 0
 
 
 @pytest.fixture
+@built_once
 def mesh() -> Mesh:
     """Three nodes that serve, with three entries in the log of the group."""
     mesh = Mesh(groups=1)

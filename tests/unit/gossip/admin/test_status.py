@@ -11,6 +11,7 @@ from connserver.cluster.messages import AlertRecord, GatewayReport, ProcessRecor
 from connserver.limits import REPORT_TIMEOUT_MS
 from gossip.admin.status import merged_alerts, timestamp
 from gossip.workers.replication import LogProblem
+from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import WALL_MS, Mesh
 
 PLUGIN_ROW = {
@@ -25,6 +26,7 @@ PLUGIN_ROW = {
 
 
 @pytest.fixture
+@built_once
 def mesh() -> Mesh:
     """Three nodes with workers that reported, a gateway on n1 and a supervisor for all."""
     mesh = Mesh()

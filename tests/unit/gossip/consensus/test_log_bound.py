@@ -16,8 +16,11 @@ from tests.simulation.stage import GROUP, NAMES, Stage
 
 
 @pytest.mark.slow(after=1)
-@pytest.mark.parametrize(("log_bytes", "entry"), [(1 << 30, 256 << 10), (16 << 20, 5_000)])
-def test_an_archived_log_never_refuses_entries(log_bytes: int, entry: int) -> None:
+@pytest.mark.parametrize(
+    ("log_bytes", "entry", "ops"),
+    [(1 << 30, 256 << 10, 600), (1 << 30, 256 << 10, 6_000), (16 << 20, 5_000, 6_000)],
+)
+def test_an_archived_log_never_refuses_entries(log_bytes: int, entry: int, ops: int) -> None:
     """With the default limit and the smallest; everything is archived as soon as it has committed."""
     node = ReplicaHost("n1", DurableNode(), ReplicaTiming(log_bytes=log_bytes), Random(1), now := 100.0)
     node.add_group(GROUP, ("n1",), now)
@@ -35,7 +38,7 @@ def test_an_archived_log_never_refuses_entries(log_bytes: int, entry: int) -> No
     node.attach(GROUP, 0, now)
     settle()
     replica, payload = node.replicas[GROUP], b"x" * entry
-    for op in range(1, 6_001):
+    for op in range(1, ops + 1):
         node.tick(now := now + 0.01)
         node.submit(GROUP, replica.grant, op, (payload,), now)
         settle()

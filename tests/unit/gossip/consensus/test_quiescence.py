@@ -11,6 +11,7 @@ from connserver.cluster.messages import BarrierPassed
 from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import NO_LEASE
 from gossip.consensus.replica_state import MAX_QUIESCENT_SILENCE_S, ReplicaTiming
+from tests.simulation.cloning import built_once
 from tests.simulation.stage import GROUP, NAMES, Stage
 
 TIMING = ReplicaTiming(
@@ -19,6 +20,7 @@ TIMING = ReplicaTiming(
 OTHER = GroupId(1)
 
 
+@built_once
 def quiescent(*, other_primary: str = "") -> Stage:
     """A group that n1 serves, and in which nothing has happened for a while. Of `OTHER`, another node may be
     the primary."""

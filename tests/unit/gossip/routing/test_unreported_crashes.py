@@ -9,6 +9,7 @@ from connserver.cluster.admin_api.plugins import ReportCrash
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.protocol.records import convert
 from gossip.routing.unreported_crashes import REPEAT_S
+from tests.simulation.cloning import built_once
 from tests.unit.gossip.mesh import Mesh, serving
 
 GROUP = 0
@@ -16,6 +17,7 @@ CRASH = WorkerCrash(GROUP, (7, 8, 9), 1234)
 
 
 @pytest.fixture
+@built_once
 def mesh() -> Mesh:
     """Three nodes that serve; the gossip process of n3 crashed together with a worker."""
     mesh = serving()
