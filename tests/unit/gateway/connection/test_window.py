@@ -13,10 +13,11 @@ from gateway.connection.window import LAST, MIN_WINDOW_BYTES, MORE, READ, Window
 
 
 @pytest.mark.slow(after=1)
-@pytest.mark.parametrize("is_text", [True, False])
-def test_a_small_buffer_gets_every_message_and_never_overflows(is_text: bool) -> None:
+@pytest.mark.parametrize(("is_text", "rounds"), [(True, 15), (True, 60), (False, 60)])
+def test_a_small_buffer_gets_every_message_and_never_overflows(is_text: bool, rounds: int) -> None:
     chance = random.Random(7)
-    for _ in range(60):
+    samples = [[b"{" + ("ä€" * pairs)[start:].encode() for start in (0, 1)] for pairs in (1, 900, 30_000)]
+    for _ in range(rounds):
         size = chance.choice([0, MIN_WINDOW_BYTES, 40_000])
         room = max(size, MIN_WINDOW_BYTES)
         window = Window(size, is_text=is_text)
@@ -28,11 +29,7 @@ def test_a_small_buffer_gets_every_message_and_never_overflows(is_text: bool) ->
             messages: list[bytes] = []
             if len(sent) < 40:
                 count = chance.randrange(3)
-                messages = [
-                    ("ä€" * chance.choice([1, 900, 30_000]))[chance.randrange(2) :].encode()
-                    for _ in range(count)
-                ]
-                messages = [b"{" + one for one in messages]
+                messages = [chance.choice(chance.choice(samples)) for _ in range(count)]
             sent += messages
             buffer += window.frames(messages)
             window.check_invariants()
