@@ -120,6 +120,7 @@ def test_a_game_is_developed_on_windows_and_moves_to_linux(windows, tmp_path):
         assert collect_gem(tab, 1000) > score
 
         edit(game, "+= 1000", "+= tpyo")
+        read_until(dev, "main.py: reloaded")  # the first error can precede this line, but it repeats
         assert re.search(r"plugin\W+main\.py:\d+", read_until(dev, "tpyo"))
         edit(game, "+= tpyo", "+= 1000; self.ends = ctx.now")
         best = wait_for("the end of the match", lambda: best_score(ports[0]), 120)
