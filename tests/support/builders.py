@@ -1,5 +1,6 @@
 """A small editable world for tests: masons who turn wood into walls, and walls into wood."""
 
+from functools import cache
 from types import SimpleNamespace
 
 from connserver import Context, Plugin, Refused, Result, method
@@ -73,6 +74,16 @@ def quarry(tiles=None, **options):
         return reply.get("result")
 
     return SimpleNamespace(plugin=plugin, world=world, scripts=scripts, ask=ask, Mason=Mason, Mole=Mole)
+
+
+_cached_quarry = cache(quarry)
+
+
+def shared_quarry():
+    """Return a `quarry` for `assembled_world`, without scripts. Tests must not modify its classes."""
+    game = _cached_quarry()
+    game.scripts.clear()
+    return game
 
 
 def enter(world, name, at=None, **place):

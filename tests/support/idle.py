@@ -15,3 +15,12 @@ def skip_time(world: TestWorld, seconds: float) -> None:
     """Like `world.advance`, but timers and periodic tasks run only in the last second."""
     world._cluster.now += seconds - 1
     world.advance(1)
+
+
+def fast_forward(world: TestWorld, seconds: int) -> None:
+    """Like `world.advance`, but timers and periodic tasks run only every five seconds."""
+    steps, rest = divmod(seconds, 5)
+    world.advance(rest)
+    for _ in range(steps):
+        world._cluster.now += 4.99
+        world.advance(0.01)

@@ -1,6 +1,7 @@
 """A small game for the tests of worlds: heroes who carry gold, monsters that drop it, and a cave."""
 
 from dataclasses import dataclass
+from functools import cache
 from types import SimpleNamespace
 
 from connserver import Context, Object, Plugin, Ref, Refused, Result, method, transient
@@ -185,6 +186,17 @@ def realm(tiles=None, *, options=None, **world_options):
     return SimpleNamespace(
         plugin=plugin, world=world, Hero=Hero, Monster=Monster, Loot=Loot, scripts=scripts, calls=calls
     )
+
+
+_cached_realm = cache(realm)
+
+
+def shared_realm(tiles=None):
+    """Return a `realm` for `assembled_world`, without scripts or calls. Tests must not modify its classes."""
+    game = _cached_realm(tiles)
+    game.scripts.clear()
+    game.calls.clear()
+    return game
 
 
 def total_gold(world):

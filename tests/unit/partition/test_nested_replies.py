@@ -10,8 +10,8 @@ from connserver import Context, Member, Object, Plugin, Refused, Reply, Result, 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.http import HttpRequest, HttpResponse
 from connserver.world import Avatar, TileMap, World
-from partition.testing import TestWorld
 from partition.testing.client import Client
+from tests.support.assembled import assembled_world
 
 PASSWORD = "correct horse"
 
@@ -124,7 +124,7 @@ class Chain:
     """Four players, each in another group than the one before if there are several groups."""
 
     def __init__(self, end: str = "accept", groups: int = 2) -> None:
-        world = self.world = TestWorld([plugin], groups)
+        world = self.world = assembled_world([plugin], groups)
         self.players: list[Client] = [world.login("ann")]
         for name in ("bob", "cat", "dan"):
             self.players.append(world.login(name, apart_from=self.players[-1] if groups > 1 else None))

@@ -23,6 +23,7 @@ from partition.group import Group
 from partition.kernel import scans
 from partition.testing import TestWorld
 from partition.testing.invariants import TrackingStore
+from tests.support.assembled import assembled_world
 from tests.support.tracing import count_lines
 
 FEW, MANY = 4, 24
@@ -70,6 +71,9 @@ def game(change: str = "") -> Plugin:
     return plugin
 
 
+FIRST_VERSION = game()
+
+
 def group_of(world: TestWorld) -> Group:
     return world._cluster.groups[0]
 
@@ -77,7 +81,7 @@ def group_of(world: TestWorld) -> Group:
 @cache
 def stored(size: int) -> tuple[list[Image], float]:
     """The objects that this many players leave behind, and the time by which all are asleep."""
-    world = TestWorld([game()], partitions=1)
+    world = assembled_world([FIRST_VERSION], partitions=1)
     for number in range(size):
         player = world.login(f"p{number}")
         assert player.call("game.sow", farm=f"f{number}")["status"] == 0
@@ -92,7 +96,7 @@ def stored(size: int) -> tuple[list[Image], float]:
 
 def asleep(size: int) -> TestWorld:
     """A primary that has used all objects and rooms, but not recently. Each time slice has one step."""
-    world = TestWorld([game()], partitions=1)
+    world = assembled_world([FIRST_VERSION], partitions=1)
     images, world._cluster.now = stored(size)
     world._cluster._replace(0, images)
     group = group_of(world)

@@ -20,6 +20,7 @@ from partition.kernel.crash_guard import NoCrashGuard
 from partition.kernel.postponed import Postponed
 from partition.kernel.turn import TurnBuilder
 from partition.kernel.work import Repeat
+from tests.support.assembled import assembled_world
 from tests.support.operator import operator
 from tests.unit.partition.features.transactions.market import login_in
 
@@ -126,7 +127,7 @@ class Match(RoomObject):
 
 class Game:
     def __init__(self):
-        self.world = TestWorld([plugin], 2)
+        self.world = assembled_world([plugin], 2)
         self.ann, self.bob = login_in(self.world, 0, "ann"), login_in(self.world, 1, "bob")
         self.groups = self.world._cluster.groups
 

@@ -32,7 +32,7 @@ from partition.callbacks.input_arguments import InputArguments
 from partition.features.inputs.budgets import InputBudgets
 from partition.features.inputs.queue import MAX_INPUTS_PER_MEMBER
 from partition.features.inputs.requests import input_methods
-from partition.testing import TestWorld
+from tests.support.assembled import assembled_world
 
 game = Plugin("game", "1")
 ran: list[str] = []
@@ -142,7 +142,7 @@ class Board(RoomObject):
 
 class Setup:
     def __init__(self, **options: Any) -> None:
-        self.world = TestWorld([game], **options)
+        self.world = assembled_world([game], **options)
         self.ann, self.bob = self.world.login("ann"), self.world.login("bob")
         self.ann.join("race")
         self.bob.join("race")

@@ -11,6 +11,7 @@ from connserver import Object, Plugin, Ref, Refused
 from connserver.plugin import Member, RoomObject, every, method, shared
 from connserver.plugin.context import Context
 from partition.testing import Client, TestWorld
+from tests.support.assembled import assembled_world
 from tests.support.tracing import count_calls
 
 
@@ -118,9 +119,12 @@ def game(match: type[Match] = Match) -> Plugin:
     return plugin
 
 
+GAME = game()
+
+
 @pytest.fixture
 def world() -> TestWorld:
-    return TestWorld([game()], partitions=3)
+    return assembled_world([GAME], partitions=3)
 
 
 def the_match(world: TestWorld) -> dict[str, Any]:
@@ -259,7 +263,7 @@ def test_a_large_room_is_closed_in_batches(
 
 @pytest.mark.slow
 def test_hooks_tell_when_a_member_is_lost_and_back() -> None:
-    world = TestWorld([game()], partitions=1)
+    world = assembled_world([GAME], partitions=1)
     ann, second = world.login("ann"), world.login("ann")
     for client in (ann, second):
         client.call("room.join", room="match")
@@ -522,7 +526,7 @@ def test_a_room_whose_wait_ends_while_its_plugin_is_not_attached_starts_when_it_
 def test_ticks_skip_idle_rooms() -> None:
     def calls(rooms: int) -> int:
         """The Python functions that two seconds of ticks call while there are so many rooms."""
-        world = TestWorld([game()], partitions=1)
+        world = assembled_world([GAME], partitions=1)
         ann = world.login("ann")
         for number in range(rooms):
             ann.call("room.join", room=f"match:{number}")

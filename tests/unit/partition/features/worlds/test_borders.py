@@ -9,12 +9,13 @@ from connserver.protocol.routes import pack_route, read_route
 from connserver.world import TileMap
 from partition.features.worlds.layout import region_at
 from partition.testing import TestWorld
-from tests.support.realm import LOOT, PURSE, ZONE, Options, enter, field, realm, total_gold
+from tests.support.assembled import assembled_world
+from tests.support.realm import LOOT, PURSE, ZONE, Options, enter, field, realm, shared_realm, total_gold
 
 
 def start(tiles=None, groups=4, **options):
-    game = realm(tiles, options=Options(**options))
-    return TestWorld([game.plugin], groups), game
+    game = realm(tiles, options=Options(**options)) if tiles or options else shared_realm()
+    return assembled_world([game.plugin], groups), game
 
 
 def group_of(world, view):

@@ -8,9 +8,11 @@ from connserver import ClientError, Context, Plugin
 from connserver.errors import PluginLoadError
 from connserver.world import Avatar, Entity, TileMap, World, nearby
 from partition.testing import TestWorld
-from tests.support.realm import PURSE, Options, enter, field, realm
+from tests.support.assembled import assembled_world
+from tests.support.idle import fast_forward
+from tests.support.realm import PURSE, Options, enter, field, realm, shared_realm
 
-ARENA = {"start": [(10, 10)], "monster": [(12, 10), (60, 60)]}
+ARENA = field(start=[(10, 10)], monster=[(12, 10), (60, 60)])
 
 
 def kill(world, view):
@@ -19,7 +21,7 @@ def kill(world, view):
 
 
 def test_spawn_points_fill_only_near_players_and_respawn_through_a_restart():
-    world = TestWorld([realm(field(**ARENA)).plugin])
+    world = assembled_world([shared_realm(ARENA).plugin])
     assert world.all("monster") == {}
     ann = enter(world, "ann")
     (first,) = world.all("monster")
@@ -34,7 +36,7 @@ def test_spawn_points_fill_only_near_players_and_respawn_through_a_restart():
 
 def test_without_respawn_a_spawn_point_stays_empty_and_a_reload_can_add_points():
     options = Options(respawn_s=None)
-    world = TestWorld([realm(field(**ARENA), options=options).plugin])
+    world = TestWorld([realm(ARENA, options=options).plugin])
     ann = enter(world, "ann")
     kill(world, ann)
     world.use([realm(field(start=[(10, 10)], monster=[(12, 10), (12, 12)]), options=options).plugin])
@@ -86,7 +88,7 @@ def test_frames_do_not_wait_for_a_burst_of_slow_ai_updates():
 
 
 def test_a_failing_ai_update_is_rolled_back_and_paused():
-    game = realm(field(**ARENA))
+    game = realm(ARENA)
 
     def think(self, ctx):
         self.hp = 1
@@ -102,7 +104,7 @@ def test_a_failing_ai_update_is_rolled_back_and_paused():
 
 
 def test_an_ai_update_that_returns_none_waits_to_be_woken():
-    game = realm(field(**ARENA))
+    game = realm(ARENA)
     game.Monster.think = lambda self, ctx: game.calls.append(ctx.now)
     game.Monster.hurt = lambda self, ctx, by, damage: self.wake()
     world = TestWorld([game.plugin])
@@ -113,7 +115,7 @@ def test_an_ai_update_that_returns_none_waits_to_be_woken():
 
 
 def test_a_world_without_players_goes_to_sleep_and_is_unloaded():
-    world = TestWorld([realm(field(**ARENA)).plugin], 1)
+    world = assembled_world([shared_realm(ARENA).plugin], 1)
     enter(world, "ann").leave()
     world.advance(80)
     (group,) = world._cluster.groups
@@ -187,7 +189,7 @@ def test_handlers_that_keep_answering_each_other_are_stopped_with_an_incident():
 
 
 def test_a_reload_cannot_rename_the_kind_of_the_avatars():
-    world = TestWorld([realm().plugin])
+    world = assembled_world([shared_realm().plugin])
     enter(world, "ann")
     plugin = Plugin("game", "2")
     World(plugin, "realm", field(), zone_size=32, sight=8).avatar("knight")(type("Knight", (Avatar,), {}))
@@ -278,21 +280,21 @@ def test_a_reload_cannot_rename_a_world_and_reports_entities_on_a_removed_map():
 
 
 def test_any_handler_can_spawn_and_an_entity_can_expire():
-    game = realm()
+    game = shared_realm()
     game.scripts["gift"] = lambda me, ctx: game.world.spawn(game.Loot, at=(11, 11), gold=3).ref
-    world = TestWorld([game.plugin], 4)
+    world = assembled_world([game.plugin], 4)
     ann = enter(world, "ann")
     loot = world.login("god").call("game.run", script="gift")["result"]
     world.advance(0.2)
     assert [(each["id"], each["gold"]) for each in ann.entities()] == [(loot, 3)]
     ann.leave()
-    world.advance(600)
+    fast_forward(world, 600)
     assert world.all("loot") == {}
     world.check()
 
 
 def test_an_entity_does_not_find_itself_as_a_target():
-    world = TestWorld([realm().plugin])
+    world = assembled_world([shared_realm().plugin])
     ann = enter(world, "ann")
     ann.input("realm.hit", target=ann.me["id"])
     world.advance(0.3)
@@ -300,9 +302,9 @@ def test_an_entity_does_not_find_itself_as_a_target():
 
 
 def test_a_failed_handler_spawns_nothing():
-    game = realm()
+    game = shared_realm()
     game.scripts["fail"] = lambda me, ctx: (me.spawn(game.Loot), me.teleport((50, 50)), me.remove(), 1 / 0)
-    world = TestWorld([game.plugin])
+    world = assembled_world([game.plugin])
     ann = enter(world, "ann")
     assert ann.call("realm.run", script="fail")["error"] == "plugin_error"
     world.advance(1)
@@ -329,15 +331,15 @@ def test_a_failed_handler_spawns_nothing():
     ],
 )
 def test_a_mistake_in_a_handler_is_explained(script, message):
-    game = realm(field(**ARENA))
+    game = shared_realm(ARENA)
     game.scripts["mistake"] = script
-    world = TestWorld([game.plugin])
+    world = assembled_world([game.plugin])
     enter(world, "ann").call("realm.run", script="mistake")
     assert message in "".join(world.incidents.values())
 
 
 def test_operators_can_edit_an_entity_but_not_move_or_create_one():
-    world = TestWorld([realm().plugin])
+    world = assembled_world([shared_realm().plugin])
     ann = enter(world, "ann")
     with pytest.raises(ClientError, match="the server manages the field 'zone'"):
         world.put(ann.me["id"], zone="elsewhere")
@@ -346,7 +348,7 @@ def test_operators_can_edit_an_entity_but_not_move_or_create_one():
 
 
 def test_a_reload_cannot_change_the_zones_of_a_map():
-    world = TestWorld([realm().plugin])
+    world = assembled_world([shared_realm().plugin])
     enter(world, "ann")
     with pytest.raises(PluginLoadError, match="a width of 33 to 64"):
         world.use([realm(field(100, 64)).plugin])
@@ -414,7 +416,7 @@ def with_required_field(world):
 )
 def test_a_mistake_in_a_declaration_names_its_line(declare, message):
     plugin = Plugin("game", "1")
-    world = World(plugin, "realm", field(**ARENA))
+    world = World(plugin, "realm", ARENA)
     world.avatar("hero")(type("Hero", (Avatar,), {}))
     declare(world)
     with pytest.raises(PluginLoadError, match=rf"test_entities.py:\d+: .*{message}"):

@@ -8,18 +8,18 @@ from connserver.cluster.feature_levels import FeatureLevel
 from connserver.limits import ROOM_HISTORY
 from partition.features.inputs.budgets import InputBudgets
 from partition.features.worlds.records import Claim
-from partition.testing import TestWorld
-from tests.support.realm import enter, realm
+from tests.support.assembled import assembled_world
+from tests.support.realm import enter, shared_realm
 
 
 @pytest.fixture
 def game():
-    return realm()
+    return shared_realm()
 
 
 @pytest.fixture
 def world(game):
-    world = TestWorld([game.plugin], 1)
+    world = assembled_world([game.plugin], 1)
     yield world
     world.check()
 

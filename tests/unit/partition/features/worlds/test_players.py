@@ -4,18 +4,18 @@ import pytest
 
 from connserver import ClientError
 from connserver.cluster.feature_levels import FeatureLevel
-from partition.testing import TestWorld
-from tests.support.realm import PURSE, enter, realm
+from tests.support.assembled import assembled_world
+from tests.support.realm import PURSE, enter, shared_realm
 
 
 @pytest.fixture
 def game():
-    return realm()
+    return shared_realm()
 
 
 @pytest.fixture
 def world(game):
-    world = TestWorld([game.plugin], 4)
+    world = assembled_world([game.plugin], 4)
     yield world
     world.check()
 

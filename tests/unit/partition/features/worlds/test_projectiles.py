@@ -1,6 +1,7 @@
 """Projectiles hit the first thing on their path, once, wherever the borders are."""
 
 import random
+from functools import cache
 from math import dist, inf, nan
 from types import SimpleNamespace
 
@@ -14,7 +15,7 @@ from connserver.world.maps.tile_map import first_wall
 from partition.features.worlds import flights
 from partition.features.worlds.collisions import contacts
 from partition.features.worlds.entries import Entry
-from partition.testing import TestWorld
+from tests.support.assembled import assembled_world
 
 WALL, GRASS = ord("#"), ord(".")
 
@@ -25,8 +26,7 @@ def archery(tiles=None, *, speed=10, radius=0.5, editable=False):
     text = "\n".join("".join((tiles or {}).get((x, y), ".") for x in range(64)) for y in range(12))
     maps = dict.fromkeys(("field", "cave"), TileMap.from_text(text))
     field = World(plugin, "archery", maps, sight=12, zone_size=32, editable=editable)
-    game = SimpleNamespace(plugin=plugin, field=field, hits=[], walls=[])
-    game.on_hit = game.on_wall = lambda *arguments: None
+    game = SimpleNamespace(plugin=plugin, field=field)
 
     class Creature(Entity):
         hp: int = nearby(10, fast=True)
@@ -70,10 +70,15 @@ def archery(tiles=None, *, speed=10, radius=0.5, editable=False):
     return game
 
 
+shared_archery = cache(archery)
+
+
 class Scene:
     def __init__(self, game=None, groups=2):
-        self.game = game or archery()
-        self.world = TestWorld([self.game.plugin], groups)
+        self.game = game or shared_archery()
+        self.game.hits, self.game.walls = [], []
+        self.game.on_hit = self.game.on_wall = self.game.action = lambda *arguments: None
+        self.world = assembled_world([self.game.plugin], groups)
         self._director = self.world.login("director")
 
     def enter(self, name, x, y=5.5):
@@ -141,7 +146,7 @@ def test_shots_and_hits_add_no_commits():
 
 @pytest.mark.parametrize(("start_y", "is_hit"), [(3.5, True), (5.5, False)])
 def test_a_running_target_is_hit_only_if_it_is_there_at_the_same_time(start_y, is_hit):
-    scene = Scene(archery(speed=100))
+    scene = Scene(shared_archery(speed=100))
     ann, wolf = scene.enter("ann", 5), scene.spawn("wolf", 10, start_y)
     scene.act(wolf, lambda me: me.walk_to(10, 11, speed=40))
     ann.input("archery.shoot", x=10, y=5.5)
@@ -160,7 +165,7 @@ def test_a_target_that_changes_groups_at_the_impact_is_hit_once(x):
 
 
 def test_an_arrow_outlives_its_shooter_and_hits_in_a_zone_that_was_asleep():
-    scene, learnt = Scene(archery(speed=1000)), []
+    scene, learnt = Scene(shared_archery(speed=1000)), []
     shooter, target = scene.spawn("wolf", 28), scene.spawn("wolf", 38)
     scene.game.on_hit = lambda arrow, _: learnt.append((arrow.shooter, arrow.spawn_position, arrow.position))
     scene.act(shooter, lambda me: (me.launch(scene.game.Arrow, (40, 5.5), damage=1), me.remove()))
@@ -234,7 +239,7 @@ def test_a_tower_shoots_out_of_its_tile_at_a_blocking_entity(obstacle):
 
 
 def test_an_entity_hit_changes_a_tile_of_another_group():
-    scene = Scene(archery(editable=True))
+    scene = Scene(shared_archery(editable=True))
     scene.game.on_hit = lambda arrow, _: arrow.tiles.set_tile("ground", 30, 2, WALL)
     ann, wolf = scene.enter("ann", 28), scene.spawn("wolf", 33)
     ann.input("archery.shoot", x=40, y=5.5)
@@ -244,7 +249,7 @@ def test_an_entity_hit_changes_a_tile_of_another_group():
 
 def test_a_chain_of_hits_spares_its_targets_and_the_shooter_and_ends(monkeypatch):
     monkeypatch.setattr("partition.features.worlds.messages.MAX_CHAIN", 3)
-    scene = Scene(archery(speed=1000))
+    scene = Scene(shared_archery(speed=1000))
     west, shooter, east = (scene.spawn("wolf", x) for x in (5, 8, 11))
     scene.game.on_hit = lambda arrow, _: arrow.launch(type(arrow), (8, 5.5), damage=1)
     scene.shoot(shooter)

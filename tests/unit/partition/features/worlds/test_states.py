@@ -1,5 +1,6 @@
 """World-wide state: who reads which value, also while groups fail, split and reload."""
 
+from functools import cache
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +12,7 @@ from connserver.world import Avatar, Entity, TileMap, World, WorldState, nearby
 from partition.callbacks.assembly import assemble
 from partition.features.worlds.states import RETRY_S
 from partition.messages.world_operations import ReplicateState
+from tests.support.assembled import assembled_world
 
 DAY_S = 30
 CORNERS = [(5, 5), (5, 60), (60, 5), (60, 60)]
@@ -85,10 +87,14 @@ def siege(schema=1, start_failures=()):
     return SimpleNamespace(plugin=plugin, world=world, sky=world.state_ref, scripts=scripts)
 
 
+shared_siege = cache(siege)
+
+
 def play(partitions=2, **options):
     """Return the game, a cluster, and a view in each corner. The first is outside the state's group."""
-    game = siege()
-    world = TestWorld([game.plugin], partitions, **options)
+    game = shared_siege()
+    game.scripts.clear()
+    world = assembled_world([game.plugin], partitions, **options)
     views = [world.login(f"p{number}").world("siege") for number in range(4)]
     for view, corner in zip(views, CORNERS, strict=True):
         world.place(view, corner)

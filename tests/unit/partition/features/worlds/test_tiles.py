@@ -10,7 +10,8 @@ import pytest
 from connserver import ClientError, Refused
 from connserver.testing import TestWorld
 from connserver.world import TileMap
-from tests.support.builders import GRASS, WALL, WATER, WOOD, enter, quarry, walls
+from tests.support.assembled import assembled_world
+from tests.support.builders import GRASS, WALL, WATER, WOOD, enter, quarry, shared_quarry, walls
 from tests.support.realm import field
 
 
@@ -20,8 +21,8 @@ def groups(request):
 
 
 def start(groups, tiles=None, **options):
-    game = quarry(tiles, **options)
-    world = TestWorld([game.plugin], groups)
+    game = quarry(tiles, **options) if tiles or options else shared_quarry()
+    world = assembled_world([game.plugin], groups)
     return game, world, enter(world, "ann")
 
 

@@ -6,9 +6,9 @@ import pytest
 
 from connserver.cluster.feature_levels import FeatureLevel
 from connserver.errors import Refused
-from connserver.testing import TestWorld
 from partition.features.worlds.tracking import MAX_UNANSWERED_POLLS
-from tests.support.realm import enter, realm
+from tests.support.assembled import assembled_world
+from tests.support.realm import enter, realm, shared_realm
 
 POLL_S = 1.2
 """The interval of polls, and the tick that sends their answers."""
@@ -21,8 +21,8 @@ def run(game, view, script):
 
 def party(partitions=2, **options):
     """Ann tracks Bob, who is in another group."""
-    game = realm()
-    world = TestWorld([game.plugin], partitions, **options)
+    game = shared_realm()
+    world = assembled_world([game.plugin], partitions, **options)
     ann, bob = enter(world, "ann", (5, 5)), enter(world, "bob", (60, 60))
     assert world.group_of(ann) != world.group_of(bob)
     run(game, ann, lambda me: me.track([me, bob.me["id"]]))

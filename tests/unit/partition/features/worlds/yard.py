@@ -1,99 +1,112 @@
 """A world whose handlers run the test's functions. Its two zones, in two groups, meet at x = 32."""
 
 from contextlib import contextmanager
+from functools import cache
 
 from connserver import Context, Plugin, method
 from connserver.world import Avatar, Entity, MapObject, Projectile, TileMap, World, nearby
-from partition.testing import TestWorld
+from tests.support.assembled import assembled_world
 
 FIELD = "\n".join([".@" + "." * 62, *["." * 64] * 11])
 
 
+def game(text, editable, blocks=True, map_name="main"):
+    """Return a new plugin, its world and its classes. Its handlers run the functions of the latest `Yard`."""
+    plugin = Plugin("game", "1.0")
+    tiles = TileMap.from_text(text, objects={"@": "start", "m": "mud", "T": "tower"})
+    land = World(plugin, "land", {map_name: tiles}, zone_size=32, sight=6, editable=editable)
+
+    class Scripted(Entity):
+        hits: int = 0
+
+        def run(self, ctx: Context) -> None:
+            Yard.latest.result = Yard.latest.script(self)
+
+    class Walker(Scripted):
+        arrivals: list[list[float]] = []  # noqa: RUF012
+
+        def on_arrive(self, ctx: Context) -> None:
+            self.arrivals.append([*self.position])
+            Yard.latest.on_arrive(self)
+
+    @land.entity("wolf")
+    class Wolf(Walker):
+        def think(self, ctx: Context) -> float | None:
+            return Yard.latest.think(self)
+
+    @land.avatar("hero", linger_s=0)
+    class Hero(Walker, Avatar):
+        areas: int = 0
+
+        def on_enter_area(self, ctx: Context, area: MapObject) -> None:
+            self.areas += 1
+
+        @method("land.act")
+        def act(self, ctx: Context) -> dict:
+            return {"result": Yard.latest.script(self)}
+
+    @land.entity("flower")
+    class Flower(Scripted):
+        pass
+
+    @land.entity("tower", blocks=editable and blocks)
+    class Tower(Scripted):
+        pass
+
+    @land.entity("gate", blocks=editable and "closed", opaque=False)
+    class Gate(Scripted):
+        closed: bool = nearby(True)
+
+    @land.projectile("arrow", speed=16, range=6)
+    class Arrow(Projectile):
+        def on_hit(self, ctx: Context, target: Scripted) -> None:
+            target.hits += 1
+
+    @plugin.method("game.tiles")
+    def use_tiles(ctx: Context, me) -> None:
+        Yard.latest.result = Yard.latest.scripts.get(me.named, Yard.latest.script)(land.tiles())
+
+    @plugin.method("game.demolish")
+    def demolish(ctx: Context, me, tower: Tower) -> None:
+        tower.remove()
+
+    @plugin.method("game.open")
+    def open_gate(ctx: Context, me, gate: Gate) -> None:
+        gate.closed = False
+
+    @plugin.method("game.run")
+    def run(ctx: Context, me, target: str):
+        return ctx.call(target, Scripted.run)
+
+    @plugin.method("game.borrow")
+    def borrow(ctx: Context, me, wolf: Wolf) -> None:
+        pass
+
+    return plugin, land, Tower, Gate, Arrow
+
+
+shared_game = cache(game)
+
+
 class Yard:
+    latest = None
+
     def __init__(self, text=FIELD, editable=True, **options):
         self.editable = editable
         self.text, self.script, self.result = text, None, None
         self.scripts = {}  # what `game.tiles` runs for particular users
         self.on_arrive = self.think = lambda entity: None
-        self.world = TestWorld([self.plugin()], 2, **options)
+        Yard.latest = self
+        plugin, self.land, self.Tower, self.Gate, self.Arrow = shared_game(text, editable)
+        self.world = assembled_world([plugin], 2, **options)
         self.advance, self.fields, self.spawn = self.world.advance, self.world.fields, self.world.spawn
         self.client = self.world.login("ann")
 
     def plugin(self, blocks=True, map_name="main"):
-        yard, plugin = self, Plugin("game", "1.0")
-        tiles = TileMap.from_text(self.text, objects={"@": "start", "m": "mud", "T": "tower"})
-        land = self.land = World(
-            plugin, "land", {map_name: tiles}, zone_size=32, sight=6, editable=self.editable
+        """Return a new version of the plugin, for a reload."""
+        plugin, self.land, self.Tower, self.Gate, self.Arrow = game(
+            self.text, self.editable, blocks, map_name
         )
-
-        class Scripted(Entity):
-            hits: int = 0
-
-            def run(self, ctx: Context) -> None:
-                yard.result = yard.script(self)
-
-        class Walker(Scripted):
-            arrivals: list[list[float]] = []  # noqa: RUF012
-
-            def on_arrive(self, ctx: Context) -> None:
-                self.arrivals.append([*self.position])
-                yard.on_arrive(self)
-
-        @land.entity("wolf")
-        class Wolf(Walker):
-            def think(self, ctx: Context) -> float | None:
-                return yard.think(self)
-
-        @land.avatar("hero", linger_s=0)
-        class Hero(Walker, Avatar):
-            areas: int = 0
-
-            def on_enter_area(self, ctx: Context, area: MapObject) -> None:
-                self.areas += 1
-
-            @method("land.act")
-            def act(self, ctx: Context) -> dict:
-                return {"result": yard.script(self)}
-
-        @land.entity("flower")
-        class Flower(Scripted):
-            pass
-
-        @land.entity("tower", blocks=self.editable and blocks)
-        class Tower(Scripted):
-            pass
-
-        @land.entity("gate", blocks=self.editable and "closed", opaque=False)
-        class Gate(Scripted):
-            closed: bool = nearby(True)
-
-        @land.projectile("arrow", speed=16, range=6)
-        class Arrow(Projectile):
-            def on_hit(self, ctx: Context, target: Scripted) -> None:
-                target.hits += 1
-
-        self.Tower, self.Gate, self.Arrow = Tower, Gate, Arrow
-
-        @plugin.method("game.tiles")
-        def use_tiles(ctx: Context, me) -> None:
-            yard.result = yard.scripts.get(me.named, yard.script)(land.tiles())
-
-        @plugin.method("game.demolish")
-        def demolish(ctx: Context, me, tower: Tower) -> None:
-            tower.remove()
-
-        @plugin.method("game.open")
-        def open_gate(ctx: Context, me, gate: Gate) -> None:
-            gate.closed = False
-
-        @plugin.method("game.run")
-        def run(ctx: Context, me, target: str):
-            return ctx.call(target, Scripted.run)
-
-        @plugin.method("game.borrow")
-        def borrow(ctx: Context, me, wolf: Wolf) -> None:
-            pass
-
         return plugin
 
     def join(self, at, name="bob"):
