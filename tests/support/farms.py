@@ -7,6 +7,7 @@ from tempfile import mkdtemp
 
 from partition.testing import TestWorld
 from partition.testing.world_view import WorldView
+from tests.support.idle import fast_forward
 
 SOURCE = """
 from math import inf
@@ -111,18 +112,24 @@ class Farms:
     def settled(self, added: str = "") -> TestWorld:
         """Return a game with three sleeping farms, each of which has a well, a crop and a fence."""
         world = TestWorld([self.version(added=added)], partitions=2)
-        for name in ("ann", "bob", "cy"):
-            view = go_home(world, name)
+        for view in go_home_together(world, "ann", "bob", "cy"):
             assert view.call("land.sow", x=5)["status"] == 0
             view.leave()
-        world.advance(70)
+        fast_forward(world, 70)
+        assert not any(group.worlds.zones.loaded for group in world._cluster.groups)
         return world
 
 
 def go_home(world: TestWorld, name: str) -> WorldView:
     """Log a farmer in, and return the view of the farm."""
-    view = world.login(name).world("land")
+    return go_home_together(world, name)[0]
+
+
+def go_home_together(world: TestWorld, *names: str) -> list[WorldView]:
+    """Log farmers in, and return the views of their farms."""
+    views = [world.login(name).world("land") for name in names]
     world.advance(0.5)
-    assert view.call("land.home")["status"] == 0
+    for view in views:
+        assert view.call("land.home")["status"] == 0
     world.advance(0.5)
-    return view
+    return views

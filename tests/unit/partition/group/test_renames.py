@@ -14,6 +14,7 @@ from partition.sql_views.declared_kinds import views_of
 from partition.testing import TestWorld
 from partition.versions.loading import LoadedPlugins, no_plugins
 from tests.support.farms import Farms, go_home
+from tests.support.idle import fast_forward
 from tests.support.operator import operator
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning", "ignore:.*the ID [0-9]+ becomes [0-9]+ in")
@@ -47,7 +48,7 @@ def test_sleeping_farms_survive_renames_and_their_rollback(farms: Farms, restart
     world.use([farms.version(EDITS, MIGRATIONS)])
     if restarts:
         world.restart(1)
-    world.advance(700)
+    fast_forward(world, 700)
     assert days(world, "plant") == [8, 8, 8]
     for name in ("ann", "newcomer"):
         view = go_home(world, name)
@@ -61,7 +62,7 @@ def test_sleeping_farms_survive_renames_and_their_rollback(farms: Farms, restart
     assert wells < (ponds := world.all("pond").keys()) and len(ponds) == len(wells) + 1
 
     world.use([farms.version()])
-    world.advance(100)
+    fast_forward(world, 100)
     assert days(world, "crop") == [2, 2, 9, 9, 9]
     view = go_home(world, "newcomer")
     assert (view.map, view.map.tile("props", 1, 1), view.map.tile("props", 6, 4)) == ("farm", 11, 12)
@@ -102,7 +103,7 @@ plugin.migrate(kinds={"plant": "herb"}, methods={"herb.ripen": "herb.mature"})
 land.migrate(maps={"ranch": "estate"})
 """
     world.use([farms.version(edits, MIGRATIONS.replace('on="ranch"', 'on="estate"') + again)])
-    world.advance(100)
+    fast_forward(world, 100)
     assert [(herb["age"], herb["map"]) for herb in world.all("herb").values()] == [(2, "estate")] * 3
 
 

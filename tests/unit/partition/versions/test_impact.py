@@ -16,6 +16,7 @@ from partition.versions.impact.assess import assess
 from partition.versions.impact.census import Census
 from partition.versions.impact.outline import outline_of
 from tests.support.farms import FORGETFUL, Farms, go_home
+from tests.support.idle import fast_forward
 
 
 @pytest.fixture
@@ -35,10 +36,10 @@ def test_kept_instances_are_deleted_only_with_consent(farms: Farms) -> None:
     world = farms.settled()
     with pytest.raises(PluginLoadError, match="farm in world land from inf to 600 deletes 3 instances"):
         world.use([farms.version(FORGETFUL)])
-    world.advance(700)
+    fast_forward(world, 700)
     assert len(world.all("crop")) == 3
     world.use([farms.version(FORGETFUL)], delete_data=True)
-    world.advance(700)
+    fast_forward(world, 700)
     assert not world.all("crop")
 
 
@@ -79,7 +80,7 @@ def test_lower_guest_days_need_consent(farms: Farms) -> None:
     accounts = "from connserver.parts import Accounts\nAccounts(plugin, 'account', guest_days={})"
     world = TestWorld([farms.version(added=accounts.format(60))])
     world.drop(world.guest("phone"))
-    world.advance(60)
+    fast_forward(world, 60)
     with pytest.raises(PluginLoadError, match="from 60 to 6 deletes 1 offline guest "):
         world.use([farms.version(added=accounts.format(6))])
 
@@ -148,7 +149,7 @@ def test_timers_wait_for_a_map_that_a_late_migration_hides(farms: Farms) -> None
     text = warned(world, farms.version(added='land.migrate(maps={"plot": "farm"})'))
     assert "stored as farm before that migration" in text and "Removing" not in text
     assert '{"plot": "farm", "farm": "OTHER MAP"}' in text
-    world.advance(300)
+    fast_forward(world, 300)
     assert [crop["days"] for crop in world.all("crop").values()] == [1, 1, 1]
     assert str(world.parked).count("the timer waits until that map returns") == 3
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import sys
@@ -10,7 +11,9 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
+from subprocess import CompletedProcess
 from typing import Any
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -29,6 +32,7 @@ from partition.kernel.system_objects import SystemObjects
 from partition.kernel.turn import TurnBuilder
 from partition.objects.masking import MASK, Masking
 from partition.objects.store import Store
+from partition.versions import dry_load
 from partition.versions.plugin_set import read_code
 from partition.versions.version_manager import PluginChange, VersionManager, new_version_manager
 from tests.support.plugin_folders import DOWN, UP, pets, plugin_folder
@@ -73,6 +77,16 @@ class World:
         return to_document(
             self.manager.switch(plan, self.manager.prepare(plan), self.store, self.system_objects)
         )
+
+    def install(self, folder: Path) -> None:
+        """Reload `pets` as a setup step. The dry load runs in this process, which is much faster."""
+
+        def run_here(request: bytes) -> CompletedProcess[bytes]:
+            result = dry_load.check(msgpack.unpackb(request, strict_map_key=False))
+            return CompletedProcess([], 0, json.dumps(result).encode(), b"")
+
+        with patch.object(dry_load, "_run_process", run_here), patch("connserver.system.set_memory_limit"):
+            self.change("reload", "pets", folder)
 
     def refused(self, action: str, name: str = "", folder: Path | None = None, **more: Any) -> str:
         """The error of a change; checks that nothing has changed."""
@@ -197,9 +211,9 @@ def test_a_plugin_that_cannot_be_loaded_changes_nothing(world: World, tmp_path: 
 def test_a_plugin_that_hangs_while_it_is_loaded_is_refused(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("partition.versions.dry_load.LOAD_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("partition.versions.dry_load.LOAD_TIMEOUT_S", 0.3)
     bad = plugin_folder(tmp_path / "bad", "bad", "import time\ntime.sleep(60)")
-    assert "not loaded within 1 s" in world.refused("attach", folder=bad)
+    assert "not loaded within 0.3 s" in world.refused("attach", folder=bad)
 
 
 @pytest.mark.slow
@@ -285,9 +299,7 @@ def test_a_version_is_kept_while_a_job_runs_it(world: World, tmp_path: Path) -> 
     (first,) = (tmp_path / "n1" / "plugins" / "0" / "pets").iterdir()
     world.manager.keep_for_jobs(folders := [str(first)])
     for version in ("2.1", "2.2"):
-        world.change(
-            "reload", "pets", plugin_folder(tmp_path / "pets", "pets", pets(2, UP + DOWN), version=version)
-        )
+        world.install(plugin_folder(tmp_path / "pets", "pets", pets(2, UP + DOWN), version=version))
     world.manager.drop_unused()
     assert first.exists()
     folders.clear()
@@ -430,7 +442,7 @@ def test_a_fixed_option_changes_only_without_objects_or_with_a_migration(
 def test_repaired_files_cannot_change_a_fixed_option(world: World, tmp_path: Path) -> None:
     needed, folder = tmp_path / "needed", tmp_path / "pets"
     needed.touch()
-    world.change("reload", "pets", plugin_folder(folder, "pets", laps(False) + f"open({str(needed)!r})\n"))
+    world.install(plugin_folder(folder, "pets", laps(False) + f"open({str(needed)!r})\n"))
     world.store.put(Image(OID, "pet", 1, msgpack.packb({"name": "rex", "noise": 1})))
     needed.unlink()
     worker = new_version_manager(world.config, tmp_path / "n2", 0)
@@ -447,9 +459,7 @@ def test_repaired_files_cannot_delete_data(world: World, tmp_path: Path) -> None
     needed, folder = tmp_path / "needed", tmp_path / "pets"
     needed.touch()
     board = "\nfrom connserver.parts import Leaderboard\nLeaderboard(plugin, 'top', places={})\n"
-    world.change(
-        "reload", "pets", plugin_folder(folder, "pets", f"{pets(1)}{board.format(3)}open({str(needed)!r})")
-    )
+    world.install(plugin_folder(folder, "pets", f"{pets(1)}{board.format(3)}open({str(needed)!r})"))
     world.store.put(Image(OID, "top-board", 1, msgpack.packb({"players": ["a", "b", "c"]})))
     needed.unlink()
     plugin_folder(folder, "pets", pets(1) + board.format(1))
@@ -466,18 +476,17 @@ def test_repaired_files_cannot_delete_data(world: World, tmp_path: Path) -> None
 def test_timers_whose_arguments_no_longer_fit_are_counted(
     world: World, tmp_path: Path, members: str, annotation: str, rejected: int
 ) -> None:
-    def reload(members: str, annotation: str) -> list[dict[str, Any]]:
+    def version(members: str, annotation: str) -> Path:
         source = f"{pets(1)}\nfrom enum import Enum\nFood = Enum('Food', {members!r})\n@plugin.internal\n"
         source += f"def feed(ctx, me, food: {annotation}) -> None: ..."
-        return list(
-            world.change("reload", "pets", plugin_folder(tmp_path / "pets", "pets", source))["impacts"]
-        )
+        return plugin_folder(tmp_path / "pets", "pets", source)
 
-    reload("HAY OATS FISH", "Food")
+    world.install(version("HAY OATS FISH", "Food"))
     for number, food in enumerate((1, 3, 3)):
         timer = {"method": "pets.feed", "arguments": {"food": food}}
         world.store.put(Image(OID + number, "cs.timer", 1, msgpack.packb(timer)))
-    assert sum(impact["count"] for impact in reload(members, annotation)) == rejected
+    impacts = world.change("reload", "pets", version(members, annotation))["impacts"]
+    assert sum(impact["count"] for impact in impacts) == rejected
 
 
 def test_renames_wait_for_the_end_of_an_upgrade(world: World, tmp_path: Path) -> None:
