@@ -134,20 +134,22 @@ def test_growth_is_refused_and_play_continues(world, how, size):
     assert world.login("bob").call("game.play")["result"] == 3
 
 
+@pytest.mark.slow(after=3)
 @pytest.mark.parametrize("how", ["jobs", "timers", "messages"])
-def test_a_new_primary_needs_as_much_memory_for_a_backlog_as_the_former(tmp_path, how):
+@pytest.mark.parametrize("users", [2, 4])
+def test_a_new_primary_needs_as_much_memory_for_a_backlog_as_the_former(tmp_path, how, users):
     gc.freeze()  # so that the collections below skip what earlier tests have left
     tracemalloc.start()
     try:
         former = PrimaryHarness(tmp_path, groups=2, plugin=plugin)
         former.open()
         empty, _ = tracemalloc.get_traced_memory()
-        for connection in range(1, 5):
+        for connection in range(1, users + 1):
             former.login(f"user{connection}", connection)
             former.call("game.pile_up", connection, how=how)
             former.commit()
         backup, former.log.submits, former.delivered[:] = former.backup, [], []
-        assert len(backup.store) > 2000
+        assert len(backup.store) > 500 * users
         gc.collect()
         before, _ = tracemalloc.get_traced_memory()
         backup.store.snapshots = former = None

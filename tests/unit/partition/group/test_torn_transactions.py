@@ -144,8 +144,8 @@ def ticks(world: TestWorld) -> list[int]:
 
 
 @pytest.mark.slow(after=1)
-@pytest.mark.parametrize("seed", range(8))
-def test_coins_are_conserved_and_at_most_half_a_second_is_lost(seed: int) -> None:
+@pytest.mark.parametrize(("seed", "steps"), [(0, 20), *((seed, 60) for seed in range(8))])
+def test_coins_are_conserved_and_at_most_half_a_second_is_lost(seed: int, steps: int) -> None:
     random = Random(seed)
     world = TestWorld([plugin], partitions=1 + seed % 2, seed=seed)
     if seed % 4 == 3:
@@ -155,7 +155,7 @@ def test_coins_are_conserved_and_at_most_half_a_second_is_lost(seed: int) -> Non
     for miner in miners:
         for room in ROOMS:
             miner.join(room)
-    for step in range(60):
+    for step in range(steps):
         miner, room = random.choice(miners), random.choice(ROOMS)
         if random.random() < 0.3:
             world.crash_after(random.randint(1, 3))
@@ -174,7 +174,7 @@ def test_coins_are_conserved_and_at_most_half_a_second_is_lost(seed: int) -> Non
         if random.random() < 0.2:
             miner.input("mine.grab", room=room)
         world.advance(random.choice((0.15, 0.15, 0.7)))
-        if step == 30:
+        if step == steps // 2:
             world._cluster.crash = None
             world._cluster.split(0)
         before = ticks(world)

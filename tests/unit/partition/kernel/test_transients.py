@@ -149,16 +149,18 @@ def test_thousands_of_changed_objects_are_saved_within_half_a_second(world: Test
     assert {fields["x"] for fields in world.all(Boat).values()} == {5}
 
 
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize("size", [4_000, 20_000])
 def test_a_change_of_a_large_map_costs_the_same_at_any_size(
-    world: TestWorld, monkeypatch: pytest.MonkeyPatch
+    world: TestWorld, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
     ann = world.login("ann")
-    ann.call("boat.cast", first=0, count=20_000)
+    ann.call("boat.cast", first=0, count=size)
     world.advance(0.5)
     sizes, packed = record_entries(world, monkeypatch), []
     pack = transient_pages.pack_record
     monkeypatch.setattr(transient_pages, "pack_record", lambda value: packed.append(value) or pack(value))
-    ann.call("boat.cast", first=7_777, count=1, fish=3)
+    ann.call("boat.cast", first=7_777 % size, count=1, fish=3)
     world.advance(0.45)
     assert len(sizes) == 1 and sizes[0] < 1_000 and len(packed) == 1
     expected = world.fields(ann)["nets"]

@@ -37,14 +37,14 @@ ALL = [*STORED, "pawns"]
 
 
 @pytest.mark.slow(after=2)
-@pytest.mark.parametrize("seed", range(12))
-def test_changes_match_a_model_through_rollbacks_loans_restarts_and_migrations(seed):
+@pytest.mark.parametrize(("seed", "steps"), [(0, 32), (1, 32), *((seed, 80) for seed in range(12))])
+def test_changes_match_a_model_through_rollbacks_loans_restarts_and_migrations(seed, steps):
     r, schema = Random(seed), 1
     world = TestWorld([typed_game()], 1 + seed % 2)
     owner = world.login("owner")
     borrower = world.login("borrower", **({"apart_from": owner} if seed % 2 else {}))
     model = SimpleNamespace(**world.fields(owner))
-    for step in range(80):
+    for step in range(steps):
         caller, names = (owner, ALL) if r.random() < 0.7 else (borrower, STORED)
         change, fails = r.getrandbits(32), r.random() < 0.3
         reply = caller.call("game.change", other=owner, seed=change, names=names, fails=fails)
@@ -52,9 +52,9 @@ def test_changes_match_a_model_through_rollbacks_loans_restarts_and_migrations(s
         if not fails:
             mutate(model, change, names)
         world.advance(1)
-        if step % 30 == 20:
+        if step % (steps * 3 // 8) == steps // 4:
             world.restart(1)
-        if step == 60:
+        if step == steps * 3 // 4:
             world.use([typed_game(schema := schema + 1)])
             model.heading, model.hand = Heading.DOWN, {Card(Color.BLUE, Rank.HIGH)}
             world.advance(1)

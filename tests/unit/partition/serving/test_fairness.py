@@ -122,6 +122,7 @@ def test_held_calls_take_turns_too(game):
     assert len(game.ran) == 51 and [at for at, *_ in game.ran].index(BOB) < 5
 
 
+@pytest.mark.slow(after=3)
 @pytest.mark.parametrize("seed", range(10))
 def test_each_connection_keeps_its_order_and_every_call_runs_once(game, seed, monkeypatch):
     random, sent = Random(seed), []

@@ -42,16 +42,18 @@ def join_and_leave(bob: Client, room: str) -> None:
             bob.call("room.leave", room=room)
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize("room", ["a", "b"])  # in another group than the user, and in the same
-def test_repeated_joins_are_throttled(world: TestWorld, room: str) -> None:
+@pytest.mark.parametrize("seconds", [10, 20])
+def test_repeated_joins_are_throttled(world: TestWorld, room: str, seconds: int) -> None:
     fill(world, room, 10_000)
     bob, size = world.login("bob"), 0
-    for _ in range(20):
+    for _ in range(seconds):
         join_and_leave(bob, room)
         size += received(bob)
         world.login("eve").join(room)
         world.advance(1)
-    max_bytes = INITIAL_STATE_BURST_BYTES + 20 * INITIAL_STATE_BYTES_PER_S
+    max_bytes = INITIAL_STATE_BURST_BYTES + seconds * INITIAL_STATE_BYTES_PER_S
     assert max_bytes / 2 < size < max_bytes + 2 * REPLAY_BYTES
 
 

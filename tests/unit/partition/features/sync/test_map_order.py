@@ -25,8 +25,11 @@ def edit(scores: dict[str, Any], random: Random) -> dict[str, Any]:
     return scores
 
 
-@pytest.mark.parametrize("size", [0, 44, 300])  # small, near the size of a large map, and large
-def test_early_and_late_members_agree(size: int) -> None:
+@pytest.mark.slow(after=3)
+@pytest.mark.parametrize(  # small, near the size of a large map, and large
+    ("size", "rounds"), [(0, 80), (44, 80), (300, 30), (0, 200), (44, 200), (300, 200)]
+)
+def test_early_and_late_members_agree(size: int, rounds: int) -> None:
     plugin = Plugin("game", "1")
 
     @plugin.room("table")
@@ -48,7 +51,7 @@ def test_early_and_late_members_agree(size: int) -> None:
     world = TestWorld([plugin], 1)
     early = world.login("early")
     early.join("table")
-    for _ in range(200):
+    for _ in range(rounds):
         early.call("table.play", room="table")
         late = world.login("late")
         late.join("table")
