@@ -14,7 +14,7 @@ from connserver.telemetry import lines
 from tests import distribution, suites
 from tests.support import alert_coverage
 
-pytest_plugins = ["tests.isolation", "tests.worker_events"]
+pytest_plugins = ["tests.isolation", "tests.xdist_overhead"]
 
 ROOT = Path(__file__).resolve().parent
 
@@ -115,20 +115,6 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         gc.freeze()
     elif gc.get_count()[0] > 3_000:
         gc.collect(1)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_make_collect_report(
-    collector: pytest.Collector,
-) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    """Let one worker collect backwards, so that in a fresh clone each compiles only half of the files.
-
-    All workers must end up with the same list, so sort parameters whose order depends on imports.
-    """
-    report = yield
-    if isinstance(collector, pytest.Directory) and os.environ.get("PYTEST_XDIST_WORKER") == "gw1":
-        report.result.reverse()
-    return report
 
 
 @pytest.hookimpl(tryfirst=True)

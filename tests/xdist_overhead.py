@@ -1,11 +1,9 @@
-"""A pytest plugin that makes the xdist workers send less, because a test's events cost more than many tests.
-
-xdist sends six events for each test. A quiet run needs two: the result, and that the test has ended.
-"""
+"""A pytest plugin that reduces the cost of running ten thousand short tests in xdist's workers."""
 
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Generator
 from typing import Any
 
@@ -15,12 +13,24 @@ MIN_DURATION_S = 0.005
 """`--durations` hides shorter phases."""
 
 
-def is_uneventful(report: pytest.TestReport) -> bool:
-    return report.when != "call" and not report.sections and report.duration < MIN_DURATION_S
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let one worker collect backwards, so that in a fresh clone each compiles only half of the files.
+
+    All workers must end up with the same list, so sort parameters whose order depends on imports. In a
+    conftest.py, this hook would not be called for subdirectories.
+    """
+    report = yield
+    if isinstance(collector, pytest.Directory) and os.environ.get("PYTEST_XDIST_WORKER") == "gw1":
+        report.result.reverse()
+    return report
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtestloop(session: pytest.Session) -> None:
+    """In a quiet run, send two of a test's six events: its result, and that it has ended."""
     config = session.config
     if not hasattr(config, "workerinput") or config.get_verbosity() >= 0 or config.getoption("xmlpath"):
         return
@@ -40,7 +50,8 @@ def pytest_report_to_serializable(report: object) -> Generator[None, Any, Any]:
     data = yield
     if type(report) is not pytest.TestReport or not report.passed or report.user_properties:
         return data
-    return {"packed": json.dumps(data), "is_uneventful": is_uneventful(report)}
+    is_uneventful = report.when != "call" and not report.sections and report.duration < MIN_DURATION_S
+    return {"packed": json.dumps(data), "is_uneventful": is_uneventful}
 
 
 @pytest.hookimpl(tryfirst=True)
