@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
-from hypothesis.configuration import set_hypothesis_home_dir
 from hypothesis.internal.conjecture import providers
 
 from connserver.config import load
@@ -43,7 +42,6 @@ def pytest_configure() -> None:
     for name in [name for name in os.environ if name.startswith(USER_SETTINGS)]:
         del os.environ[name]
     os.environ["CS_STATE_DIR"] = str(shared.folder() / "state")
-    set_hypothesis_home_dir(shared.folder() / "hypothesis")  # its Unicode tables take seconds to compute
 
 
 @pytest.fixture(scope="session", autouse=True)

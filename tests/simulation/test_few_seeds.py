@@ -13,6 +13,8 @@ def test_the_replicated_logs_survive_random_faults(seed: int) -> None:
     assert not runner.run(seed).error
 
 
+@pytest.mark.slow(after=1)
+@pytest.mark.ci
 @pytest.mark.parametrize("seed", range(1, 3))
 def test_whole_clusters_survive_random_faults(seed: int) -> None:
     assert not whole_runner.run(seed).error

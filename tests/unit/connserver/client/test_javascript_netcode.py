@@ -14,7 +14,7 @@ from tests.clients.world_scenarios import PUSHED, check_results
 CLIENTS = Path(__file__).parents[3] / "clients"
 NODE = shutil.which("node")
 
-pytestmark = pytest.mark.skipif(NODE is None, reason="no node in PATH")
+pytestmark = [pytest.mark.slow, pytest.mark.ci, pytest.mark.skipif(NODE is None, reason="no node in PATH")]
 
 
 def run(script: str, stdin: str = "") -> str:

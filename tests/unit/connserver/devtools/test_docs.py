@@ -78,6 +78,8 @@ def test_every_link_and_anchor_resolves(manual: dict[str, bytes], pages: dict[st
     assert [name for name, page in pages.items() if len(page.ids) != len(set(page.ids))] == []
 
 
+@pytest.mark.slow
+@pytest.mark.ci
 def test_the_sidebar_lists_every_guide_in_groups(manual: dict[str, bytes]) -> None:
     sidebar = manual["index.html"].partition(b'<nav aria-label="Pages">')[2].partition(b"</nav>")[0]
     assert re.findall(r"<h2>(.+?)</h2>", sidebar.decode()) == GROUPS
@@ -86,6 +88,8 @@ def test_the_sidebar_lists_every_guide_in_groups(manual: dict[str, bytes]) -> No
     assert expected - set(Html(sidebar).links) == set()
 
 
+@pytest.mark.slow
+@pytest.mark.ci
 def test_nothing_is_loaded_from_other_hosts(manual: dict[str, bytes], pages: dict[str, Html]) -> None:
     loaded = {url for page in pages.values() for url in page.loads}
     assert "static/site.css" in loaded
@@ -94,6 +98,8 @@ def test_nothing_is_loaded_from_other_hosts(manual: dict[str, bytes], pages: dic
         assert not re.search(rb"@import|url\(|https?:", manual[f"static/{name}"]), name
 
 
+@pytest.mark.slow
+@pytest.mark.ci
 def test_types_in_signatures_link_to_the_reference(manual: dict[str, bytes]) -> None:
     signature = manual["docs/reference/api.html"].partition(b'id="resultof"')[2].partition(b"</pre>")[0]
     assert Html(signature).links == ["#resultof", "client-api.html#value", "#clienterror", "#result"]

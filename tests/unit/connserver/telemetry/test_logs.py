@@ -90,14 +90,18 @@ def test_lines_below_the_level_are_not_written() -> None:
     assert stream.getvalue().count("\n") == 2
 
 
-@given(st.dictionaries(st.text(), st.one_of(st.text(), st.binary(), st.floats(), st.integers()), max_size=5))
+TEXT = st.text(st.characters(exclude_categories=["Cs"]))
+"""Like `st.text()`, whose alphabet takes seconds to compute."""
+
+
+@given(st.dictionaries(TEXT, st.one_of(TEXT, st.binary(), st.floats(), st.integers()), max_size=5))
 def test_control_characters_in_fields_are_escaped(fields: dict[str, Any]) -> None:
     for line in (logfmt(HEAD, prepare(fields)), json_line(HEAD, prepare(fields))):
         assert line.isprintable()
         assert line.encode("utf-8")
 
 
-@given(st.text(), st.text())
+@given(TEXT, TEXT)
 def test_a_value_cannot_look_like_another_field(key: str, value: str) -> None:
     parts = shlex.split(logfmt(HEAD, prepare({key: "1", "user": value, "end": 2})).replace("\\u", "u"))
     assert [part.split("=")[0] for part in parts][:5] == list(HEAD)
