@@ -6,6 +6,8 @@ method "wait" lets `seconds` pass. The output is the list of replies.
 
 import json
 import sys
+from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +17,9 @@ from connserver import ClientError, Plugin, parts
 from connserver.player_keys import player_of
 from partition.testing import TestWorld
 from partition.testing.cluster import Image  # an import path that the releases have too
+
+with suppress(ImportError):  # on a busy machine, this import could use up the time for fetching the keys
+    import_module("connserver.runtime.http_client.pool")
 
 file, jwks = Path(sys.argv[1]), sys.argv[2]
 plugin = Plugin("game", "1.0")
