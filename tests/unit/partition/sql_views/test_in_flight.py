@@ -10,6 +10,7 @@ from partition.messages.world_operations import Handover
 from partition.objects.stored_form import is_whole
 from partition.regrouping import KINDS, regrouped
 from partition.sql_views.in_flight import calls_in, overlaid_images, overlay_of
+from tests.support.assembled import assembled_world
 from tests.unit.partition.features.transactions import market
 from tests.unit.partition.features.transactions.market import SCRIPTS, lent, login_in, place_in, start
 from tests.unit.partition.features.transactions.snapshots import TOTAL, Trades, gold_in, images_of
@@ -19,7 +20,7 @@ GROUPS = even_groups(2)
 
 @pytest.fixture(scope="module")
 def snapshots():
-    return Trades(market.TestWorld([market.plugin], partitions=2)).run()
+    return Trades(assembled_world([market.plugin], partitions=2)).run()
 
 
 @pytest.mark.slow
@@ -41,7 +42,7 @@ def test_every_snapshot_is_restored_with_the_same_total_into_any_number_of_group
             image for image in {each.oid: each for each in (*snapshot, *changes)}.values() if image.data
         ]
         assert gold_in(overlaid_images(images, groups)) == TOTAL
-        world = market.TestWorld([market.plugin], partitions=count)
+        world = assembled_world([market.plugin], partitions=count)
         for group in groups:
             world._cluster._replace(group, [image for image in images if groups.of(image.oid) == group])
         world._cluster._resend()
