@@ -9,9 +9,10 @@ import pytest
 from connserver import system
 from connserver.config import Endpoint
 from gateway.listening import NOTSENT_LOWAT_BYTES, listen
+from tests.suites import NOT_APPLICABLE
 
 
-@pytest.mark.skipif(not system.LINUX, reason="these options are Linux's")
+@pytest.mark.skipif(not system.LINUX, reason=f"{NOT_APPLICABLE}these options are Linux's")
 def test_clients_inherit_the_options_of_the_listening_socket() -> None:
     with listen(Endpoint("127.0.0.1", 0), 30_000) as door:
         door.listen()

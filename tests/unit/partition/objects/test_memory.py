@@ -12,6 +12,7 @@ from connserver import Context, Object, Plugin, system
 from connserver.runtime.memory_needs import overdraft
 from partition.objects.memory import COPIES, Demand, MemoryLimit, MemoryLimitReached
 from partition.objects.store import Store
+from tests.suites import NOT_APPLICABLE
 from tests.unit.partition.stages import ANN, Stage
 
 MIB = 1 << 20
@@ -195,7 +196,7 @@ large = b"x" * (150 << 20)
 """
 
 
-@pytest.mark.skipif(not system.free_heap(), reason="needs glibc")
+@pytest.mark.skipif(not system.free_heap(), reason=f"{NOT_APPLICABLE}needs glibc")
 def test_freed_memory_in_the_middle_of_the_heap_can_be_used_for_anything() -> None:
     full, emptied = map(int, subprocess.check_output([sys.executable, "-c", REFILL]).split())
     assert full - emptied > 220 * MIB
