@@ -11,6 +11,7 @@ from partition.testing import Client
 from tests.support.assembled import assembled_world
 from tests.support.late_handlers import release_parked
 from tests.support.operator import operator
+from tests.unit.connserver.parts.shared_plugins import shared_plugin
 
 WON, LOST, UNRATED = ("idle", 1658, 1), ("idle", 1342, 1), ("idle", 1500, 0)
 SEARCHING, PLAYING = ("searching", 1500, 0), ("playing", 1500, 0)
@@ -21,18 +22,17 @@ class Game:
 
     current: ClassVar[Game]
     """The game whose switches the handlers read. Games with equal options share a plugin."""
-    _plugins: ClassVar[dict[str, Plugin]] = {}
 
     def __init__(self, players: int = 2, *, seed: int = 1, delay_s: float = 0.0, **options: Any) -> None:
         self.failing: set[str] = set()
         self.closes_on_leave = False
         Game.current = self
-        if (key := repr(options)) not in self._plugins:
-            self._plugins[key] = self.plugin(**options)
-        self.world = assembled_world([self._plugins[key]], partitions=3, seed=seed, delay_s=delay_s)
+        plugin = shared_plugin(self.plugin, **options)
+        self.world = assembled_world([plugin], partitions=3, seed=seed, delay_s=delay_s)
         self.players = [self.world.login(f"p{number}") for number in range(players)]
 
-    def plugin(self, respects_blocks: bool = False, **options: Any) -> Plugin:
+    @staticmethod
+    def plugin(respects_blocks: bool = False, **options: Any) -> Plugin:
         plugin = Plugin("game", "1")
         blocks = Blocks(plugin, "blocks")
         ranked = Ranked(plugin, "ranked", blocks=blocks if respects_blocks else None, **options)
