@@ -11,6 +11,7 @@ import ssl
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, NoReturn
@@ -37,15 +38,27 @@ log = telemetry.get_logger(__name__)
 
 class Certificate:
     """The TLS context for new connections, None without a certificate. A renewed one is used without a
-    restart."""
+    restart.
 
-    def __init__(self, config: GatewayConfig) -> None:
+    `obtained` is the file with the key and certificate that this host gets from an authority. The gateway
+    starts without it, because the first one arrives later.
+    """
+
+    def __init__(self, config: GatewayConfig, obtained: Path | None = None) -> None:
+        if obtained is not None:
+            config = replace(config, tls_certificate_file=obtained, tls_key_file=obtained)
         self._config = config
         self._files = [file for file in (config.tls_certificate_file, config.tls_key_file) if file]
         self._version = versions(self._files)
         self._not_renewed = ""
-        self.context = server_context(config)
-        self._validity = self._read_validity()
+        self.context: ssl.SSLContext | None = None
+        self._validity: tuple[datetime, datetime] | None = None
+        try:
+            self.context = server_context(config)
+            self._validity = self._read_validity()
+        except ConfigError:
+            if obtained is None:
+                raise
 
     def refresh(self) -> None:
         """Read the files again if they have changed. If they cannot be used, the old certificate stays."""

@@ -20,11 +20,14 @@ from gateway.connection import forwarded
 
 KUBERNETES_DOMAIN: Final = ".svc.cluster.local"
 """Only pods can resolve these names."""
+DEFAULT_PORTS: Final = (80, 443)
+"""Browsers omit these ports from the `Host` header, from origins and from `location.host`."""
 SCRIPT: Final = """\
 {
   const scheme = location.protocol === "https:" ? "wss://" : "ws://";
   const others = %s.map(([host, port]) => `${host || location.hostname}:${port}`);
-  window.GATEWAYS = [...new Set([location.host, ...others])].map(address => `${scheme}${address}/`);
+  const urls = [location.host, ...others].map(address => new URL(`${scheme}${address}/`).href);
+  window.GATEWAYS = [...new Set(urls)];
 }
 """
 
@@ -47,8 +50,9 @@ class PageAddresses:
             host, port = page.hostname or "", page.port
         except ValueError:
             host, port = "", None
+        ports = DEFAULT_PORTS if host and port is None else (port,)
         is_direct = not forwarded.is_proxied(headers) and any(
-            port == endpoint.port for _, endpoint in self._gateways
+            endpoint.port in ports for _, endpoint in self._gateways
         )
         others = (
             [self._address(node, endpoint, host) for node, endpoint in self._gateways] if is_direct else []
@@ -78,11 +82,15 @@ def page_hosts(config: ClusterConfig) -> frozenset[str]:
     pages."""
     if config.gateway.files is None:
         return frozenset()
-    return frozenset(
-        str(replace(endpoint, host=node.host) if is_wildcard(endpoint.host) else endpoint)
+    endpoints = [
+        replace(endpoint, host=node.host) if is_wildcard(endpoint.host) else endpoint
         for node in config.nodes
         for endpoint in node.gateways
-    )
+    ]
+    if config.https.domain:
+        endpoints.append(Endpoint(config.https.domain, config.https.port))
+    without_port = (str(each).rpartition(":")[0] for each in endpoints if each.port in DEFAULT_PORTS)
+    return frozenset((*map(str, endpoints), *without_port))
 
 
 def _is_private(host: str) -> bool:

@@ -19,7 +19,9 @@ from functools import partial
 from secrets import token_hex
 from typing import Final
 
-from connserver import system, telemetry
+from msgspec import structs
+
+from connserver import telemetry
 from connserver.cluster.feature_levels import KNOWN, FeatureLevel
 from connserver.cluster.messages import Configuration, GatewayAdvice, GatewayReport, RequestKind
 from connserver.cluster.release import release
@@ -53,20 +55,12 @@ from gateway.distribution import Counts, Distribution
 from gateway.http_service import HttpService
 from gateway.input_router import InputRouter
 from gateway.lag import LaggedConnection
-from gateway.listening import listen, raise_descriptor_limit
+from gateway.listening import listen, raise_descriptor_limit, start_accepting
 from gateway.page_addresses import page_hosts
 from gateway.service import LEAVE_DELAY_S, Service, ServiceState
+from gateway.shared_port import SharedPort
 from gateway.worker_link import LinkState, WorkerLink
 from gateway.worker_links import WorkerLinks
-
-BACKLOG: Final = 4_096
-"""Connections that may wait to be accepted: after a failover all clients connect at once."""
-
-ACCEPTS_PER_TURN: Final = 16
-"""The number of descriptors with which the gateway listens on its socket, because uvloop accepts one
-connection per descriptor and event loop iteration. With only one, each of many simultaneous clients would
-cost an iteration here and in its worker.
-"""
 
 DRAIN_PER_TURN: Final = 512
 """Clients told to reconnect in one event loop iteration."""
@@ -117,7 +111,9 @@ class Gateway:
             workers_may_pause=config.local.debug,
             clock=ClusterClock(time.time, time.monotonic),
         )
-        self._certificate = Certificate(config.gateway)
+        obtained = options.locations.certificate_file if config.obtains_certificate else None
+        self._certificate = Certificate(config.gateway, obtained)
+        self.shared_port = SharedPort(config.https, config.gateway.keepalive_ms)
         limits = config.limits
         if self.context.authenticator.implicit:
             # without credentials a smaller limit before login protects nothing
@@ -306,7 +302,12 @@ class Gateway:
             if self.refuses_clients:
                 self.loop.call_soon(self._drain_clients, list(self.clients.values()), ELSEWHERE)
         waiting = f"waiting for the workers of partition groups {missing}" if missing else ""
+        self._update_shared_port()
         self.on_status(self._service.reason or waiting)
+
+    def _update_shared_port(self) -> None:
+        is_serving = self._service.state is ServiceState.SERVING
+        self.shared_port.set_open(is_serving and self.tls_context is not None)
 
     def link_lost(self, group: int) -> None:
         """Stop waiting for receipts from a link that was closed."""
@@ -352,8 +353,8 @@ class Gateway:
         keys_problem = provider.problem
         if keys_problem:
             provider.refresh(wall.timestamp())  # the problem may have been resolved
-        problems = filter(None, (self._certificate.problem(wall), keys_problem, self.http.problem))
-        texts = [*self.connection_problems.advice(now), *problems]
+        problems = self._certificate.problem(wall), self.shared_port.problem, keys_problem, self.http.problem
+        texts = [*self.connection_problems.advice(now), *filter(None, problems)]
         return [text[:RECORD_TEXT_CHARS] for text in texts]
 
     def _drain_clients(self, clients: list[ClientProtocol], closing: CloseConnection) -> None:
@@ -387,6 +388,8 @@ class Gateway:
         if self._options.joined:
             self._worker_links.request_configuration()
         self._certificate.refresh()
+        self.settings = structs.replace(self.settings, tls=self.tls_context is not None)
+        self._update_shared_port()
         self.context.authenticator.refresh(time.time())
 
     def configured(self, configuration: Configuration) -> None:
@@ -453,8 +456,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
 
     try:
         first = listen(Endpoint.parse(options.listen), gateway.context.keepalive_ms)
-        sockets = system.listener_copies(first, ACCEPTS_PER_TURN)
-        servers = [await loop.create_server(accept, sock=sock, backlog=BACKLOG) for sock in sockets]
+        servers = await start_accepting(first, accept)
     except OSError as error:
         log.error("gateway.cannot_listen", endpoint=options.listen, reason=str(error))
         gateway.close()
@@ -476,8 +478,10 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
         gateway.on_outdated = lambda: stop("the cluster configuration has changed", RESTART_STATUS)
     gateway.links_changed()
     log.info("gateway.listening", endpoint=endpoint, tls=gateway.tls_context is not None)
+    sharing = loop.create_task(gateway.shared_port.serve(accept))
     try:
         status = await stopped
+        sharing.cancel()
         for server in servers:
             server.close()
         await gateway.drain()

@@ -26,7 +26,7 @@ from connserver.config.shared import with_shared
 from connserver.errors import ClusterError, ConnServerError, WireError
 from connserver.limits import GOSSIP_MESSAGE_BYTES, WIRE_MESSAGE_BYTES
 from connserver.runtime.metrics import MetricsSocket, Sample
-from connserver.runtime.process import SUPERVISOR_GONE, Lifeline, ProcessOptions
+from connserver.runtime.process import SUPERVISOR_GONE, Lifeline, ProcessOptions, abort_with_traceback
 from connserver.runtime.timers import CoalescedTimers
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ownership import ArchiveAccess
@@ -39,6 +39,7 @@ from gossip.admin.incidents import IncidentReader
 from gossip.archive_eras import ArchiveEras
 from gossip.effects import (
     ForgetCrash,
+    GatewayStuck,
     LogNote,
     NodeEffect,
     Place,
@@ -384,6 +385,11 @@ class Daemon:
                     self._logs.place(cluster_id, groups, level, wanted, since)
                 case ForgetCrash(crash):
                     crash_notes.forget(self._folder.path, crash)
+                case GatewayStuck(name, pid):
+                    # The kernel would keep giving it a share of the new connections to the domain.
+                    if self._options.config.https.domain:
+                        log.error("gateway.hangs", name=name, pid=pid)
+                        abort_with_traceback(self._loop, pid)
                 case LogNote(level, event, facts):
                     write = limited_log.warning if level == "warning" else log.info
                     write(event, **facts)

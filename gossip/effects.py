@@ -88,6 +88,13 @@ class ForgetCrash(Struct, frozen=True):
     crash: WorkerCrash
 
 
+class GatewayStuck(Struct, frozen=True):
+    """A gateway of this node runs, but has been unresponsive for a long time."""
+
+    name: str
+    pid: int
+
+
 class LogNote(Struct, frozen=True):
     """Write a line to the log, with `level` "info" or "warning"."""
 
@@ -107,5 +114,6 @@ NodeEffect = (
     | Reconnect
     | Place
     | ForgetCrash
+    | GatewayStuck
     | LogNote
 )

@@ -34,7 +34,7 @@ from connserver.protocol.records import replace
 from gossip.admin.pending_requests import AdminAnswer, Origin, ToWorker
 from gossip.admin.replica_commands import Log
 from gossip.admin.requests import AdminOutcome, AdminRequests
-from gossip.effects import ForgetCrash, LogNote, NodeEffect, SendLocal, SendPeer
+from gossip.effects import ForgetCrash, GatewayStuck, LogNote, NodeEffect, SendLocal, SendPeer
 from gossip.membership.cluster_state import ClusterState
 from gossip.membership.local_reports import LocalReports
 from gossip.peers.admission import NodeIdentity
@@ -177,6 +177,7 @@ class LocalProcesses:
             self.reports.discount_pause(late_s)
         if self.reports.tick(now):
             self._changed(Urgency.STATE)
+        self._effects += [GatewayStuck(row.name, row.pid) for row in self.reports.take_stuck_gateways(now)]
         self._perform(self._requests.tick(now))
 
     # --- details --------------------------------------------------------------------------------

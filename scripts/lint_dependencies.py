@@ -16,6 +16,7 @@ from tests.support.source_tree import PACKAGES, ROOT, source_files, syntax_tree
 EXTRAS = {
     "connserver.parts.accounts.mail": "providers",
     "connserver.providers": "providers",
+    "connserver.supervisor.certificates.authority": "providers",
     "connserver.world.maps": "world",
     "partition.debugging.link": "debug",
     "scripts": "dev",

@@ -36,6 +36,8 @@ RENAMING_MODULES = {
     "connserver.storage.fetch",
     "partition.versions.staging",
     # These give a file another name, without writing it.
+    "connserver.admin.backup.scheduled",
+    "connserver.admin.deploy.server.game_directory",
     "connserver.admin.joining.invitations",
     "connserver.runtime.web_files.published",
     "gossip.wal.files",

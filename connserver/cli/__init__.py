@@ -33,6 +33,7 @@ SECTIONS: Final = {
     "Run": {
         "up": ("connserver.cli.host.up", "Start and supervise this host's processes."),
         "down": ("connserver.cli.host.down", "Stop this host's processes."),
+        "deploy": ("connserver.cli.deploy", "Deploy the game to a server, with HTTPS and backups."),
         "apply": ("connserver.cli.host.apply", "Apply a modified cluster.toml without downtime."),
         "config": ("connserver.cli.host.config", "Show and edit the cluster's settings from any machine."),
         "files": ("connserver.cli.web_files", "Publish the game's web files to all gateways."),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -14,6 +14,9 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig
     from connserver.config.developer import Developer
 
+NEVER_GUESSING: Final = frozenset({"bench", "dev", "down", "drill", "reset", "restore", "test", "up"})
+"""Commands that a developer types in a game's directory, and that must not hit a service from a wrong one."""
+
 
 def _is_missing(path: Path) -> bool:
     """Return False if permission is denied, so that reading the file reports that error."""
@@ -21,6 +24,23 @@ def _is_missing(path: Path) -> bool:
         return not path.exists()
     except OSError:
         return False
+
+
+def _only_service_file(root: click.Context, missing: str) -> Path:
+    """Return the cluster.toml of this machine's only service, if the user has not asked for another file."""
+    from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX, manageable_services
+
+    is_default = root.get_parameter_source("cluster") is click.core.ParameterSource.DEFAULT
+    files = [unit.cluster_file for unit in manageable_services()] if is_default else []
+    if len(files) == 1 and root.invoked_subcommand not in NEVER_GUESSING:
+        return files[0]
+    services = f". This machine's services run {' and '.join(map(str, files))}" if files else ""
+    if is_default and not files and any(SYSTEM_UNITS.glob(f"{UNIT_PREFIX}*.service")):
+        services = ". To manage this machine's service, use sudo"
+    raise ClusterError(
+        f"{missing} does not exist; select the cluster with `cs-cluster --cluster path/to/cluster.toml …` or "
+        f"the variable CS_CLUSTER{services}"
+    )
 
 
 def load(
@@ -38,10 +58,7 @@ def load(
     options: dict[str, str | None] = context.find_root().obj
     path = options["cluster"] = file or options["cluster"] or "cluster.toml"
     if file is None and _is_missing(Path(path)):
-        raise ClusterError(
-            f"{path} does not exist; select the cluster with "
-            "`cs-cluster --cluster path/to/cluster.toml …` or the variable CS_CLUSTER"
-        )
+        path = options["cluster"] = str(_only_service_file(context.find_root(), path))
     state_dir = options["state_dir"]
     flags = Overrides(
         node=options["node"], state_dir=Path(state_dir) if state_dir else None, developer=developer

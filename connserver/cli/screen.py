@@ -137,6 +137,8 @@ def page_address(config: ClusterConfig, records: Sequence[ProcessRecord]) -> str
     with contextlib.suppress(OSError):
         if not Site(settings.files, config).locate(Path(settings.fallback_page or "index.html")):
             return ""
+    if config.https.domain:
+        return f"{config.https.origin}/"
     ready = {record.endpoint for record in records if record.role == "gateway" and record.state == "ready"}
     for node in config.host_nodes:
         for gateway in node.gateways:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -31,6 +32,7 @@ from connserver.cluster.admin_api.status import (
     WaitStatus,
     describe_operation,
 )
+from connserver.cluster.states import BACKUP, CERTIFICATES
 from connserver.errors import ClusterError
 from connserver.supervisor.events import LAST_LINE
 from connserver.supervisor.task_file import describe_failure
@@ -63,8 +65,8 @@ def status_command(context: click.Context, watch: bool, as_json: bool) -> None:
     Each replica of a group has one line, with its role, replication lag and any problem. Figures from
     different nodes can be up to a second old.
 
-    With --json, the top-level keys are cluster, nodes, processes, gateways, groups, storage, alerts and
-    operations. Adding --watch prints one JSON document per line.
+    With --json, the top-level keys are cluster, nodes, processes, gateways, groups, storage, alerts,
+    operations and last_backup. Adding --watch prints one JSON document per line.
 
     \b
     Examples:
@@ -117,6 +119,7 @@ def _report(cluster: Admin, status: Status) -> RenderableType:
     return Group(
         words(f"cluster {status.cluster}", style="bold"),
         words(f"storage {storage.state}, {storage.lag_ops} operations not archived yet{storage_error}"),
+        *map(words, _backup_lines(status)),
         *([_alert_line(alert) for alert in status.alerts] or [words("no alerts", style="green")]),
         *map(_operation_line, status.operations),
         *(_wait_line(group.id, wait) for group in status.groups for wait in group.waits),
@@ -131,6 +134,14 @@ def _report(cluster: Admin, status: Status) -> RenderableType:
         _group_table(status.groups),
         *(words(line, style="yellow") for group in status.groups for line in _group_problems(group)),
     )
+
+
+def _backup_lines(status: Status) -> list[str]:
+    if not status.last_backup:
+        return ["no backup yet"] if any(process.role == BACKUP for process in status.processes) else []
+    minutes = max(0, int(time.time() - datetime.fromisoformat(status.last_backup).timestamp()) // 60)
+    age = counted(minutes, "minute") if minutes < 120 else counted(minutes // 60, "hour")
+    return [f"last good backup {age} ago, at {status.last_backup}"]
 
 
 def _alert_line(alert: Alert) -> RenderableType:
@@ -188,6 +199,8 @@ def _short_endpoint(process: ProcessStatus) -> str:
 
 def _process_reason(process: ProcessStatus) -> str:
     """Return what the process is waiting for, or else why it last crashed."""
+    if process.role in (BACKUP, CERTIFICATES) and process.state == "ready" and process.reason:
+        return "failing; see the alert"
     crash = process.last_end
     if crash.startswith(EXTERNAL_KILLS):
         crash = crash.partition(LAST_LINE)[0]  # the log does not explain such an exit

@@ -36,6 +36,11 @@ ABLE: Final = frozenset[ReplicaStateName]({"normal", "view_change"})
 """The states in which a replica has a log and takes part in its group."""
 
 ProcessStateName: TypeAlias = Extensible[Literal["starting", "ready", "stopped", "failed", "backoff"]]
+CERTIFICATES: Final = "certificates"
+BACKUP: Final = "backup"
+"""The roles that run a periodic job. As its endpoint, each reports its last success: when the certificate
+expires, or when the last good backup was taken. Its `reason` says why the job fails."""
+
 GroupStateName: TypeAlias = Extensible[Literal["ready", "starting", "unavailable"]]
 WorkerStateName: TypeAlias = Extensible[Literal["serving", "ready", "loading", "gone"]]
 WorkerRoleName: TypeAlias = Extensible[Literal["primary", "draining", "backup"]]
@@ -104,6 +109,8 @@ WarningAlertName = Literal[
     "storage-behind",
     "sql-stale",
     "clients-refused",
+    "certificate-failed",
+    "backup-failed",
 ]
 AlertName = CriticalAlertName | WarningAlertName
 ReportedAlertName: TypeAlias = Extensible[AlertName | Literal[""]]

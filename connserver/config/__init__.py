@@ -22,10 +22,12 @@ if TYPE_CHECKING:
     from connserver.config.ports import node_ports, ranges, worker_ports
     from connserver.config.schema import (
         AuthConfig,
+        BackupConfig,
         ClusterConfig,
         ClusterSection,
         Endpoint,
         GatewayConfig,
+        HttpsConfig,
         LocalConfig,
         LogConfig,
         MetricsConfig,
@@ -39,10 +41,12 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AuthConfig",
+    "BackupConfig",
     "ClusterConfig",
     "ClusterSection",
     "Endpoint",
     "GatewayConfig",
+    "HttpsConfig",
     "LocalConfig",
     "Locations",
     "LogConfig",

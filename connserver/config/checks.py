@@ -204,6 +204,12 @@ def _check_anonymous_logins(config: ClusterConfig) -> Iterator[Problem]:
                     f"{gateway} can be reached from other machines, and anyone can log in without a "
                     "password; choose another provider under [auth], or write allow_anonymous = true there",
                 )
+    if config.https.domain:
+        yield Problem(
+            ("https", "domain"),
+            f"the internet reaches {config.https.domain}, and anyone can log in without a password; choose "
+            "another provider under [auth], or write allow_anonymous = true there",
+        )
     if config.gateway.trusted_proxies and all(
         endpoint.loopback for node in config.nodes for endpoint in node.gateways
     ):
@@ -275,6 +281,30 @@ def _check_tls_files(config: ClusterConfig) -> Iterator[Problem]:
         yield Problem(("gateway", "tls_certificate_file"), "tls_certificate_file needs tls_key_file; add it")
     if key is not None and certificate is None:
         yield Problem(("gateway", "tls_key_file"), "tls_key_file needs tls_certificate_file; add it")
+
+
+def _check_https_ports(config: ClusterConfig) -> Iterator[Problem]:
+    https = config.https
+    if not https.domain:
+        return
+    if not any(node.gateways for node in config.nodes):
+        yield Problem(("https", "domain"), "no node has `gateways`, so nothing could serve this domain")
+    if https.port == https.http_port:
+        yield Problem(("https", "port"), "port and http_port are the same; choose another port for one")
+    needed = {https.port, https.http_port} if config.obtains_certificate else {https.port}
+    for index, node in enumerate(config.nodes):
+        for position, gateway in enumerate(node.gateways):
+            if gateway.port in needed:
+                yield Problem(
+                    ("nodes", index, "gateways", position),
+                    f"port {gateway.port} serves {https.domain} for all gateways; give this gateway another "
+                    "port of its own, such as 127.0.0.1:9000",
+                )
+
+
+def _check_backup_schedule(config: ClusterConfig) -> Iterator[Problem]:
+    if config.backup.copy_to and not config.backup.every_hours:
+        yield Problem(("backup", "copy_to"), "no backups are taken, so none are copied; add every_hours = 24")
 
 
 def _check_static_files(config: ClusterConfig) -> Iterator[Problem]:
@@ -401,6 +431,8 @@ CHECKS: Final[tuple[tuple[str, Check], ...]] = (
         "gateway.tls_certificate_file gateway.tls_key_file secrets.tls_certificate_file secrets.tls_key_file",
         _check_tls_files,
     ),
+    ("nodes.gateways https.domain https.port https.http_port", _check_https_ports),
+    ("backup.every_hours", _check_backup_schedule),
     ("gateway.files", _check_static_files),
     ("storage.sql_views storage.idle_s", _check_sql_views),
     ("limits.message_bytes limits.login_message_bytes", _check_login_limit),

@@ -120,6 +120,22 @@ def load_cluster(
     return config
 
 
+def load_for_other_host(path: Path) -> ClusterConfig:
+    """Read a cluster.toml without this host's settings and secret files. Raises ConfigError.
+
+    Only single keys are checked. The host that runs the file checks their combinations.
+    """
+    faults, file = Faults(), path.absolute()
+    config, document = ClusterConfig(file=file), _read_document(path, faults)
+    if document is not None and document.values is not None:
+        reader = Reader(file.parent, whole=document.whole)
+        config = replace(config, **reader.document(document.values))
+        config = _with_jwks(config, document.values.get("auth"), reader)
+        faults.place(document.name, document.text, reader.problems)
+    faults.raise_if_any()
+    return config
+
+
 def host_secrets(path: Path, environ: Mapping[str, str] | None = None) -> SecretFiles:
     """Return the secret files named by variables and by local.toml. Neither TOML file has to exist."""
     faults = Faults()
@@ -239,10 +255,12 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
     key_file = secrets.tls_key_file or config.gateway.tls_key_file
     level, form = settings.log_level or config.log.level, settings.log_format or config.log.format
     listen = config.metrics.listen if settings.metrics_listen is None else settings.metrics_listen
+    domain = config.https.domain if settings.domain is None else settings.domain
     replaced = (
         ("log.level", config.log.level, settings.log_level),
         ("log.format", config.log.format, settings.log_format),
         ("metrics.listen", config.metrics.listen, settings.metrics_listen),
+        ("https.domain", config.https.domain, settings.domain),
     )
     return replace(
         config,
@@ -251,6 +269,7 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
         storage=replace(config.storage, dsn_file=secrets.dsn_file or config.storage.dsn_file),
         log=replace(config.log, level=level, format=form),
         metrics=replace(config.metrics, listen=listen),
+        https=replace(config.https, domain=domain),
         local=LocalConfig(
             node=settings.node,
             blocked_plugin=settings.blocked_plugin,

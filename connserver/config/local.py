@@ -1,4 +1,4 @@
-"""Reads this host's own settings: its node, state directory, secret files, logging and metrics address.
+"""Reads this host's own settings: its node, state directory, secret files, logging and addresses.
 
 Order of precedence: flags, `CS_…` variables, local.toml beside cluster.toml, cluster.toml, default.
 Relative paths are relative to the file that has them, or to the working folder in variables and flags.
@@ -15,7 +15,7 @@ from connserver import system
 from connserver.config.developer import Developer
 from connserver.config.positions import Where
 from connserver.config.reading import Problem, Reader, did_you_mean
-from connserver.config.schema import DIGEST, OPTIONAL_ENDPOINT, SecretFiles
+from connserver.config.schema import DIGEST, DOMAIN, OPTIONAL_ENDPOINT, SecretFiles
 from connserver.errors import ConfigError, Fault
 from connserver.util.text_file import unquoted
 
@@ -27,6 +27,7 @@ VARIABLES: Final[Mapping[str, Where]] = {
     "CS_LOG_LEVEL": ("log_level",),
     "CS_LOG_FORMAT": ("log_format",),
     "CS_METRICS_LISTEN": ("metrics_listen",),
+    "CS_DOMAIN": ("domain",),
     "CS_BLOCKED_PLUGIN": ("blocked_plugin",),
     "CS_AUTH_SECRET_FILE": ("secrets", "auth_secret_file"),
     "CS_TLS_CERTIFICATE_FILE": ("secrets", "tls_certificate_file"),
@@ -56,6 +57,7 @@ class LocalFile:
     log_level: Literal["debug", "info", "warning", "error"] | None = None
     log_format: Literal["logfmt", "json"] | None = None
     metrics_listen: Annotated[str, OPTIONAL_ENDPOINT] | None = None
+    domain: Annotated[str, DOMAIN] | None = None
     blocked_plugin: Annotated[str, DIGEST] | None = None
 
 

@@ -23,6 +23,8 @@ from connserver.util.files import Owner, make_directory, resolve
 SOCKET_PATH_BYTES: Final = 100
 """Below the kernel's 108, because ZeroMQ and PostgreSQL append to the path."""
 FALLBACK_DIR: Final = Path("/tmp")
+CERTIFICATES, BACKUPS = "tls.d", "backups.d"
+"""Folders in the cluster's directory. The dot keeps them apart from the names of nodes."""
 
 
 class Locations:
@@ -60,6 +62,19 @@ class Locations:
     def names_dir(self) -> Path:
         """The folder of the last good addresses of host names, one file per name."""
         return _ensure_folder(self.cluster_dir / "names", 0o700)
+
+    @property
+    def certificate_file(self) -> Path:
+        """The file with the key and certificate chain that this host obtains for its domain."""
+        https = self._config.https
+        # The name differs by authority, so that a certificate of a staging server is never kept in use.
+        digest = blake2b(f"{https.domain} {https.acme_url}".encode(), digest_size=4).hexdigest()
+        return _ensure_folder(self.cluster_dir / CERTIFICATES, 0o700) / f"{https.domain[:200]}-{digest}.pem"
+
+    @property
+    def backup_dir(self) -> Path:
+        """The folder of the scheduled backups. It is not created."""
+        return self._config.backup.directory or self._cluster_dir / BACKUPS
 
     def node_dir(self, node: str) -> Path:
         """The folder of a node's write-ahead log, placement and incarnation."""

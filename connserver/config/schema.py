@@ -87,6 +87,24 @@ def _is_jwks(text: str) -> bool:
 
 
 JWKS: Final = Form(_is_jwks, "an https address (http only on this machine) or a file")
+ACME_URL: Final = Form(
+    lambda text: text.startswith("https://") and _is_jwks(text), "the https address of an ACME directory"
+)
+DOMAIN: Final = Form(
+    re.compile(
+        r"((?=.{1,253}\Z)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,61}[a-z0-9])?\Z"
+    ).match,
+    'one domain name in lower case, such as "play.example.com", without https://, a port or a wildcard; '
+    "write an international name in its xn-- form",
+)
+TIME_OF_DAY: Final = Form(
+    re.compile(r"([01]?[0-9]|2[0-3]):[0-5][0-9]\Z").match, 'a time in UTC such as "04:00"'
+)
+# Remotes with inline parameters are refused, because those are credentials, and cluster.toml is no secret.
+RCLONE_PATH: Final = Form(
+    re.compile(r"((\w[\w.+@ -]*:|/)[^\0\r\n]*)?\Z").match,
+    'a remote of rclone with a path, such as "offsite:my-bucket/game", or an absolute path',
+)
 JWT_SHARED: Final = ("HS256", "HS384", "HS512")
 JWT_SIGNED: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
 JWT_ALGORITHM: Final = OneOf((*JWT_SHARED, *JWT_SIGNED))
@@ -287,6 +305,40 @@ class ConsoleConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class HttpsConfig:
+    """`[https]`: with a `domain`, all gateways of a machine share `port`. local.toml overrides the domain.
+
+    The certificate comes from the authority at `acme_url`, which validates the domain on `http_port`, unless
+    `[gateway]` names certificate files.
+    """
+
+    domain: Annotated[str, DOMAIN] = rolling("")
+    port: Annotated[int, Range(1, 65_535)] = rolling(443)
+    http_port: Annotated[int, Range(1, 65_535)] = rolling(80)
+    acme_url: Annotated[str, ACME_URL] = rolling("https://acme-v02.api.letsencrypt.org/directory")
+
+    @property
+    def origin(self) -> str:
+        """The address of the game as browsers write it, without a trailing slash."""
+        return f"https://{self.domain}" + ("" if self.port == 443 else f":{self.port}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupConfig:
+    """`[backup]`: each machine takes a backup at `at` (UTC), and then `every_hours` (0: never).
+
+    `directory`: None for one in the state directory. `copy_to`: a destination for rclone, or "".
+    """
+
+    every_hours: Annotated[int, Range(0, 168)] = rolling(0)
+    at: Annotated[str, TIME_OF_DAY] = rolling("04:00")
+    keep: Annotated[int, Range(1, 10_000)] = rolling(7)
+    directory: Path | None = rolling(None)
+    copy_to: Annotated[str, RCLONE_PATH] = rolling("")
+    rclone_config_file: Path | None = rolling(None)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SecretFiles:
     """`[secrets]` of local.toml: the paths of this host's secret files."""
 
@@ -340,6 +392,8 @@ class ClusterConfig:
     log: LogConfig = LogConfig()
     metrics: MetricsConfig = MetricsConfig()
     console: ConsoleConfig = ConsoleConfig()
+    https: HttpsConfig = HttpsConfig()
+    backup: BackupConfig = BackupConfig()
     local: LocalConfig = LocalConfig()
 
     def node(self, name: str) -> NodeConfig:
@@ -367,6 +421,11 @@ class ClusterConfig:
         return self.local.secrets.cluster_secret_file
 
     @property
+    def obtains_certificate(self) -> bool:
+        """Whether this host gets its TLS certificate from an authority by itself."""
+        return bool(self.https.domain) and self.gateway.tls_certificate_file is None
+
+    @property
     def digest(self) -> str:
         """A hash (32 hex digits) of the settings that identify the cluster."""
         fixed = [self._canonical(getattr(self, name), only=Change.STOPPED) for name in CLUSTER_SECTIONS]
@@ -376,9 +435,9 @@ class ClusterConfig:
     def section_digests(self) -> dict[str, str]:
         """A hash per section, so that nodes can report which sections of their files differ.
 
-        Not included: `[log]`, `[metrics]`, `[console]` and the settings of a host (the file's folder,
-        local.toml, paths of secret files, a DSN read from a file, static files). Plugin paths are hashed
-        relative to the file.
+        Not included: the sections in which nodes may differ, such as `[log]`, and the settings of a host (the
+        file's folder, local.toml, paths of secret files, a DSN read from a file, static files). Plugin paths
+        are hashed relative to the file.
         """
         return {name: _hash(self._canonical(getattr(self, name))) for name in SHARED_SECTIONS}
 

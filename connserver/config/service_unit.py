@@ -1,11 +1,11 @@
-"""Finds the state of a system service for commands that its account runs, such as a backup from cron."""
+"""Reads the units that `cs-cluster service install` wrote, so that commands find the service's cluster."""
 
 from __future__ import annotations
 
 import shlex
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from connserver import system
 
@@ -13,14 +13,47 @@ SYSTEM_UNITS: Final = Path("/etc/systemd/system")
 UNIT_PREFIX: Final = "connserver-"
 
 
+class ServiceUnit(NamedTuple):
+    """A system service, and what it runs. `name` is that of the unit, without `.service`."""
+
+    name: str
+    python: Path
+    cluster_file: Path
+    state_dir: Path
+    account: str
+
+
+def read_unit(file: Path) -> ServiceUnit | None:
+    """Return None if the unit is missing, unreadable or written by hand."""
+    try:
+        text = file.read_text(encoding="utf-8")
+        command, account = (
+            text.partition(f"\n{key}=")[2].partition("\n")[0] for key in ("ExecStart", "User")
+        )
+        words = shlex.split(command.replace("%%", "%").replace("$$", "$"))
+        cluster_file, state_dir = (
+            Path(words[words.index(flag) + 1]) for flag in ("--cluster", "--state-dir")
+        )
+    except (OSError, ValueError, IndexError):
+        return None
+    return ServiceUnit(file.stem, Path(words[0]), cluster_file, state_dir, account)
+
+
+def manageable_services() -> list[ServiceUnit]:
+    """The system services whose state this account can use: all of them for root, else its own."""
+    services = []
+    for unit in filter(None, map(read_unit, sorted(SYSTEM_UNITS.glob(f"{UNIT_PREFIX}*.service")))):
+        with suppress(OSError):
+            folder = unit.state_dir / unit.name.removeprefix(UNIT_PREFIX)
+            if system.is_root() or folder.stat().st_uid == system.user_id():
+                services.append(unit)
+    return services
+
+
 def service_state_dir(cluster_file: Path) -> Path | None:
-    """The `--state-dir` of the system service that runs this cluster.toml, if this account owns its state."""
-    for unit in sorted(SYSTEM_UNITS.glob(f"{UNIT_PREFIX}*.service")):
-        with suppress(OSError, ValueError, IndexError):  # unreadable, or written by hand
-            command = unit.read_text(encoding="utf-8").partition("\nExecStart=")[2].partition("\n")[0]
-            words = shlex.split(command.replace("%%", "%").replace("$$", "$"))
-            file, state_dir = (Path(words[words.index(flag) + 1]) for flag in ("--cluster", "--state-dir"))
-            owner = (state_dir / unit.stem.removeprefix(UNIT_PREFIX)).stat().st_uid
-            if owner == system.user_id() and file.resolve() == cluster_file.resolve():
-                return state_dir
+    """The `--state-dir` of the manageable service that runs this cluster.toml, if there is one."""
+    for unit in manageable_services():
+        with suppress(OSError):
+            if unit.cluster_file.resolve() == cluster_file.resolve():
+                return unit.state_dir
     return None

@@ -22,7 +22,15 @@ from connserver.cluster.codec import decode, encode
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Configuration, GetConfiguration
 from connserver.cluster.release import release
-from connserver.config import ClusterConfig, Endpoint, LocalConfig, Locations, MetricsConfig, SecretFiles
+from connserver.config import (
+    ClusterConfig,
+    Endpoint,
+    HttpsConfig,
+    LocalConfig,
+    Locations,
+    MetricsConfig,
+    SecretFiles,
+)
 from connserver.config.serialization import from_text
 from connserver.errors import ClusterError, WireError
 from connserver.runtime.process import ProcessOptions
@@ -144,6 +152,7 @@ def options(
             ),
             auth=replace(config.auth, secret_file=secret_files["auth_secret_file"]),
             metrics=MetricsConfig(),  # no process of this machine would read them
+            https=HttpsConfig(),  # nor obtain a certificate
             local=LocalConfig(
                 node=configuration.node,
                 state_dir=Path(folder),

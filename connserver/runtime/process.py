@@ -56,6 +56,8 @@ LOADING: Final = "loading"
 """The `reason_code` of a worker whose `reason` says how many objects it has read."""
 STATUS_REASON_CHARS: Final = 400
 """Longest reason in a status line. A line must fit into one atomic write to a pipe."""
+PROBLEM_CHARS: Final = 600
+"""Longest problem of a ready process. It includes a remedy, and still fits into 4,096 bytes of JSON."""
 
 
 class ProcessOptions(Struct, frozen=True, kw_only=True):
@@ -119,9 +121,10 @@ class Lifeline:
         if options.lifeline_fd >= 0:  # nothing is ever written to it
             self._reader = system.PipeReader(loop, options.lifeline_fd, lambda _: self._stop(SUPERVISOR_GONE))
 
-    def ready(self, endpoint: str = "") -> None:
-        """Report to the supervisor that this process is ready, and its endpoint if it has one."""
-        self._send_status({"ready": True, "endpoint": endpoint})
+    def ready(self, endpoint: str = "", problem: str = "") -> None:
+        """Report that this process is ready, its endpoint if it has one, and any problem with its work."""
+        more = {"problem": problem[:PROBLEM_CHARS]} if problem else {}
+        self._send_status({"ready": True, "endpoint": endpoint} | more)
 
     def waiting(self, reason: str, code: str = "") -> None:
         """Report what this process waits for before it is ready; `up` shows it.

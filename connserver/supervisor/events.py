@@ -30,11 +30,12 @@ class Forked(Struct, frozen=True):
 
 
 class BecameReady(Struct, frozen=True):
-    """The process has reported that it is ready."""
+    """The process has reported that it is ready. `problem` says why its work fails nevertheless."""
 
     name: str
     pid: int
     endpoint: str
+    problem: str = ""
 
 
 class Waiting(Struct, frozen=True):

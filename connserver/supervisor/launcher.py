@@ -65,7 +65,7 @@ def status_event(name: str, pid: int, status: Any) -> SupervisorEvent | Needs | 
     if not isinstance(status, dict):
         return None
     if status.get("ready") is True:
-        return BecameReady(name, pid, str(status.get("endpoint", "")))
+        return BecameReady(name, pid, str(status.get("endpoint", "")), str(status.get("problem", "")))
     if "waiting" in status:
         return Waiting(name, pid, str(status["waiting"]), str(status.get("code", "")))
     if isinstance(status.get("needs"), int):

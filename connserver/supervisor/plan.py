@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
+from connserver.cluster.states import BACKUP, CERTIFICATES
+
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
     from connserver.supervisor.added_gateways import AddedGateway
@@ -35,7 +37,9 @@ STOP_RANKS: Final = {
     CONSOLE: 1,
     STORAGE: 1,
     "gossip": 1,
+    CERTIFICATES: 1,
     SQL: 2,
+    BACKUP: 2,
     WORKER: 2,
     "gateway": 3,
 }
@@ -115,6 +119,12 @@ def plan(
         specs.append(ProcessSpec(name=METRICS, role=METRICS, node=here[0].name, listen=config.metrics.listen))
     if config.storage.sql_views:
         specs.append(ProcessSpec(name=SQL, role=SQL, node=here[0].name, after=(STORAGE,)))
+    if config.obtains_certificate:
+        specs.append(ProcessSpec(name=CERTIFICATES, role=CERTIFICATES, node=here[0].name))
+    if config.backup.every_hours:
+        specs.append(
+            ProcessSpec(name=BACKUP, role=BACKUP, node=here[0].name, after=(STORAGE,), after_role="gateway")
+        )
     if console:
         specs.append(ProcessSpec(name=CONSOLE, role=CONSOLE, node=here[0].name, listen=console))
     return tuple(specs)

@@ -17,6 +17,7 @@ from msgspec import Struct
 from connserver import system, telemetry
 from connserver.cluster.feature_levels import KNOWN, SCHEMAS, at, stored_feature_level
 from connserver.cluster.messages import ProcessRecord
+from connserver.cluster.states import BACKUP, CERTIFICATES
 from connserver.limits import PROCESS_START_S
 from connserver.protocol.records import replace
 from connserver.runtime.free_space import device_of, disk_full_problem
@@ -74,7 +75,7 @@ MODULES: Final = {
     METRICS: "connserver.supervisor.metrics.process",
 }
 """The entry module of each role, in the order in which they are needed. The caller adds ON_DEMAND_ROLES."""
-ON_DEMAND_ROLES: Final = (CONSOLE, SQL)
+ON_DEMAND_ROLES: Final = (CONSOLE, SQL, CERTIFICATES, BACKUP)
 """Roles that few hosts run. The fork server does not preload their modules, which saves memory."""
 PRELOADED: Final = ("connserver.telemetry", "msgpack", "orjson", "zmq", "uvloop", "psycopg")
 """Packages that the processes import lazily, and that the fork server should preload anyway."""
@@ -187,10 +188,10 @@ class Supervisor:
         """Stop these processes and start them again."""
         self._handle(RestartRequested(names))
 
-    def read_again(self) -> None:
-        """Make the gateways reload their certificates, secrets and keys now."""
+    def read_again(self, roles: tuple[str, ...] = ("gateway", CERTIFICATES, BACKUP)) -> None:
+        """Make the gateways reload their certificates, secrets and keys, and failed jobs try again now."""
         for row in self._tree.records():
-            if row.role == "gateway" and row.pid:
+            if row.role in roles and row.pid:
                 self._launcher.read_again(row.pid)
 
     async def run_task(self, role: str, timeout_s: float) -> str:
@@ -324,6 +325,14 @@ class Supervisor:
         storage_changed = (old.dsn, old.idle_s) != (new.dsn, new.idle_s) or old.sql_views > new.sql_views
         names = [STORAGE, SQL] if storage_changed or before.log != config.log else []
         names.append(CONSOLE)
+        if (before.https, before.log, before.local.secrets) != (
+            config.https,
+            config.log,
+            config.local.secrets,
+        ):
+            names.append(CERTIFICATES)
+        if (before.backup, before.log, old) != (config.backup, config.log, new):
+            names.append(BACKUP)
         return [*names, METRICS] if (before.metrics, before.log) != (config.metrics, config.log) else names
 
     def _handle(self, event: SupervisorEvent | Needs) -> None:
@@ -337,6 +346,8 @@ class Supervisor:
             return
         if isinstance(event, BecameReady) and self._tree.spec(name).role == "gossip":
             self._configs.on_gossip_ready(self._tree.spec(name).node)
+        if isinstance(event, BecameReady) and name == CERTIFICATES:
+            self.read_again(("gateway",))  # it may have obtained a certificate
         if isinstance(event, Exited) and (spec := self._tree.spec(name)).role == WORKER:
             limit_mb = self._configs.of(spec.node).limits.worker_memory_mb
             event = self._shortages.explain(event, spec.group, limit_mb)

@@ -47,6 +47,7 @@ __all__ = [
     "remove_tree",
     "replace",
     "sync_directory",
+    "sync_disks",
     "temporary_path",
     "unlock_file",
 ]
@@ -164,6 +165,12 @@ def sync_directory(path: Path, opened: int | None = None) -> None:
             fsync(descriptor)
         finally:
             os.close(descriptor)
+
+
+def sync_disks() -> None:
+    """Make everything that was written on this machine survive a power failure. Windows cannot do that."""
+    if sys.platform != "win32":
+        os.sync()
 
 
 def fsync(descriptor: int) -> None:

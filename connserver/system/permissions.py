@@ -20,6 +20,7 @@ __all__ = [
     "is_exposed",
     "is_owned_by",
     "make_private_directory",
+    "may_access",
     "set_mode",
     "set_owner",
     "set_owner_of_tree",
@@ -32,6 +33,11 @@ def file_mode(path: Path) -> int:
     if sys.platform == "win32" and windows.is_private(path):
         return mode & 0o700
     return mode
+
+
+def may_access(path: Path, mode: int) -> bool:
+    """Like `os.access`, for the account that this process currently acts as."""
+    return os.access(path, mode, effective_ids=sys.platform != "win32")
 
 
 def set_mode(file: int | Path, mode: int) -> None:
@@ -84,7 +90,7 @@ def make_private_directory(path: Path, *, parents: bool = True, exist_ok: bool =
         path.mkdir(mode=0o700, parents=parents, exist_ok=exist_ok)
 
 
-def is_exposed(descriptor: int) -> bool:
+def is_exposed(descriptor: int, *, trusted_group: int | None = None) -> bool:
     """Whether other users can read a file of this user, as ssh checks it for private keys.
 
     Containers mount secrets that belong to another user or cannot be changed; there the platform decides.
@@ -94,4 +100,6 @@ def is_exposed(descriptor: int) -> bool:
         return False
     status = os.fstat(descriptor)
     is_own = status.st_uid == os.geteuid() and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
-    return is_own and bool(status.st_mode & 0o077)
+    # Root can share a file with the group of a service, which has no other members.
+    is_shared = status.st_uid == 0 and status.st_gid == trusted_group
+    return is_own and bool(status.st_mode & (0o007 if is_shared else 0o077))

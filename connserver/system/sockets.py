@@ -7,6 +7,7 @@ import errno
 import select
 import socket
 import sys
+from pathlib import Path
 from typing import Any, Final
 
 from connserver.system.platform import LINUX, WINDOWS
@@ -19,9 +20,12 @@ __all__ = [
     "bind_port",
     "connect_loopback",
     "listener_copies",
+    "may_bind_port",
     "set_receive_low_water",
+    "share_port",
     "tune_client_socket",
     "unix_socket",
+    "wildcard_addresses",
 ]
 
 HAS_UNIX_SOCKETS: Final = not WINDOWS
@@ -34,6 +38,8 @@ _OVERLAPPING_ADDRESS: Final = {LOOPBACK: "0.0.0.0", "0.0.0.0": LOOPBACK, "::1": 
 # Linux's numbers, the same on x86-64 and Arm.
 _TCP_USER_TIMEOUT: Final = 18
 _TCP_NOTSENT_LOWAT: Final = 25
+_SO_REUSEPORT: Final = 15
+_CAP_NET_BIND_SERVICE: Final = 1 << 10
 
 
 def unix_socket(kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
@@ -70,6 +76,36 @@ def _bind(sock: socket.socket, address: str, port: int) -> None:
         if WINDOWS and (isinstance(error, PermissionError) or error.errno == errno.EADDRINUSE):
             raise OSError(errno.EADDRINUSE, "another program uses or has reserved this port") from error
         raise
+
+
+def share_port(sock: socket.socket) -> None:
+    """Let other processes of this account bind the same port. Linux spreads new connections over them."""
+    sock.setsockopt(socket.SOL_SOCKET, _SO_REUSEPORT, 1)
+
+
+def wildcard_addresses() -> tuple[str, ...]:
+    """The addresses that stand for all interfaces: that of IPv4 and, unless it is disabled, that of IPv6."""
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            probe.bind(("::", 0))
+    except OSError:
+        return ("0.0.0.0",)
+    return "0.0.0.0", "::"
+
+
+def may_bind_port(pid: int, port: int) -> bool:
+    """Whether a process has the privilege that a low port needs. True if that cannot be determined."""
+    try:
+        lowest = int(Path("/proc/sys/net/ipv4/ip_unprivileged_port_start").read_bytes())
+    except OSError:
+        lowest = 1024
+    try:
+        status = Path(f"/proc/{pid}/status").read_bytes()
+        return port >= lowest or bool(
+            int(status.partition(b"CapEff:")[2].split()[0], 16) & _CAP_NET_BIND_SERVICE
+        )
+    except (OSError, IndexError):
+        return True
 
 
 def listener_copies(sock: socket.socket, count: int) -> list[socket.socket]:

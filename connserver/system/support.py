@@ -9,9 +9,13 @@ from connserver.system.platform import LINUX, WINDOWS
 
 __all__ = ["why_unsupported"]
 
-Feature: TypeAlias = Literal["bench", "joining", "native", "profile", "python", "service", "upgrade"]
+Feature: TypeAlias = Literal[
+    "bench", "domain", "joining", "native", "profile", "python", "service", "upgrade"
+]
 
 _NEEDS_LINUX: Final[dict[Feature, str]] = {
+    # Only Linux spreads connections over the processes that share a port.
+    "domain": '`domain` needs Linux; to run the game on this machine, write domain = "" into local.toml',
     # The loader reads ELF files, and the flags are those of GNU linkers.
     "native": "plugins in C++ need Linux; run the cluster in a container or virtual machine",
     "service": "`service` needs Linux; to run the cluster in the background, use `cs-cluster up --detach`",

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
 from connserver.cluster.sql_states import CURRENT, FAILING
-from connserver.cluster.states import LIVING, AlertName, ArchiveStateName
+from connserver.cluster.states import BACKUP, CERTIFICATES, LIVING, AlertName, ArchiveStateName
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from gossip.alerts.libraries import library_alerts
 from gossip.alerts.registry import AFTER_S, Alert
@@ -25,6 +25,8 @@ STORAGE_ALERTS: dict[ArchiveStateName, AlertName] = {
     "behind": "storage-behind",
 }
 """The alert for each storage state that workers report."""
+JOB_ALERTS: dict[str, AlertName] = {CERTIFICATES: "certificate-failed", BACKUP: "backup-failed"}
+"""The alert for each role that runs a periodic job. The process supplies the text."""
 
 
 def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[Alert]:
@@ -131,6 +133,8 @@ def _processes(cluster: ClusterState) -> Iterable[Alert]:
         elif row.role == "supervisor" and row.reason:
             text = f"Node {row.node} is losing log lines: {row.reason}."
             yield Alert("log-lines-lost", f"node:{row.node}", text)
+        elif row.role in JOB_ALERTS and row.state == "ready" and row.reason:
+            yield Alert(JOB_ALERTS[row.role], f"node:{row.node}", row.reason)
 
 
 def _sql_views(cluster: ClusterState) -> Iterable[Alert]:

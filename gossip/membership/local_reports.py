@@ -17,6 +17,8 @@ from gossip.workers.worker_processes import Urgency
 
 HOST_REPORTERS = 3
 """The number of nodes of a host that publish its whole process table."""
+STUCK_S = 15.0
+"""A gateway that is silent for this long is not expected to recover."""
 
 
 class LocalReports(Struct):
@@ -33,6 +35,7 @@ class LocalReports(Struct):
     _gateways: dict[str, tuple[float, GatewayReport]] = field(default_factory=dict)
     _silent: dict[str, GatewayReport] = field(default_factory=dict)
     """The last reports of gateways that have fallen silent and may still run."""
+    _silent_since: dict[str, float] = field(default_factory=dict)
     _supervisor_at: float | None = None
 
     def gateway(self, report: GatewayReport, now: float) -> Urgency:
@@ -84,7 +87,7 @@ class LocalReports(Struct):
         limit_s = REPORT_TIMEOUT_MS / 1000
         silent = [name for name, (at, _) in self._gateways.items() if now - at >= limit_s]
         for name in silent:
-            self._silent[name] = self._gateways.pop(name)[1]
+            self._silent_since[name], self._silent[name] = self._gateways.pop(name)
         if self.supervisor_silent(now) and self.processes:
             self.processes, self.storage, self.task = [], {}, None
             self.low_disk = self.low_memory = ""
@@ -96,6 +99,14 @@ class LocalReports(Struct):
         running = {(row.name, row.pid) for row in self.processes if row.state == "ready"}
         return [row for name, row in sorted(self._silent.items()) if (name, row.pid) in running]
 
+    def take_stuck_gateways(self, now: float) -> list[GatewayReport]:
+        """Gateways that have hung for STUCK_S. Each is returned again only after another STUCK_S."""
+        if not self._silent:
+            return []
+        stuck = [row for row in self.hung_gateways() if now - self._silent_since[row.name] >= STUCK_S]
+        self._silent_since.update((row.name, now) for row in stuck)
+        return stuck
+
     def supervisor_silent(self, now: float) -> bool:
         """Whether the supervisor has reported before and does not any more."""
         at = self._supervisor_at
@@ -104,6 +115,7 @@ class LocalReports(Struct):
     def discount_pause(self, late_s: float) -> None:
         """Discount `late_s` seconds for which this process was blocked, so they do not count as silence."""
         self._gateways = {name: (at + late_s, row) for name, (at, row) in self._gateways.items()}
+        self._silent_since = {name: at + late_s for name, at in self._silent_since.items()}
         if self._supervisor_at is not None:
             self._supervisor_at += late_s
 

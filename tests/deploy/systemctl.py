@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import shlex
+import signal
 import socket
 import subprocess
 import sys
@@ -30,11 +31,11 @@ def start(unit: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications, journal.open("w") as output:
         notifications.bind(f"\0notify-{os.getpid()}")
         notifications.settimeout(0.2)
+        as_account = ["setpriv", f"--reuid={account.pw_uid}", f"--regid={account.pw_gid}", "--clear-groups"]
+        if "CAP_NET_BIND_SERVICE" in settings.get("AmbientCapabilities", ""):
+            as_account += ["--inh-caps=+net_bind_service", "--ambient-caps=+net_bind_service"]
         process = subprocess.Popen(
-            shlex.split(settings["ExecStart"]),
-            user=account.pw_uid,
-            group=account.pw_gid,
-            extra_groups=[],
+            [*as_account, *shlex.split(settings["ExecStart"])],
             cwd="/",
             env={"PATH": os.defpath, "HOME": account.pw_dir, "NOTIFY_SOCKET": f"@notify-{os.getpid()}"},
             stdin=subprocess.DEVNULL,
@@ -56,3 +57,5 @@ if __name__ == "__main__":
         stop(file)
     if verb in ("start", "restart"):
         start(file)
+    if verb == "reload":
+        os.kill(int(file.with_suffix(".pid").read_text()), signal.SIGHUP)

@@ -143,7 +143,7 @@ def test_backup_reset_and_restore(servers: tuple[Server, Server]) -> None:
 def test_the_nightly_backup_of_the_manual(servers: tuple[Server, Server]) -> None:
     """Cron gives the service's account neither a home nor the variables with which root installed it."""
     server, backups = servers[0], servers[0].game.with_name("backups")
-    guide = (DOCS / "backups.md").read_text()
+    guide = (DOCS / "reference/backups.md").read_text()
     for documented, actual in {
         "/opt/connserver/bin/cs-cluster": f"{server.python} -P -m connserver.cli",
         "/etc/connserver": str(server.game),
@@ -209,3 +209,35 @@ def test_a_container_keeps_the_key_for_secrets_in_its_volume(servers: tuple[Serv
     assert "game.js" in servers[1].get(PAGE)
     server.cs("down", as_root=False)
     assert json.loads(server.cs("reset --yes --json", as_root=False))["kept"] == [str(key)]
+
+
+def test_certbots_files_stay_readable_after_a_renewal(servers: tuple[Server, Server]) -> None:
+    """certbot's directories are private, and a new key is root's, with the group and its mode of the last."""
+    server = servers[0]
+    live, archive = (server.game.with_name("letsencrypt") / name / "vale" for name in ("live", "archive"))
+    for folder in (live, archive):
+        folder.mkdir(parents=True)
+        folder.parent.chmod(0o700)
+    issue(archive, "vale")
+    for name in ("cert", "key"):
+        (live / name).symlink_to(f"../../archive/vale/{name}")
+    (server.game / "cluster.toml").write_text(
+        f'{SETTINGS}tls_certificate_file = "{live}/cert"\ntls_key_file = "{live}/key"\n'
+    )
+
+    def follow(advice: str) -> None:
+        for command in re.findall(r"`(ch(?:own|grp|mod) .*?)`", advice):
+            server.run(*shlex.split(command))
+
+    follow(server.cs(INSTALL, status=1))
+    os.chown(archive / "key", ACCOUNT.pw_uid, 0)  # as earlier releases advised
+    server.cs(INSTALL)
+    follow(server.cs("check"))
+    assert "chmod" not in server.cs("check")
+    os.chown(archive / "key", 0, -1)
+    server.run("systemctl", "restart", UNIT)
+
+    # Neither the game's directory nor the state directory is named from here on.
+    del server.environment["CS_CLUSTER"], server.environment["CS_STATE_DIR"]
+    for as_root in (True, False):
+        assert json.loads(server.cs("status --json", as_root=as_root))["cluster"] == "vale"

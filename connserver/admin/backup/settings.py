@@ -58,7 +58,7 @@ def _without_secrets(dsn: str) -> str:
 
 
 def for_one_machine(text: str) -> tuple[str, list[str]]:
-    """Remove the database and the other machines from a backup's settings, and describe what was removed.
+    """Remove the database, other machines, the domain and backups from the settings, and describe that.
 
     The original cluster may still be running, and a restored copy must not contact any part of it.
     """
@@ -66,6 +66,10 @@ def for_one_machine(text: str) -> tuple[str, list[str]]:
     storage = document.get("storage", {})
     if [storage.pop(key) for key in ("dsn", "dsn_file") if key in storage]:
         notes.append("the embedded PostgreSQL instead of the external one")
+    if domain := document.pop("https", {}).get("domain"):
+        notes.append(f"no domain instead of {domain}")
+    if document.pop("backup", {}).get("every_hours"):
+        notes.append("no scheduled backups")
     nodes = document.get("nodes", [])
     if not all(is_loopback(node.get("host", LOOPBACK)) for node in nodes):
         node = next((node for node in nodes if node.get("gateways")), nodes[0])

@@ -47,13 +47,18 @@ class _Tally:
     damaged: int = 0
 
 
-def verify_backup(file: Path, cluster: str, show: Callable[[str], None] = ignore) -> BackupContents:
-    """Read a whole backup, and raise an error if it is damaged. See `BackupFile.open` for `cluster`."""
+def verify_backup(
+    file: Path, cluster: str, show: Callable[[str], None] = ignore, storage_dir: Path | None = None
+) -> BackupContents:
+    """Read a whole backup, and raise an error if it is damaged. See `BackupFile.open` for `cluster`.
+
+    `storage_dir` may hold PostgreSQL's programs, which saves their download.
+    """
     from connserver.storage.backup_file import HISTORY_TABLES
 
     tally = _Tally()
     with TemporaryDirectory() as folder:
-        backup = open_backup(file, Path(folder), cluster, show)
+        backup = open_backup(file, storage_dir or Path(folder), cluster, show)
         for image, round_ in stored_images(backup, show):
             _add(tally, image, round_)
         show(f"reading {file.name}: the history")

@@ -12,6 +12,7 @@ from connserver.admin.host.deletions import deletions
 from connserver.admin.host.memory import memory_warnings
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import few_nodes
+from connserver.admin.host.service_limits import refuse_unrunnable
 from connserver.admin.host.settings import (
     SettingsChange,
     Snapshot,
@@ -116,6 +117,7 @@ def plan_apply(
     on_differences(change.differences)
     refuse_full_stop(change.differences)
     refuse_lost_groups(before.status, [node.name for node in config.nodes])
+    refuse_unrunnable(config, first)
     refuse_taken_endpoints(
         config, [replace(old, local=replace(old.local, node=node)) for node, old in running.items()]
     )

@@ -14,6 +14,7 @@ from connserver.admin.host.memory import memory_warnings
 from connserver.admin.host.prerequisites import (
     Finding,
     certificate_problem,
+    copy_problem,
     exposed_secrets,
     few_nodes,
     file_faults,
@@ -87,7 +88,7 @@ def validate(config: ClusterConfig) -> list[str]:
         raise ConfigError(faults)  # the other checks read these files
     checks = (
         *(certificate_problem, exposed_secrets, unreadable_secrets, storage_problem, provider_problem),
-        *(state_problem, database_problem, few_nodes),
+        *(state_problem, database_problem, few_nodes, copy_problem),
     )
     findings = [*(check(config) for check in checks), Finding(note=files_note(config))]
     notes = [note for _, note in findings if note] + requirements_of(config).warnings()

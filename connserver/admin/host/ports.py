@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Iterable
-from errno import EADDRINUSE
+from errno import EACCES, EADDRINUSE
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -18,6 +19,9 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Endpoint
 
 TAKEN: Final = "another program uses it"
+STOP_IT: Final = "stop that program"
+REMEDIES: Final = {os.strerror(EACCES): "use `sudo cs-cluster service install`, which permits low ports"}
+HTTPS_PORT: Final = "[https] port"
 
 
 class _Listener(NamedTuple):
@@ -51,10 +55,22 @@ def refuse_taken_endpoints(config: ClusterConfig, running: Iterable[ClusterConfi
         other = clusters.get(endpoint.port) if reason == TAKEN else None
         cause = f"the cluster {other.name!r} uses it" if other else reason
         faults.append(f"{process} cannot listen on {endpoint}: {cause}")
-        remedies.append(f"stop it with {other.down_command}" if other else "stop that program")
+        remedies.append(f"stop it with {other.down_command}" if other else REMEDIES.get(reason, STOP_IT))
     settings = dict.fromkeys(f"`{listener.setting}`" for listener, _ in blocked)
     advice = f"{', '.join(dict.fromkeys(remedies))}, or change {' and '.join(settings)} in {config.file}"
+    if any(listener.setting == HTTPS_PORT for listener, _ in blocked):
+        advice += '. To run the game here without its domain, write domain = "" into local.toml'
     raise ClusterError("\n".join([*faults, advice]))
+
+
+def listening_ports(config: ClusterConfig) -> set[int]:
+    """The ports on which this host serves players and operators."""
+    from connserver.config import Endpoint
+
+    ports = {gateway.port for node in config.host_nodes for gateway in node.gateways}
+    ports |= {Endpoint.parse(text).port for text in (config.metrics.listen, config.console.listen) if text}
+    ports |= {config.https.port} if config.https.domain else set()
+    return ports | ({config.https.http_port} if config.obtains_certificate else set())
 
 
 def why_taken(endpoint: Endpoint) -> str:
@@ -81,6 +97,9 @@ def _listeners(config: ClusterConfig) -> list[_Listener]:
         if not is_one_machine(config.nodes):
             for port in node_ports(config, node.name, current_group_count(config)):
                 listeners.append(_Listener(f"node {node.name}", Endpoint(node.host, port), "gossip_port"))
+    if config.https.domain:
+        # Not `http_port`: a game whose certificate is still valid must start without it.
+        listeners.append(_Listener("the gateways", Endpoint("0.0.0.0", config.https.port), HTTPS_PORT))
     if config.metrics.listen:
         endpoint = Endpoint.parse(config.metrics.listen)
         listeners.append(_Listener("the metrics exporter", endpoint, "[metrics] listen"))

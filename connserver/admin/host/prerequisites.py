@@ -6,15 +6,20 @@ provider. If it cannot reach them, that is only a note, because it may be runnin
 
 from __future__ import annotations
 
+import os
+import shutil
 from contextlib import suppress
 from datetime import UTC, datetime
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from connserver.admin.host.secret_access import access_problem, secret_files
+from connserver import system
+from connserver.admin.host.secret_access import access_problem, renewal_problem, secret_files
 from connserver.config import ClusterConfig, Locations
 from connserver.errors import ClusterError, ConfigError, Fault, StorageError
 from connserver.runtime.free_space import device_of, disk_full_problem
+from connserver.util.extras import missing_extra
 from connserver.util.files import replace_file
 
 SPARE_CONNECTIONS: Final = 4
@@ -31,7 +36,7 @@ class Finding(NamedTuple):
 
 
 def file_faults(config: ClusterConfig) -> list[Fault]:
-    """Load certificate, key and login secret as gateways do, and parse the DSN."""
+    """Load certificate, key and login secret as gateways do, check the domain, and parse the DSN."""
     faults: list[Fault] = []
     # The gateway's modules are slow to import, so they are imported only if they are used.
     try:
@@ -48,6 +53,10 @@ def file_faults(config: ClusterConfig) -> list[Fault]:
             authenticator(config.auth, str)
     except ConfigError as error:
         faults += error.faults
+    if config.https.domain and (reason := system.why_unsupported("domain")):
+        faults.append(Fault(config.file.name, 0, reason))
+    elif config.obtains_certificate and find_spec("acme") is None:
+        faults.append(Fault(config.file.name, 0, missing_extra("providers", "`domain` under [https]")))
     if config.storage.dsn:
         from connserver.storage.connection import describe_dsn
 
@@ -81,23 +90,33 @@ def certificate_problem(config: ClusterConfig) -> Finding:
 
 def exposed_secrets(config: ClusterConfig) -> Finding:
     """Note the secret files that other users can read."""
-    from connserver.system import is_exposed
-
     notes = []
     if config.auth.secret_file is not None and config.auth.provider in ("hmac", "jwt"):
         from gateway.authentication import authenticator
 
         notes.append(authenticator(config.auth, str).problem)  # a public key is no secret
-    for file in filter(None, (config.gateway.tls_key_file, config.storage.dsn_file)):
-        with file.open("rb") as stream:
-            if is_exposed(stream.fileno()):
+    files = config.gateway.tls_key_file, config.storage.dsn_file, config.backup.rclone_config_file
+    for file in filter(None, files):
+        with suppress(FileNotFoundError), file.open("rb") as stream:
+            if system.is_exposed(stream.fileno(), trusted_group=Locations(config).owner.gid):
                 notes.append(f"{file}: other users can read this secret: run `chmod 600 {file}`")
     return Finding(note="; ".join(filter(None, notes)))
 
 
 def unreadable_secrets(config: ClusterConfig) -> Finding:
     """Note the secrets that the cluster's account cannot read, unless its unit gives it more groups."""
-    return Finding(note=access_problem(secret_files(config), Locations(config).owner))
+    owner = Locations(config).owner
+    return Finding(note=access_problem(secret_files(config), owner) or renewal_problem(config, owner))
+
+
+def copy_problem(config: ClusterConfig) -> Finding:
+    """Note what keeps scheduled backups from being copied elsewhere."""
+    file = config.backup.rclone_config_file
+    if config.backup.copy_to and shutil.which("rclone") is None:
+        return Finding(note="`copy_to` under [backup] needs rclone; install your system's package `rclone`")
+    if config.backup.copy_to and file is not None and not os.path.lexists(file):
+        return Finding(note=f"{file} does not exist; create it with `rclone config --config {file.name}`")
+    return Finding()
 
 
 def provider_problem(config: ClusterConfig) -> Finding:

@@ -112,6 +112,8 @@ class _ProductionCheck:
             self._add_advice(f"alert {alert.name}: {alert.text}")
 
     def _check_backups(self) -> None:
+        if self._config.backup.every_hours:
+            return  # the alert backup-failed watches over these
         entries = []
         if self._folder.is_dir():
             entries = OperatorLog(self._admin.locations.log_file("operators"), "").newest(AUDIT_ENTRIES)
@@ -120,5 +122,5 @@ class _ProductionCheck:
             row["operation"] == "backup" and not row["error"] and row["time"] > since for row in entries
         ):
             self._add_advice(
-                f"this machine has recorded no backup in {BACKUP_DAYS} days; run `cs-cluster backup` nightly"
+                f"this machine has recorded no backup in {BACKUP_DAYS} days; set every_hours under [backup]"
             )

@@ -24,17 +24,18 @@ def setting_faults(config: ClusterConfig) -> Iterator[Problem]:
             ("auth", "provider"),
             'anyone can log in as any player; add `Accounts` and set provider = "plugin", or use tokens',
         )
-    if not _has_proxy(config) and gateway.tls_certificate_file is None:
+    has_entrance = _has_proxy(config) or config.https.domain
+    if not has_entrance and gateway.tls_certificate_file is None:
         yield Problem(
             ("gateway", "tls_certificate_file"),
-            "credentials travel unencrypted; set tls_certificate_file and tls_key_file under [gateway], or "
-            "list a proxy that terminates TLS in trusted_proxies",
+            "credentials travel unencrypted; set domain under [https], or tls_certificate_file and "
+            "tls_key_file under [gateway], or list a proxy that terminates TLS in trusted_proxies",
         )
-    if not _has_proxy(config) and not _is_reachable(config) and any(node.gateways for node in config.nodes):
+    if not has_entrance and not _is_reachable(config) and any(node.gateways for node in config.nodes):
         yield Problem(
             ("nodes", 0, "gateways"),
-            "only this machine can reach the gateways; listen on 0.0.0.0, or list your proxy in "
-            "trusted_proxies under [gateway]",
+            "only this machine can reach the gateways; set domain under [https], listen on 0.0.0.0, or list "
+            "your proxy in trusted_proxies under [gateway]",
         )
     if any(ip_network(proxy, strict=False).prefixlen == 0 for proxy in gateway.trusted_proxies):
         yield Problem(
@@ -95,6 +96,8 @@ def _data_advice(config: ClusterConfig) -> Iterator[Problem]:
                 "a power failure loses the last seconds, including purchases, and needs a manual recovery; "
                 'set durability = "power" under [replication]',
             )
+    if config.backup.every_hours and not config.backup.copy_to:
+        yield Problem(("backup", "copy_to"), "backups are lost with this machine; set copy_to under [backup]")
     if not config.storage.history_days:
         yield Problem(
             ("storage", "history_days"),

@@ -24,8 +24,10 @@ WAITING_ALERTS: Final[tuple[AlertName, ...]] = (
     "settings-wait",
     "operation-blocked",
     "sql-stale",
+    "backup-failed",
+    "certificate-failed",
 )
-"""Alerts about work that may itself be waiting for the restarted node."""
+"""Alerts about work that may itself be waiting for the restarted node, or for a service elsewhere."""
 
 
 def processes_of(status: Status, node: str) -> list[ProcessStatus]:

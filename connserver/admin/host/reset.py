@@ -16,6 +16,7 @@ from connserver.admin.host.deletions import counting
 from connserver.admin.operations import ignore
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.config.load import SECRET_FILE
+from connserver.config.locations import CERTIFICATES
 from connserver.errors import ClusterError, StorageError
 from connserver.util.accounts import acting_as, owner_of
 from connserver.util.quantities import counted, megabytes
@@ -79,7 +80,7 @@ def _refuse_other_folder(config: ClusterConfig, folder: Path, preserved: Collect
 
 
 def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
-    """Return the plugins, secret files and backups that the operator has put into the state directory."""
+    """Return the plugins, secret files, certificates and backups in the state directory."""
     from connserver.storage.backup_file import has_signature
 
     folder = folder.resolve()
@@ -87,8 +88,9 @@ def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
         *(plugin.path for plugin in config.plugins),
         *astuple(config.local.secrets),
         folder / SECRET_FILE,
+        folder / CERTIFICATES,  # authorities issue only a few certificates a week for one domain
         *(config.gateway.files, config.gateway.tls_certificate_file, config.gateway.tls_key_file),
-        *(config.auth.secret_file, config.storage.dsn_file),
+        *(config.auth.secret_file, config.storage.dsn_file, config.backup.rclone_config_file),
     ]
     preserved = {path.resolve() for path in configured if path is not None and path.exists()}
     for path in _files(folder):

@@ -25,18 +25,62 @@ def secret_files(config: ClusterConfig) -> set[Path]:
         config.auth.secret_file if config.auth.provider in ("hmac", "jwt") else None,
         config.gateway.tls_certificate_file,
         config.gateway.tls_key_file,
+        config.backup.rclone_config_file,
     )
     return {file for file in files if file is not None and os.path.exists(file)}  # noqa: PTH110 - never raises
 
 
 def access_problem(files: Collection[Path], owner: Owner) -> str:
     """Say which of the files the cluster's account cannot read, or return ""."""
-    if not (paths := shlex.join(map(str, _unreadable(files, owner)))):
+    if not (unreadable := _unreadable(files, owner)):
         return ""
-    return (
-        f"the account {name_of(owner)}, which runs the cluster, cannot read {paths}; run "
-        f"`chown {name_of(owner)} {paths}`, and check that the account can enter the directory"
+    commands = ", ".join(f"`{shlex.join(words)}`" for words in _granting_commands(unreadable, owner))
+    paths = shlex.join(map(str, unreadable))
+    return f"the account {name_of(owner)}, which runs the cluster, cannot read {paths}; run {commands}"
+
+
+def renewal_problem(config: ClusterConfig, owner: Owner) -> str:
+    """Warn if the account can read certbot's key only as its owner, which ends with the next renewal."""
+    key = config.gateway.tls_key_file
+    if key is None or not _is_certbots(key) or owner.uid == 0:
+        return ""
+    status = key.stat()
+    is_own_certbot = resolve(key).parent.stat().st_uid == owner.uid
+    if (
+        status.st_uid != owner.uid
+        or is_own_certbot
+        or (status.st_gid == owner.gid and status.st_mode & 0o040)
+    ):
+        return ""
+    commands = ", ".join(
+        f"`{shlex.join(words)}`" for words in (["chown", "root", str(key)], *_group_commands(key, owner))
     )
+    return f"after certbot's next renewal, the account {name_of(owner)} cannot read {key}; run {commands}"
+
+
+def _is_certbots(file: Path) -> bool:
+    return file.parent.parent.name == "live" and file.is_symlink()
+
+
+def _group_commands(file: Path, owner: Owner) -> list[list[str]]:
+    """A key that certbot renews belongs to root again, but has the group and group mode of the last one."""
+    return [["chgrp", str(owner.gid), str(file)], ["chmod", "g+r", str(file)]]
+
+
+def _granting_commands(files: Collection[Path], owner: Owner) -> list[list[str]]:
+    commands, directories = [], set[Path]()
+    for file in files:
+        directories.update(file.parents, file.resolve().parents)
+        if not file.stat().st_mode & 0o004:
+            is_renewed = _is_certbots(file)
+            commands += _group_commands(file, owner) if is_renewed else [["chown", name_of(owner), str(file)]]
+    closed = sorted(str(path) for path in directories if not _can_enter(path.stat(), owner))
+    return [*commands, *([["chmod", "o+x", *closed]] if closed else [])]
+
+
+def _can_enter(directory: os.stat_result, owner: Owner) -> bool:
+    bit = 0o100 if directory.st_uid == owner.uid else 0o010 if directory.st_gid == owner.gid else 0o001
+    return bool(directory.st_mode & bit)
 
 
 def require_access(files: Collection[Path], owner: Owner) -> None:
@@ -62,4 +106,4 @@ def _unreadable(files: Collection[Path], owner: Owner) -> list[Path]:
         return []
     paths = sorted(file.absolute() for file in files)
     with acting_as(owner):
-        return [path for path in paths if not os.access(path, os.R_OK, effective_ids=True)]
+        return [path for path in paths if not system.may_access(path, os.R_OK)]

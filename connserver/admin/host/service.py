@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver import system
-from connserver.admin.host.secret_access import hand_over_secrets
+from connserver.admin.host.ports import listening_ports
+from connserver.admin.host.secret_access import hand_over_secrets, require_access, secret_files
 from connserver.admin.operations import ignore
 from connserver.admin.output_files import save
 from connserver.config.service_unit import SYSTEM_UNITS, UNIT_PREFIX
@@ -22,6 +23,8 @@ from connserver.util.files import Owner
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
+ACCOUNT: Final = "connserver"
+"""The system account that runs the service, unless another is chosen."""
 BOOTED: Final = Path("/run/systemd/system")
 """This directory exists if the machine was booted with systemd."""
 PRIVILEGED_PORTS: Final = 1024
@@ -150,7 +153,7 @@ def unit(config: ClusterConfig, account: str | None) -> str:
     words += ["--node", config.local.node] if config.local.node else []
     command = [quoted(sys.executable), *(quoted(word).replace("$", "$$") for word in [*words, "up"])]
     owner = OWNER.format(account=account, name=name) if account else ""
-    if account and any(end.port < PRIVILEGED_PORTS for node in config.host_nodes for end in node.gateways):
+    if account and any(port < PRIVILEGED_PORTS for port in listening_ports(config)):
         owner += "AmbientCapabilities=CAP_NET_BIND_SERVICE\n"
     return UNIT.format(
         name=name,
@@ -224,7 +227,8 @@ def prepare_account(config: ClusterConfig, name: str, say: Callable[[str], None]
     problem = "" if system.find_account(name) else create_account(name)
     if (account := system.find_account(name)) is None:
         raise ClusterError(f"the account {name} cannot be created: {problem}")
-    hand_over_secrets(config, Owner(account.uid, account.gid), say)
+    hand_over_secrets(config, owner := Owner(account.uid, account.gid), say)
+    require_access(secret_files(config), owner)
     command = [sys.executable, "-P", "-m", "connserver.cli", "--cluster", str(config.file), "check"]
     try:
         check = subprocess.run(

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from connserver.cluster.messages import ProcessRecord
+from connserver.cluster.states import BACKUP, CERTIFICATES
 from connserver.runtime.memory_needs import OUT_OF_MEMORY
 from connserver.runtime.process import LOADING
 from connserver.supervisor.plan import CONSOLE, FORK_SERVER, METRICS, SQL, STORAGE, group_of_worker
@@ -22,6 +23,8 @@ ROLES: Final = {
     "gateway": "gateways",
     METRICS: "metrics",
     SQL: "SQL views",
+    CERTIFICATES: "certificates",
+    BACKUP: "backups",
     CONSOLE: "console",
 }
 """The display name of each role, in start order."""

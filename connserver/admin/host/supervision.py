@@ -14,6 +14,7 @@ from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import refuse_renamed_node, remember_file
 from connserver.admin.host.startup_progress import progress
 from connserver.cluster.messages import ProcessRecord
+from connserver.cluster.states import BACKUP, CERTIFICATES
 from connserver.errors import ClusterError, ConnServerError
 from connserver.runtime import hangup
 
@@ -26,7 +27,11 @@ if TYPE_CHECKING:
 
 CONSOLE_MODULE: Final = "connserver.console.process"
 SQL_MODULE: Final = "connserver.admin.sql.process"
-"""The entry module of the console process. It is named here because it is a layer above the supervisor."""
+JOB_MODULES: Final = {
+    CERTIFICATES: "connserver.supervisor.certificates.process",
+    BACKUP: "connserver.admin.backup.scheduled",
+}
+"""The entry modules of optional processes. They are named here because most are above the supervisor."""
 TASK_FAILED: Final = "supervisor.task_failed"
 UPDATE_DELAY_S: Final = 0.02
 """Changes to the process table within this time are reported together."""
@@ -162,7 +167,7 @@ class _Monitor:
             loop,
             config,
             locations,
-            modules={**MODULES, CONSOLE: CONSOLE_MODULE, SQL: SQL_MODULE, **tasks},
+            modules={**MODULES, CONSOLE: CONSOLE_MODULE, SQL: SQL_MODULE, **JOB_MODULES, **tasks},
             on_change=self._schedule_update,
             on_note=reporter.note,
             on_settings=on_settings,

@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 import click
 
 from connserver import system
-from connserver.admin.host.service import install, remove, unit
+from connserver.admin.host.service import ACCOUNT, install, remove, unit
 from connserver.cli.find import load
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.output import echo
 from connserver.errors import ClusterError
-
-ACCOUNT: Final = "connserver"
-"""The system account that runs the service, unless another is chosen."""
 
 
 @click.group("service")

@@ -227,6 +227,8 @@ class StatusSummary(AdminRecord):
     storage: StorageSummary
     alerts: Sequence[Alert]
     operations: Sequence[OperationStatus] = fallback(())
+    last_backup: str = fallback("")
+    """When the newest verified scheduled backup was taken, in ISO 8601; "" if there is none."""
 
 
 class Status(StatusSummary, kw_only=True):

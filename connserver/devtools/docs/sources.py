@@ -52,7 +52,10 @@ def find_sources(package: Path = PACKAGE_DIRECTORY) -> Sources:
     for manual in (package / "manual", package.parent):
         if (manual / HOME_PAGE).is_file() and (manual / "docs").is_dir():
             return Sources(manual, package.parent)
-    raise ClusterError(f"the manual is missing from {package / 'manual'}; reinstall the connserver package")
+    raise ClusterError(
+        f"the manual is missing from {package / 'manual'}; reinstall the connserver package, or on a server "
+        "that `deploy` has set up, read it on your own machine"
+    )
 
 
 def page_url(path: str) -> str:

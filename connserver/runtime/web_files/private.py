@@ -41,6 +41,7 @@ class PrivateFiles:
             config.auth.secret_file,
             config.gateway.tls_key_file,
             config.storage.dsn_file,
+            config.backup.rclone_config_file,
             *astuple(config.local.secrets),
         }
         self._files = {path: SECRET for path in secrets if path is not None}

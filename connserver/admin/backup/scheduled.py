@@ -1,0 +1,165 @@
+"""A host's `backup` process: takes, verifies, copies and removes backups as `[backup]` says.
+
+Invariant: a file gets a name of the series only after it has been verified, and an older one is removed only
+after that. The directory is therefore the only record that the job needs.
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from connserver import system, telemetry
+from connserver.admin.backup.remote_copy import RemoteCopy
+from connserver.admin.backup.series import Series, last_scheduled_time
+from connserver.admin.backup.verify import verify_backup
+from connserver.admin.backup.write import write_backup
+from connserver.admin.client import Admin
+from connserver.admin.host.stored_state import stored_cluster_id
+from connserver.admin.roles import OPERATOR, Operator
+from connserver.errors import ClusterError, ConnServerError
+from connserver.runtime.periodic_job import run_periodically
+from connserver.runtime.process import ProcessOptions, run_spawned
+from connserver.util.backoff import Backoff
+from connserver.util.quantities import counted, megabytes
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig, Locations
+
+RETRY_S: Final = Backoff(60.0, 3_600.0)
+SPARE_BYTES: Final = 256 << 20
+"""Left free on the disk, which may also hold the write-ahead log."""
+MAX_STALL_HOURS: Final = 3
+SCHEDULE: Final = Operator("schedule", OPERATOR)
+"""Who takes these backups, according to the audit log."""
+
+log = telemetry.get_logger(__name__)
+
+
+class _Unattended:
+    """Discards the progress of a backup."""
+
+    def say(self, line: str) -> None:
+        pass
+
+    def show(self, text: str) -> None:
+        pass
+
+
+class BackupJob:
+    """See `PeriodicJob`."""
+
+    def __init__(self, config: ClusterConfig, locations: Locations) -> None:
+        self._config = config
+        self._locations = locations
+        self._directory = locations.backup_dir
+        self._copied = ""
+        """The latest backup that is known to be at the remote destination."""
+        self._failures, self._failed_at = 0, 0.0
+        hours = min(config.backup.every_hours, MAX_STALL_HOURS)
+        self.stall_s = 3_600.0 * hours
+        self.stall_problem = (
+            f"A backup is overdue: it has not finished after {counted(hours, 'hour')}. Check PostgreSQL, the "
+            "disk and the destination of the copy."
+        )
+        self.last_success = self.problem = ""
+        if series := self._series():
+            with suppress(OSError):  # the first run reports it
+                self._latest(series, time.time())
+
+    def run(self, now: float, *, retry_now: bool) -> None:
+        """Take a backup if one is due, and copy it if that has not been done yet."""
+        is_waiting = self._failures and 0 <= now - self._failed_at < RETRY_S.delay(self._failures)
+        if (is_waiting and not retry_now) or not (series := self._series()):
+            return
+        failure = "The scheduled backup has failed"
+        try:
+            latest = self._latest(series, now)
+            if latest < series.name(last_scheduled_time(self._config.backup, now)):
+                self._take(series, now, latest)
+                latest = self._latest(series, now)
+            failure = f"The backup {latest} was not copied to {self._config.backup.copy_to}"
+            self._copy(series, latest)
+        except (ConnServerError, OSError) as error:
+            log.warning("backup.failed", reason=str(error))
+            self._failures, self._failed_at = self._failures + 1, now
+            self.problem = f"{failure}: {self._explain(error).rstrip('.')}. It is retried automatically."
+        else:
+            self._failures, self.problem = 0, ""
+
+    def _explain(self, error: Exception) -> str:
+        if isinstance(error, OSError):
+            return f"{error}; check that the cluster's account can write to {self._directory}"
+        return str(error)
+
+    def _series(self) -> Series | None:
+        """None until the nodes have formed the cluster."""
+        cluster_id = stored_cluster_id(self._config)
+        node = self._config.host_nodes[0].name
+        return Series(self._config.cluster.name, node, cluster_id) if cluster_id else None
+
+    def _names(self) -> list[str]:
+        return [file.name for file in self._directory.iterdir()] if self._directory.exists() else []
+
+    def _latest(self, series: Series, now: float) -> str:
+        """Return the name of the latest backup or "", and update `last_success`."""
+        name = series.latest(self._names(), now)
+        taken_at = series.among([name]).get(name)
+        self.last_success = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(taken_at)) if name else ""
+        return name
+
+    def _take(self, series: Series, now: float, previous: str) -> None:
+        system.make_private_directory(self._directory)
+        unverified = self._directory / f"{series.cluster}-{series.node}.unverified"
+        unverified.unlink(missing_ok=True)
+        self._require_space((self._directory / previous).stat().st_size if previous else 0)
+        file = self._directory / series.name(now)
+        try:
+            self._write_and_verify(unverified)
+            system.replace(unverified, file)
+        finally:
+            unverified.unlink(missing_ok=True)
+        system.sync_directory(self._directory)  # or a power failure could keep only the removals below
+        log.info("backup.taken", file=str(file), bytes=file.stat().st_size)
+        for name in series.expired(self._names(), file.name, self._config.backup.keep):
+            (self._directory / name).unlink()
+
+    def _require_space(self, expected: int) -> None:
+        free, needed = shutil.disk_usage(self._directory).free, expected + SPARE_BYTES
+        if free < needed:
+            raise ClusterError(
+                f"the disk of {self._directory} has less than {megabytes(needed)} free; free some space, or "
+                "set another `directory` under [backup]"
+            )
+
+    def _write_and_verify(self, file: Path) -> None:
+        with Admin(self._config, self._locations, SCHEDULE, lazy=True) as admin:
+            write_backup(admin, str(file), progress=_Unattended())
+        contents = verify_backup(file, self._config.cluster.name, storage_dir=self._locations.storage_dir)
+        if contents.damaged:  # it would push out the backups that can repair them
+            raise ClusterError(
+                f"it has {counted(contents.damaged, 'damaged object')}, so the earlier backups were kept "
+                "instead; see the alert object-damaged"
+            )
+
+    def _copy(self, series: Series, latest: str) -> None:
+        if not self._config.backup.copy_to or latest == self._copied:
+            return
+        remote = RemoteCopy(self._config.backup, self._directory)
+        remote.upload([*series.among(self._names())])
+        remote.remove(series.expired(remote.list_names(), latest, self._config.backup.keep))
+        self._copied = latest
+        log.info("backup.copied", file=latest)
+
+
+def main(options: ProcessOptions) -> int:
+    """Run until the supervisor stops this process; returns the exit status."""
+    system.lower_priority(whole_session=False)  # workers and gateways get the CPU first
+    return run_periodically(options, BackupJob(options.config, options.locations))
+
+
+if __name__ == "__main__":
+    run_spawned(main)

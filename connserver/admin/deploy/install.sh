@@ -1,0 +1,73 @@
+# Runs one stage of a deployment from the upload that contains this script:
+#   install.sh prepare ENVIRONMENT PACKAGE...    install.sh activate ENVIRONMENT
+set -eu
+umask 022
+upload=$(dirname "$0")
+home=${upload%/uploads/*}
+stage=$1 environment=$home/environments/$2
+shift 2
+cd /
+exec </dev/null 9>>"$home/lock"
+if ! flock -n 9; then
+  echo "Another deployment is running on the server; repeat this command when it has ended." >&2
+  exit 1
+fi
+
+# Shows the output of a command only if it fails.
+quietly() { "$@" >"$upload/output" 2>&1 || { tail -n 20 "$upload/output"; return 1; }; }
+
+install_packages() {
+  missing=
+  for package; do
+    [ "$(dpkg-query -Wf '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || missing="$missing $package"
+  done
+  [ -n "$missing" ] || return 0
+  echo "Installing the system's packages:$missing"
+  export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+  # A new server is often busy with its first automatic updates, and `update` cannot wait for its lock.
+  attempts=0
+  until apt-get update >"$upload/output" 2>&1 || ! grep -q 'Could not get lock' "$upload/output"; do
+    [ $((attempts += 1)) -lt 60 ] || break
+    [ "$attempts" != 1 ] || echo "Waiting for another package manager to finish"
+    sleep 5
+  done
+  # shellcheck disable=SC2086
+  quietly apt-get -o DPkg::Lock::Timeout=600 install -y --no-install-recommends $missing
+}
+
+summarize_pip() {
+  count=0
+  while read -r word _; do
+    case $word in
+      Collecting) [ $(((count += 1) % 10)) != 0 ] || echo "  downloading library $count" ;;
+      Installing) echo "  unpacking $count libraries" ;;
+    esac
+  done
+}
+
+# An environment is built in its final place, because its scripts contain their path.
+install_connserver() {
+  [ ! -e "$environment/.complete-$(/usr/bin/python3 -V | grep -o '3\.[0-9]*' | head -n 1)" ] || return 0
+  echo "Installing ConnServer into $environment"
+  rm -rf "$environment"
+  quietly /usr/bin/python3 -m venv "$environment" || return
+  set -- "$upload"/connserver-*.whl
+  {
+    "$environment/bin/pip" install --disable-pip-version-check --prefer-binary "$1[world,providers]" 2>&1
+    echo $? >"$upload/pip-status"
+  } | tee "$upload/output" | summarize_pip
+  [ "$(cat "$upload/pip-status")" = 0 ] || { tail -n 20 "$upload/output"; return 1; }
+}
+
+run_stage() {
+  if [ "$stage" = prepare ]; then
+    install_packages "$@" && install_connserver || return
+  fi
+  "$environment/bin/python" -P -u -m connserver.admin.deploy.server.main "$stage" "$upload"
+}
+
+# If the connection ends, `tee -p` goes on writing the log, so that no step is cut off by a broken pipe.
+trap '' HUP
+[ "$stage" != prepare ] || : >"$home/deploy.log"
+{ status=0; run_stage "$@" 2>&1 || status=$?; echo $status >"$home/status"; } | tee -p -a "$home/deploy.log"
+exit "$(cat "$home/status")"

@@ -1,0 +1,52 @@
+"""What both ends of a deployment agree on: the server's directories, and the records in them."""
+
+from __future__ import annotations
+
+from hashlib import file_digest
+from pathlib import Path
+from typing import Final
+
+from msgspec import Struct, field
+
+HOME_PREFIX: Final = "/opt/connserver-"
+"""Followed by the cluster's name. All other names here are entries of that directory."""
+GAME: Final = "game"
+ENVIRONMENTS: Final = "environments"
+UPLOADS: Final = "uploads"
+RECORD: Final = "deployed.json"
+LOG: Final = "deploy.log"
+UPGRADE_BACKUP: Final = "before-upgrade.backup"
+
+SETTINGS: Final = "cluster.toml"
+MANIFEST: Final = "manifest.json"
+BACKUP: Final = "restore.backup"
+"""Entries of an upload, which also has a GAME."""
+
+
+class Manifest(Struct, frozen=True, kw_only=True):
+    """The game that an upload asks for. Paths are relative to the game's directory.
+
+    * `files`: the SHA-256 of every file, including those that the server already has.
+    * `secrets`: files that are created if they are missing, and never replaced or removed.
+    * `allow_deletion`: the new settings and plugins may delete game data.
+    """
+
+    files: dict[str, str]
+    secrets: list[str]
+    allow_deletion: bool
+
+
+class Record(Struct, frozen=True):
+    """What deployments have put into the game's directory. All other files there are the server's own.
+
+    `settings` has the digests of their cluster.toml; a file with another one was edited on the server.
+    """
+
+    files: list[str] = field(default_factory=list)
+    settings: list[str] = field(default_factory=list)
+
+
+def digest_of(file: Path) -> str:
+    """The SHA-256 of a file, as `sha256sum` prints it."""
+    with file.open("rb") as stream:
+        return file_digest(stream, "sha256").hexdigest()

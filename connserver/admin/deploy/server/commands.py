@@ -1,0 +1,53 @@
+"""Runs the `cs-cluster` of one Python environment, whose output goes to the operator."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from connserver.errors import ClusterError
+
+ALLOW_DELETION: Final = "To accept that, deploy with --allow-deletion"
+
+
+@dataclass(frozen=True, slots=True)
+class Commands:
+    """The commands of the environment with this `python`, for the game in `directory`."""
+
+    python: Path
+    directory: Path
+
+    def run(self, *words: str | Path) -> None:
+        """Run a command, and show its output, indented."""
+        with self._start(words, stderr=subprocess.STDOUT) as process:
+            assert process.stdout is not None
+            for line in process.stdout:
+                print(f"  {line.replace('Confirm with --yes', ALLOW_DELETION)}", end="")
+        if process.returncode:
+            raise ClusterError(f"`cs-cluster {words[0]}` has refused or failed; see its message above")
+
+    def output(self, *words: str | Path, check: bool = True) -> str:
+        """Run a command, and return what it prints."""
+        with self._start(words, stderr=subprocess.PIPE) as process:
+            output, errors = process.communicate()
+        if check and process.returncode:
+            raise ClusterError((errors or output).strip().removeprefix("cs-cluster: "))
+        return output
+
+    def ask(self, *words: str | Path) -> Any:
+        """Run a command with --json, and return its result."""
+        return json.loads(self.output(*words, "--json"))
+
+    def _start(self, words: tuple[str | Path, ...], *, stderr: int) -> subprocess.Popen[str]:
+        return subprocess.Popen(
+            [self.python, "-P", "-u", "-m", "connserver.cli", *words],
+            cwd=self.directory,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=stderr,
+            encoding="utf-8",
+            errors="replace",
+        )

@@ -1,0 +1,124 @@
+"""Stages an upload as a complete game, and moves it into the directory that the service uses, or back.
+
+Files are replaced one by one, so that the server's own files, such as its secrets, never move. Players do not
+see the mix in between: plugins and published web files are served from the cluster's state.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import msgspec
+
+from connserver import system
+from connserver.admin.deploy.layout import GAME, MANIFEST, RECORD, SETTINGS, Manifest, Record, digest_of
+from connserver.errors import ClusterError
+from connserver.util.files import replacing
+
+
+class GameDirectory:
+    """The game's directory `path` in `home`, and its next version in `staged`."""
+
+    def __init__(self, upload: Path) -> None:
+        self.upload, self.home = upload, upload.parents[1]
+        self.path, self.staged = self.home / GAME, upload / GAME
+        self.manifest = msgspec.json.decode((upload / MANIFEST).read_bytes(), type=Manifest)
+        self._replaced = upload / "replaced"
+        self._added: list[str] = []
+        self._record = self._switched = Record()
+        with suppress(FileNotFoundError):
+            self._record = msgspec.json.decode((self.home / RECORD).read_bytes(), type=Record)
+
+    def stage(self) -> None:
+        """Complete the upload with the files that have not changed. Raises ClusterError."""
+        for name, digest in self.manifest.files.items():
+            file = self.staged / name
+            if not file.exists() and (self.path / name).is_file():
+                _link(self.path / name, file)
+            if not file.is_file() or digest_of(file) != digest:
+                raise ClusterError(f"{name} has changed during the deployment; deploy again")
+
+    @contextmanager
+    def with_own_files(self) -> Iterator[None]:
+        """Let the staged game have the server's own files too, such as local.toml and secrets."""
+        own = [name for name in _names(self.path) if name not in self._record.files]
+        linked = [name for name in own if not os.path.lexists(self.staged / name)]
+        try:
+            for name in linked:
+                _link(self.path / name, self.staged / name)
+            yield
+        finally:
+            for name in linked:
+                (self.staged / name).unlink(missing_ok=True)
+
+    def switch(self) -> None:
+        """Move the staged files in, and the obsolete ones out."""
+        secrets = self.manifest.secrets
+        names = [name for name in _names(self.staged) if name not in secrets]
+        # Recorded first, so that a deployment after a power failure knows which files are not the server's.
+        settings = [*self._record.settings, self.manifest.files[SETTINGS]]
+        self._write_record(Record(sorted({*self._record.files, *names}), settings))
+        for name in secrets:
+            if not os.path.lexists(self.path / name):
+                _move(self.staged / name, self.path / name)
+        for name in sorted({*self._record.files} - {*names, *secrets}):
+            if (self.path / name).is_file():
+                _move(self.path / name, self._replaced / name)
+                self._remove_empty_directories(name)
+        system.sync_disks()  # the content of a file must be on disk before its new name is
+        for name in sorted(names, key=lambda name: name == SETTINGS):
+            self._replace(name)
+        system.sync_disks()
+        self._switched = Record(sorted(names), settings[-1:])
+
+    def commit(self) -> None:
+        """Record that the staged game is the deployed one."""
+        self._write_record(self._switched)
+
+    def restore(self) -> None:
+        """Undo `switch`, also a partial one. Secrets stay."""
+        while self._added:
+            name = self._added.pop()
+            (self.path / name).unlink(missing_ok=True)
+            self._remove_empty_directories(name)
+        for name in sorted(_names(self._replaced), key=lambda name: name == SETTINGS):
+            _move(self._replaced / name, self.path / name)
+        system.sync_disks()
+
+    def _replace(self, name: str) -> None:
+        new, current = self.staged / name, self.path / name
+        if not current.exists():
+            self._added.append(name)
+        elif current.samefile(new):
+            return
+        else:
+            _link(current, self._replaced / name)
+        _move(new, current)
+
+    def _remove_empty_directories(self, name: str) -> None:
+        with suppress(OSError):
+            for parent in Path(name).parents[:-1]:
+                (self.path / parent).rmdir()
+
+    def _write_record(self, record: Record) -> None:
+        with replacing(self.home / RECORD) as stream:
+            stream.write(msgspec.json.encode(record))
+
+
+def _names(directory: Path) -> list[str]:
+    """The relative paths of everything but directories. Python's caches are left out."""
+    paths = (path for path in directory.rglob("*") if path.is_symlink() or not path.is_dir())
+    return [path.relative_to(directory).as_posix() for path in paths if path.parent.name != "__pycache__"]
+
+
+def _link(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    os.link(source, target, follow_symlinks=False)
+
+
+def _move(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    source.replace(target)

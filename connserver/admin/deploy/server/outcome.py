@@ -1,0 +1,87 @@
+"""Waits for a deployed game's certificate and first backup, and tells the operator what is left to do."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from connserver.admin.client import Admin
+from connserver.admin.deploy.layout import SETTINGS
+from connserver.admin.deploy.server.commands import Commands
+from connserver.admin.host.rolling import try_status
+from connserver.admin.host.service import unit_name
+from connserver.admin.polling import attempts
+from connserver.cluster.admin_api.status import Status
+from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.config import ClusterConfig, Locations, load_cluster
+from connserver.errors import ConnServerError
+
+JOBS: Final = {CERTIFICATES: "the certificate", BACKUP: "the first backup"}
+WAIT_S: Final = 150.0
+RETRY_WAIT_S: Final = 30.0
+"""How long the retry of a failed job is awaited. A rate limit can forbid it."""
+POLL_INTERVAL_S: Final = 0.5
+
+
+def job_alerts(commands: Commands) -> dict[str, str]:
+    """The problem of each periodic job that is failing, by role."""
+    with suppress(ConnServerError):
+        config = load_cluster(commands.directory / SETTINGS)
+        with Admin(config, Locations(config), lazy=True) as admin:
+            return _problems(try_status(admin))
+    return {}
+
+
+def report_outcome(commands: Commands, problems_before: Mapping[str, str], *, is_first: bool) -> bool:
+    """Print the result of a deployment, and return whether nothing is missing."""
+    config = load_cluster(commands.directory / SETTINGS)
+    if problems_before:  # the operator may have fixed the DNS or the firewall since
+        subprocess.run(["systemctl", "reload", unit_name(config)], check=False)
+    is_needed = {CERTIFICATES: config.obtains_certificate, BACKUP: config.backup.every_hours}
+    with Admin(config, Locations(config), lazy=True) as admin:
+        problems = [
+            _await_job(admin, role, problems_before.get(role, "")) for role in JOBS if is_needed[role]
+        ]
+    if is_first:  # the secrets of providers can be checked only now that the cluster runs
+        faults = json.loads(commands.output("check", "--production", "--json", check=False))["faults"]
+        problems += [f"{fault['message']} (on the server)" for fault in faults]
+    if not any(problems):
+        print(f"{config.cluster.name} is deployed{_address(config)}")
+        return True
+    print(f"{config.cluster.name} is deployed, but needs your attention. Fix this, and deploy again:")
+    for problem in filter(None, problems):
+        print(f"  {problem}")
+    return False
+
+
+def _await_job(admin: Admin, role: str, problem_before: str) -> str:
+    """Wait until a job has succeeded or failed, and return its problem or ""."""
+    started, is_announced = time.monotonic(), False
+    for _ in attempts(admin.clock, WAIT_S, POLL_INTERVAL_S):
+        status = try_status(admin)
+        problem = _problems(status).get(role, "")
+        if problem and (problem != problem_before or time.monotonic() - started > RETRY_WAIT_S):
+            return problem
+        if status and not problem and any(row.role == role and row.endpoint for row in status.processes):
+            return ""
+        if not is_announced:
+            print(f"Waiting for {JOBS[role]}")
+            is_announced = True
+    return f"{JOBS[role].capitalize()} is not there yet; watch `cs-cluster status` on the server."
+
+
+def _problems(status: Status | None) -> dict[str, str]:
+    rows = status.processes if status else ()
+    return {
+        row.role: row.reason
+        for row in rows
+        if row.role in JOBS and row.state in ("ready", "failed") and row.reason
+    }
+
+
+def _address(config: ClusterConfig) -> str:
+    return f": {config.https.origin}/" if config.https.domain else "."

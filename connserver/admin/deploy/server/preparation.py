@@ -1,0 +1,64 @@
+"""Completes the new Python environment, and checks the staged game with it. Nothing that runs is touched."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import time
+from pathlib import Path
+from typing import Final
+
+from connserver import system
+from connserver.admin.deploy.layout import SETTINGS
+from connserver.admin.deploy.server.commands import ALLOW_DELETION, Commands
+from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.host.deletions import deletions_at_start
+from connserver.config import load_cluster
+from connserver.config.load import load_for_other_host
+from connserver.errors import ClusterError
+
+COMPLETE: Final = f".complete-{sys.version_info.major}.{sys.version_info.minor}"
+"""Marks a Python environment that has all its libraries. It is never changed afterwards, but must be rebuilt
+once an upgrade of the system has replaced its Python."""
+ABANDONED_S: Final = 86_400
+
+
+def prepare(game: GameDirectory) -> None:
+    """Raises ClusterError or ConfigError if the game must not be activated."""
+    for other in game.upload.parent.iterdir():
+        if other != game.upload and time.time() - other.stat().st_mtime > ABANDONED_S:
+            shutil.rmtree(other, ignore_errors=True)
+    game.stage()
+    commands = Commands(Path(sys.executable), game.staged)
+    if not Path(sys.prefix, COMPLETE).exists():
+        _complete_environment(game, commands)
+    _compile_plugins(game.staged / SETTINGS, commands)
+    print("Checking the game for production")
+    with game.with_own_files():
+        commands.run("check", "--production")
+        deletions = deletions_at_start(load_cluster(game.staged / SETTINGS))
+    if deletions and not game.manifest.allow_deletion:
+        raise ClusterError(f"the new settings delete game data. {ALLOW_DELETION}")
+
+
+def _complete_environment(game: GameDirectory, commands: Commands) -> None:
+    from connserver.storage.account import current_account
+    from connserver.storage.programs import find_programs
+
+    # The previous plugins keep running in this environment until they are reloaded.
+    if (game.path / SETTINGS).exists():
+        commands.output("install", game.path, check=False)
+    commands.run("install", "--quiet", game.staged)
+    print("Installing PostgreSQL")
+    find_programs(current_account(), game.upload)
+    system.sync_disks()
+    Path(sys.prefix, COMPLETE).touch()
+
+
+def _compile_plugins(file: Path, commands: Commands) -> None:
+    from partition.callbacks.manifest import read_manifest
+
+    for plugin in load_for_other_host(file).plugins:
+        if read_manifest(plugin.path, built=False).language == "c++":
+            print(f"Compiling {plugin.path.name}")
+            commands.run("plugin", "build", plugin.path)

@@ -1,0 +1,1 @@
+"""Obtains and renews the TLS certificate for `[https] domain`. Start reading at `process`."""

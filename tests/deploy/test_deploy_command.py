@@ -1,0 +1,261 @@
+"""`cs-cluster deploy`, against a server that is a set of namespaces.
+
+`ssh` and `systemctl` are stand-ins, and Python environments are linked to this source instead of being
+installed. `scripts/try-server` runs the real ones in a virtual machine.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from connserver.admin.deploy.plan import plan_deployment
+from connserver.admin.deploy.server.preparation import COMPLETE
+from connserver.admin.deploy.ssh import Server
+from connserver.admin.operations import ignore
+from connserver.config.load import load_for_other_host
+from tests.deploy.server import install
+from tests.support.certificates import issue
+from tests.support.cluster import PATIENT, wait_for
+from tests.support.network import possible
+from tests.support.shared import public_directory
+
+pytestmark = pytest.mark.integration
+
+HOME = "/opt/connserver-vale"
+BOOT = """
+ip link set lo up
+mount -t overlay etc -o "lowerdir=/etc,upperdir=$0/etc,workdir=$0/work" /etc
+for folder in /run /var/lib /var/log /usr/local/bin; do mount -t tmpfs -o mode=755 private $folder; done
+mkdir -p /run/systemd/system /etc/systemd/system
+mount --bind "$0/opt" /opt
+echo ready
+while :; do sleep 3600 & wait; done
+"""
+SETTINGS = f"""\
+[cluster]
+name = "vale"
+partition_groups = 1
+[[plugins]]
+path = "plugin"
+{PATIENT}
+[rooms]
+open = false
+[auth]
+provider = "hmac"
+secret_file = "keys/login.secret"
+[storage]
+history_days = 14
+[gateway]
+files = "web"
+trusted_proxies = ["127.0.0.1"]
+"""
+PLUGIN = """\
+from connserver import Plugin
+
+plugin = Plugin("vale", "1")
+
+
+@plugin.http("GET", "/version")
+def version(ctx, request):
+    return "{}"
+"""
+AWKWARD = "it's $(a) `b` -c; ü.txt"
+
+
+class Machine:
+    """A game on this machine, and the server that `ssh` reaches."""
+
+    def __init__(self, folder: Path, pid: int) -> None:
+        self.folder, self.game, self.home = folder, folder / "my game", folder / HOME[1:]
+        systemctl = [sys.executable, "-P", str(Path(__file__).with_name("systemctl.py"))]
+        self.enter = ["nsenter", f"--target={pid}", "--mount", "--net", "--pid", "env", "-i", "HOME=/"]
+        self.enter += [f"PATH={folder}/bin:/usr/local/bin:/usr/sbin:/usr/bin", "LANG=C.UTF-8"]
+        (folder / "bin").mkdir()
+        for name, line in {
+            "ssh": f'for last; do :; done; exec setsid -w {shlex.join(self.enter)} sh -c "$last"',
+            "systemctl": f'exec {shlex.join(systemctl)} "$@"',
+            "dpkg-query": "printf installed",
+        }.items():
+            (folder / "bin" / name).write_text(f"#!/bin/sh\n{line}\n")
+            (folder / "bin" / name).chmod(0o755)
+        self.write("cluster.toml", SETTINGS)
+        self.write("keys/login.secret", "first " * 8)
+        self.write(
+            "plugin/plugin.toml", 'name = "vale"\nversion = "1"\nlanguage = "python"\nentry = "main.py"\n'
+        )
+        self.write("notes.txt", "stays here")
+        self.write(f"web/{AWKWARD}", "awkward")
+        self.edit("one")
+
+    def write(self, name: str, text: str) -> None:
+        (self.game / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.game / name).write_text(text)
+
+    def edit(self, version: str) -> None:
+        self.write("plugin/main.py", PLUGIN.format(version))
+        self.write("web/index.html", version)
+
+    def start_deploy(self, *words: str) -> subprocess.Popen[str]:
+        config = load_for_other_host(self.game / "cluster.toml")
+        plan = plan_deployment(config, Server("root@server"), None, force=True, show=ignore)
+        if plan.connserver:
+            python = install(self.home / "environments" / plan.environment)
+            python.with_name("cs-cluster").write_text(
+                '#!/bin/sh\nexec "$(dirname "$(readlink "$0")")/python" -P -m connserver.cli "$@"\n'
+            )
+            python.with_name("cs-cluster").chmod(0o755)
+            for marker in (COMPLETE, ".complete-{}.{}".format(*plan.server.python)):
+                (python.parents[1] / marker).touch()
+        command = [sys.executable, "-P", "-m", "connserver.cli", "deploy", "root@server", "--yes", *words]
+        return subprocess.Popen(
+            command, cwd=self.game, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
+
+    def deploy(self, *words: str, status: int = 0) -> str:
+        process = self.start_deploy(*words)
+        output, _ = process.communicate()
+        assert process.returncode == status, output
+        return output
+
+    def run(self, line: str, status: int = 0) -> str:
+        done = subprocess.run([*self.enter, "sh", "-c", line], capture_output=True, text=True, check=False)
+        assert done.returncode == status, done.stdout + done.stderr
+        return done.stderr if status else done.stdout
+
+    def get(self, path: str, base: str = "http://127.0.0.1:9000") -> str:
+        fetch = (
+            "import ssl, sys, urllib.request as web; context = ssl._create_unverified_context(); "
+            "print(web.urlopen(sys.argv[1], context=context).read().decode().strip('\"'), end='')"
+        )
+        return self.run(shlex.join([sys.executable, "-c", fetch, base + path])).partition("\n")[0]
+
+    @property
+    def versions(self) -> set[str]:
+        """The versions of the running plugin, of the page that is served, and of the page on disk."""
+        return {self.get("/version"), self.get("/"), (self.home / "game/web/index.html").read_text()}
+
+    @property
+    def pids(self) -> set[int]:
+        return {process["pid"] for process in json.loads(self.run("cs-cluster status --json"))["processes"]}
+
+
+@pytest.fixture
+def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
+    if not possible():
+        pytest.skip("needs root and network namespaces")
+    with public_directory() as folder:
+        for name in ("etc", "work", "opt"):
+            (folder / name).mkdir()
+        private = ["unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        with subprocess.Popen([*private, "sh", "-ec", BOOT, folder], stdout=subprocess.PIPE) as server:
+            try:
+                assert server.stdout.readline() == b"ready\n"
+                pid = int(Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text())
+                monkeypatch.setenv("PATH", f"{folder}/bin:{os.environ['PATH']}")
+                yield Machine(folder, pid)
+            finally:
+                server.kill()
+
+
+def test_updates_change_only_what_differs_and_keep_the_servers_own_files(machine):
+    assert "vale is deployed" in machine.deploy()
+    assert machine.versions == {"one"} and not (machine.home / "game/notes.txt").exists()
+    assert (machine.home / "game/web" / AWKWARD).read_text() == "awkward"
+    assert (machine.home / "game/cluster.secret").read_text() == (machine.game / "cluster.secret").read_text()
+    machine.run(f"echo sesame-sesame | cs-cluster secret set PAY; echo own >{HOME}/game/own.txt")
+    pids = machine.pids
+
+    machine.edit("two")
+    machine.write("keys/login.secret", "other " * 8)
+    machine.write("cluster.secret", "x" * 43)
+    (machine.game / "web" / AWKWARD).unlink()
+    output = machine.deploy()
+    assert "Upload 2 files" in output and "Keep the server's keys/login.secret" in output
+    assert machine.versions == {"two"} and machine.pids == pids
+    assert not (machine.home / "game/web" / AWKWARD).exists() and (machine.home / "game/own.txt").exists()
+    assert (machine.home / "game/keys/login.secret").read_text().startswith("first")
+    assert json.loads(machine.run("cs-cluster secret list --json"))["secrets"][0]["problem"] == ""
+    assert "does not exist" in machine.run("cs-cluster reset --yes", status=1)
+
+    machine.run(f"echo '# edited' >>{HOME}/game/cluster.toml")
+    assert "was edited on the server" in machine.deploy(status=1)
+    machine.write("cluster.toml", SETTINGS.replace("history_days = 14", "history_days = 14\nidle_s = 600"))
+    assert "storage.idle_s" in machine.deploy("--force")
+    assert not [*(machine.home / "uploads").iterdir()]
+
+
+def test_a_failed_or_interrupted_deployment_leaves_one_version_serving(machine):
+    machine.deploy()
+    machine.edit("broken")
+    machine.write("plugin/main.py", "def")
+    assert "Nothing that runs was changed" in machine.deploy(status=1)
+    assert machine.versions == {"one"}
+
+    # This passes the checks, and fails only in the cluster, after the restart and the new settings.
+    machine.write("plugin/main.py", f"import os\nassert os.getuid() == 0, 'not as root'\n{PLUGIN}")
+    machine.write("requirements.txt", "click\n")
+    machine.write("cluster.toml", f"{SETTINGS}keepalive_ms = 20000\n")
+    unit = machine.run("cat /etc/systemd/system/connserver-vale.service")
+    output = machine.deploy(status=1)
+    assert "not as root" in output and "The previous version is serving" in output
+    assert machine.versions == {"one"} and not (machine.home / "game/requirements.txt").exists()
+    assert machine.run("cat /etc/systemd/system/connserver-vale.service") == unit
+    assert "Nothing has changed" in machine.run("cs-cluster apply --print")
+
+    machine.edit("two")
+    with machine.start_deploy() as process:
+        next(line for line in process.stdout if line.startswith("Restarting with"))
+        process.send_signal(signal.SIGINT)
+        assert "completes this deployment" in process.stdout.read()
+    wait_for("the deployment", lambda: "is deployed" in (machine.home / "deploy.log").read_text(), 30)
+    assert machine.versions == {"two"} and (machine.home / "before-upgrade.backup").exists()
+    assert "Upload" not in machine.deploy()
+
+
+def test_a_domain_is_added_and_a_backup_is_restored_on_a_fresh_server(machine):
+    machine.deploy()
+    machine.run("echo sesame-sesame | cs-cluster secret set PAY")
+    issue(machine.game, "game.test")
+    tls = 'tls_certificate_file = "cert"\ntls_key_file = "key"\n'
+    machine.write(
+        "cluster.toml", f'{SETTINGS}{tls}[https]\ndomain = "game.test"\n[backup]\nevery_hours = 24\n'
+    )
+    assert "vale is deployed: https://game.test/" in machine.deploy()
+    assert machine.get("/", "https://127.0.0.1") == "one"
+    machine.run(f"cp /var/lib/connserver/vale/backups.d/*.backup {machine.folder}/copy.backup")
+    restore = "--from", str(machine.folder / "copy.backup")
+    assert "already has game data" in machine.deploy(*restore, status=1)
+
+    machine.run("cs-cluster service remove && rm -r /var/lib/connserver")
+    shutil.rmtree(machine.home)
+    machine.edit("two")
+    machine.deploy(*restore)
+    assert machine.versions == {"two"}
+    (secret,) = json.loads(machine.run("cs-cluster secret list --json"))["secrets"]
+    assert (secret["name"], secret["problem"]) == ("PAY", "")
+
+
+def test_apply_refuses_what_the_service_could_not_run(machine):
+    machine.deploy()
+    pids = machine.pids
+    machine.run("mkdir -m 700 /var/lib/private")
+    for edit, remedy in {
+        '[metrics]\nlisten = "127.0.0.1:90"': "service install` as root",
+        '[backup]\nevery_hours = 1\ndirectory = "/var/lib/backups"': "install -d -m 700 -o connserver",
+        '[backup]\nevery_hours = 1\ndirectory = "/etc/backups"': "choose a backup directory in /srv",
+    }.items():
+        (machine.home / "game/cluster.toml").write_text(f"{SETTINGS}{edit}\n")
+        assert remedy in machine.run("cs-cluster apply --yes", status=1)
+    (machine.home / "game/cluster.toml").write_text(SETTINGS.replace('"web"', '"/var/lib/private"'))
+    assert "cannot read /var/lib/private" in machine.run("cs-cluster apply --yes", status=1)
+    assert machine.pids == pids

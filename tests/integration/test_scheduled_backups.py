@@ -1,0 +1,129 @@
+"""`[backup]`: scheduled backups of a real cluster, and their copies through rclone."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from msgspec import structs
+
+from connserver.admin.backup import scheduled
+from connserver.admin.backup.scheduled import BackupJob
+from connserver.config import BackupConfig, Locations, Overrides, load_cluster
+from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
+
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.skipif(not shutil.which("rclone"), reason="needs rclone"),
+]
+
+DAY_S = 86_400
+NOON = 20_000 * DAY_S + 12 * 3_600
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with new_cluster(nodes=1, groups=1, plugins=[], more=PATIENT) as made:
+        yield made.up()
+
+
+def new_job(cluster: Cluster, folder: Path, **settings: object) -> BackupJob:
+    config = load_cluster(cluster.file, flags=Overrides(state_dir=cluster.folder / "state"))
+    config = replace(config, backup=BackupConfig(every_hours=24, directory=folder / "local", **settings))
+    return BackupJob(config, Locations(config))
+
+
+def days(folder: Path) -> list[str]:
+    """The day of the month of each backup in a folder."""
+    return [file.name[11:13] for file in sorted(folder.glob("test-2*-n1-*"))]
+
+
+def test_backups_follow_the_schedule_and_only_their_own_series_is_rotated(cluster, tmp_path):
+    local, remote = tmp_path / "local", tmp_path / "re mote [1]"
+    (tmp_path / "rclone.secret").write_text(f"[offsite]\ntype = alias\nremote = {remote}\n")
+    others = ["test-20200101T000000Z.backup", "test-20200101T000000Z-n2-00000000.backup", "notes.txt"]
+    for folder in (local, remote):
+        folder.mkdir()
+        for name in others:
+            (folder / name).write_text("kept")
+    settings = {"keep": 2, "copy_to": "offsite:", "rclone_config_file": tmp_path / "rclone.secret"}
+    for now, expected in (
+        (NOON, ["04"]),
+        (NOON + 15 * 3_600, ["04"]),
+        (NOON + 16 * 3_600, ["04", "05"]),
+        (NOON + 5 * DAY_S, ["05", "09"]),
+    ):
+        job = new_job(cluster, tmp_path, **settings)  # as after a restart
+        job.run(now, retry_now=False)
+        assert (job.problem, days(local), days(remote)) == ("", expected, expected)
+    assert job.last_success == "2024-10-09T12:00:00Z"
+    assert all((folder / name).exists() for folder in (local, remote) for name in others)
+    assert cluster.ask("backup", "check", str(max(remote.glob("test-2024*"))))["cluster"] == "test"
+
+
+@pytest.mark.parametrize("fault", ["truncated", "damaged objects", "full disk"])
+def test_a_bad_backup_never_replaces_a_good_one(cluster, tmp_path, monkeypatch, fault):
+    job = new_job(cluster, tmp_path, keep=1)
+    job.run(NOON, retry_now=False)
+    verify = scheduled.verify_backup
+
+    def verify_faulty(file, *arguments, **options):
+        if fault == "truncated":
+            file.write_bytes(file.read_bytes()[:2_000])
+        return structs.replace(verify(file, *arguments, **options), damaged=int(fault == "damaged objects"))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(scheduled, "verify_backup", verify_faulty)
+        if fault == "full disk":
+            patch.setattr(scheduled, "SPARE_BYTES", 1 << 60)
+        job.run(NOON + DAY_S, retry_now=False)
+    assert "The scheduled backup has failed" in job.problem and job.last_success == "2024-10-04T12:00:00Z"
+    assert len([*(tmp_path / "local").iterdir()]) == 1
+    job.run(NOON + DAY_S + 30, retry_now=False)
+    assert days(tmp_path / "local") == ["04"]
+    job.run(NOON + DAY_S + 60, retry_now=False)
+    assert (job.problem, days(tmp_path / "local")) == ("", ["05"])
+
+
+def test_a_failed_copy_is_completed_later_without_another_backup(cluster, tmp_path):
+    remote = tmp_path / "remote"
+    remote.write_text("not a directory")
+    job = new_job(cluster, tmp_path, copy_to=str(remote / "game"))
+    job.run(NOON, retry_now=False)
+    assert f"was not copied to {remote}" in job.problem and "not a directory" in job.problem
+    (backup,) = (tmp_path / "local").iterdir()
+    remote.unlink()
+    (remote / "game").mkdir(parents=True)
+    (remote / "game" / backup.name).write_bytes(backup.read_bytes()[:100])  # an interrupted upload
+    job.run(NOON + 1, retry_now=True)
+    assert not job.problem and days(tmp_path / "local") == ["04"]
+    assert (remote / "game" / backup.name).read_bytes() == backup.read_bytes()
+
+
+def test_status_shows_a_failure_and_then_the_age_of_the_backup():
+    with new_cluster(nodes=1, groups=1, plugins=[], more=PATIENT) as cluster:
+        cluster.up()
+        blocked = cluster.folder / "state/test/backups.d"
+        blocked.write_text("not a directory")
+        with cluster.file.open("a") as file:
+            file.write("[backup]\nevery_hours = 6\n")
+        cluster.ask("apply", "--yes")
+        (alert,) = wait_for("the alert", lambda: cluster.status()["alerts"])
+        assert (alert["name"], alert["about"]) == ("backup-failed", "node:n1") and str(blocked) in alert[
+            "text"
+        ]
+        assert "no backup yet" in cluster.cli("status").stdout
+
+        blocked.unlink()
+        cluster.process.send_signal(signal.SIGHUP)
+        taken_at = wait_for("the backup", lambda: cluster.status()["last_backup"])
+        assert taken_at[:4] == time.strftime("%Y") and not cluster.status()["alerts"]
+        assert f" ago, at {taken_at}" in cluster.cli("status").stdout
+        assert cluster.down() == 0
+        cluster.ask("reset", "--yes")
+        assert len([*blocked.iterdir()]) == 1

@@ -1,0 +1,196 @@
+"""What `deploy` sends and refuses, and how the server exchanges files. See also tests/deploy."""
+
+from __future__ import annotations
+
+import zipfile
+from hashlib import sha256
+from importlib import metadata
+from io import BytesIO
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from connserver import system
+from connserver.admin.deploy import plan as planning
+from connserver.admin.deploy.game_files import game_files
+from connserver.admin.deploy.layout import Manifest
+from connserver.admin.deploy.plan import describe_plan, plan_deployment
+from connserver.admin.deploy.server.game_directory import GameDirectory
+from connserver.admin.deploy.ssh import Server
+from connserver.admin.deploy.survey import MARKER
+from connserver.admin.deploy.wheel import build_wheel, installed_files
+from connserver.admin.operations import ignore
+from connserver.config.load import load_for_other_host
+from connserver.errors import ClusterError
+
+SETTINGS = """\
+[cluster]
+name = "vale"
+[gateway]
+files = "web"
+[auth]
+provider = "hmac"
+secret_file = "web/login.key"
+[rooms]
+open = false
+[https]
+domain = "game.test"
+[[plugins]]
+path = "plugin"
+"""
+GAME = {
+    "cluster.toml": SETTINGS,
+    "plugin/plugin.toml": 'name = "vale"\nversion = "1"\nlanguage = "python"\nentry = "main.py"\n',
+    "plugin/main.py": "",
+    "web/index.html": "",
+    "web/login.key": "k" * 40,
+}
+FRESH = {"system": "Debian", "apt": "/usr/bin/apt-get", "systemd": "yes", "python": "Python 3.13.5"}
+FRESH |= dict.fromkeys(("command", "data", "environments", "record"), "")
+
+
+def write(folder: Path, files: dict[str, str]) -> Path:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(text.encode())
+    return folder
+
+
+def read(folder: Path) -> dict[str, str]:
+    return {
+        file.relative_to(folder).as_posix(): file.read_text() for file in folder.rglob("*") if file.is_file()
+    }
+
+
+class SurveyedServer(Server):
+    def __init__(self, **fields: str) -> None:
+        super().__init__("root@server")
+        self.fields = FRESH | fields
+
+    def read(self, script: str, *arguments: str) -> bytes:
+        return (
+            b"Welcome!\n"
+            + MARKER
+            + "".join(f"{key}={value}\0" for key, value in self.fields.items()).encode()
+        )
+
+
+@pytest.fixture
+def plan(tmp_path, monkeypatch):
+    monkeypatch.setattr(planning, "installed_files", lambda: {"connserver/__init__.py": b""})
+
+    def plan(files: dict[str, str] | None = None, **fields: str):
+        config = load_for_other_host(write(tmp_path, GAME | (files or {})) / "cluster.toml")
+        return plan_deployment(config, SurveyedServer(**fields), None, force=False, show=ignore)
+
+    return plan
+
+
+def test_only_what_the_server_needs_is_sent_and_secrets_are_set_apart(tmp_path):
+    private = ["local.toml", ".env", "notes.txt", "plugin/.env", "plugin/__pycache__/a.pyc", "web/ann.player"]
+    libraries = {
+        "requirements.txt": "-r more.txt\nvendor/own.whl\n",
+        "more.txt": "chess",
+        "vendor/own.whl": "",
+    }
+    write(tmp_path, GAME | dict.fromkeys(private, "private") | libraries)
+    files = game_files(load_for_other_host(tmp_path / "cluster.toml"))
+    assert files.public.keys() == {*GAME, *libraries} - {"web/login.key"}
+    assert (files.libraries, [*files.secrets]) == (sorted(libraries), ["web/login.key"])
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "fields", "message"),
+    [
+        ('"hmac"', '"anonymous"', {}, "anyone can log in"),
+        ('"web"', '"dist"', {}, "there is no directory"),
+        (
+            'path = "plugin"',
+            'path = "plugin"\n[[nodes]]\nname = "a"\nhost = "10.0.0.1"',
+            {},
+            "several machines",
+        ),
+        ("web/login.key", "lost.key", {}, "neither here nor on the server"),
+        ("", "", {"python": "Python 3.10.12"}, "Python 3.10 is too old"),
+        ("", "", {"systemd": ""}, "without apt or systemd"),
+        ("", "", {"command": "python --cluster /etc/connserver/cluster.toml up"}, "installed by hand"),
+    ],
+)
+def test_a_deployment_that_cannot_work_is_refused_before_any_upload(plan, old, new, fields, message):
+    with pytest.raises(ClusterError, match=message):
+        plan({"cluster.toml": SETTINGS.replace(old, new)}, **fields)
+
+
+def test_a_cluster_secret_never_joins_existing_game_data(plan):
+    assert "cluster.secret" in plan().secrets
+    assert "cluster.secret" not in plan({"cluster.secret": "s" * 40}, data="n1/placement").secrets
+
+
+def test_only_new_libraries_need_a_new_environment(plan):
+    first = plan()
+    assert "Take NO backups" in [*describe_plan(first)][-1]
+    built = f"/opt/connserver-vale/environments/{first.environment}/.complete"
+    assert not plan({"plugin/main.py": "# edited"}, environments=built).connserver
+    assert plan({"requirements.txt": "chess"}, environments=built).connserver
+
+
+@pytest.mark.parametrize("destination", ["-oProxyCommand=x", "root@a b", ""])
+def test_a_destination_is_never_an_option(destination):
+    with pytest.raises(ClusterError, match="not a destination"):
+        Server(destination)
+
+
+@pytest.mark.slow
+def test_the_wheel_has_the_code_and_the_requirements():
+    wheel = zipfile.Path(BytesIO(build_wheel(installed_files())))
+    packed = metadata.PathDistribution(next(path for path in wheel.iterdir() if "dist-info" in path.name))
+    assert packed.requires == metadata.requires("connserver")
+    assert {"gateway/server.py", "connserver/admin/deploy/install.sh"} <= {*map(str, packed.files)}
+
+
+@pytest.mark.posix("servers run Linux")
+class TestGameDirectory:
+    OLD = {"cluster.toml": "1", "web/same": "=", "web/a": "a file", "web/b/c": "in a directory"}  # noqa: RUF012
+    NEW = {"cluster.toml": "2", "web/same": "=", "web/a/c": "in a directory", "web/b": "a file"}  # noqa: RUF012
+
+    @pytest.fixture(autouse=True)
+    def home(self, tmp_path, monkeypatch):
+        monkeypatch.setattr(system, "sync_disks", lambda: None)
+        self.home, self.uploads = tmp_path, 0
+        first = self.staged(self.OLD, secret="old")
+        first.switch()
+        first.commit()
+        write(tmp_path / "game", {"local.toml": "own"})
+
+    def staged(self, files: dict[str, str], secret: str = "new") -> GameDirectory:
+        self.uploads += 1
+        present = read(self.home / "game")
+        digests = {name: sha256(text.encode()).hexdigest() for name, text in files.items()}
+        manifest = msgspec.json.encode(Manifest(files=digests, secrets=["key"], allow_deletion=False))
+        changed = {f"game/{name}": text for name, text in files.items() if present.get(name) != text}
+        upload = {"manifest.json": manifest.decode(), "game/key": secret, **changed}
+        game = GameDirectory(write(self.home / "uploads" / str(self.uploads), upload))
+        game.stage()
+        return game
+
+    def test_a_switch_and_its_undoing_leave_the_servers_own_files(self):
+        game, own = self.staged(self.NEW), {"key": "old", "local.toml": "own"}
+        with game.with_own_files():
+            assert read(game.staged)["local.toml"] == "own"
+        game.switch()
+        assert read(game.path) == self.NEW | own
+        game.restore()
+        assert read(game.path) == self.OLD | own
+
+    def test_a_deployment_after_a_power_failure_removes_the_files_of_both_versions(self):
+        self.staged(self.NEW).switch()
+        game = self.staged({"cluster.toml": "3"})
+        game.switch()
+        assert read(game.path) == {"cluster.toml": "3", "key": "old", "local.toml": "own"}
+
+    def test_a_file_that_changes_meanwhile_is_noticed(self):
+        game = self.staged(self.NEW)
+        (game.path / "web/same").write_text("edited")
+        with pytest.raises(ClusterError, match="web/same has changed"):
+            game.stage()
