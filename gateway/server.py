@@ -478,7 +478,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
         gateway.on_outdated = lambda: stop("the cluster configuration has changed", RESTART_STATUS)
     gateway.links_changed()
     log.info("gateway.listening", endpoint=endpoint, tls=gateway.tls_context is not None)
-    sharing = loop.create_task(gateway.shared_port.serve(accept))
+    sharing = loop.create_task(gateway.shared_port.serve(partial(ClientProtocol, gateway, needs_tls=True)))
     try:
         status = await stopped
         sharing.cancel()

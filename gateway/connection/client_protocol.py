@@ -91,6 +91,7 @@ class ClientProtocol(asyncio.Protocol):
         "_eof_received",
         "_framer",
         "_gateway",
+        "_needs_tls",
         "_next_check",
         "_reader",
         "_reading",
@@ -105,8 +106,9 @@ class ClientProtocol(asyncio.Protocol):
         "writer",
     )
 
-    def __init__(self, gateway: Gateway) -> None:
+    def __init__(self, gateway: Gateway, *, needs_tls: bool = False) -> None:
         self._gateway = gateway
+        self._needs_tls = needs_tls
         self.number = 0
         self.binding: Binding | None = None
         self.http: HttpClient | None = None
@@ -145,6 +147,7 @@ class ClientProtocol(asyncio.Protocol):
             client="" if counted.has_header else address,
             local=bool(local_address) and is_loopback(local_address[0]),
             problem=gateway.problem,
+            needs_tls=self._needs_tls,
         )
         machine = self.machine = ConnectionMachine(self.number, gateway.context, now)
         # A weak reference avoids a cycle, so a closed connection is freed without the garbage collector.

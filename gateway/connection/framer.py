@@ -18,7 +18,7 @@ from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.encodings import Encoding
 from gateway.connection import http, websocket
 from gateway.connection.byte_stream import ByteStream
-from gateway.connection.detection import DetectedProtocol, detect, policy_file
+from gateway.connection.detection import TLS, DetectedProtocol, detect, policy_file
 from gateway.connection.exchange import Exchange, Refusal
 from gateway.connection.forwarded import TrustedProxies, is_same
 from gateway.connection.frames import (
@@ -72,6 +72,7 @@ UNKNOWN_PROXY: Final = (
     "Connections arrive with a PROXY header from addresses that are not in `trusted_proxies` under [gateway] "
     "in cluster.toml: add all networks of your load balancer there, and run `cs-cluster apply`."
 )
+NEEDS_TLS: Final = "this port requires TLS: connect with https://, wss:// or tls://"
 
 
 class _Stage(Enum):
@@ -91,8 +92,8 @@ class Framer:
 
     `client`: the peer's address, unless the peer is a proxy. If it is set, a PROXY header is optional and
     must name this address: some load balancers send one and also preserve the client's address. `local`: see
-    `origins.Pages`. `problem`: why /healthz must fail, or empty. Until `message_limit` is set, the limit is
-    `login_message_bytes`.
+    `origins.Pages`. `problem`: why /healthz must fail, or empty. `needs_tls`: plaintext is refused. Until
+    `message_limit` is set, the limit is `login_message_bytes`.
     """
 
     __slots__ = (
@@ -103,6 +104,7 @@ class Framer:
         "_is_answered",
         "_is_local",
         "_lacks_header",
+        "_needs_tls",
         "_settings",
         "_stage",
         "_stream",
@@ -118,8 +120,10 @@ class Framer:
         client: str = "",
         local: bool = False,
         problem: str = "",
+        needs_tls: bool = False,
     ) -> None:
         self._settings = settings
+        self._needs_tls = needs_tls
         self._accepts_tls = settings.tls
         self.problem = problem
         self._client = client
@@ -137,7 +141,7 @@ class Framer:
     def start_tls(self, problem: str) -> None:
         """Start over after a `StartTls` event. The bytes that follow are decrypted, so they may begin with
         neither a TLS handshake nor a PROXY header."""
-        self._accepts_tls = self._is_local = False
+        self._accepts_tls = self._needs_tls = self._is_local = False
         self._client = ""
         self._stage = _Stage.STREAM
         self._stream = ByteStream(self._settings.limits.login_message_bytes)
@@ -307,6 +311,9 @@ class Framer:
                 Misconfigured("", SECOND_HEADER if self._settings.proxy_protocol else UNEXPECTED_HEADER),
                 Close(CloseCode.UNSUPPORTED, "this listener expects no PROXY header"),
             ]
+        if self._needs_tls and not TLS.startswith((stream.first + data)[: len(TLS)]):
+            self._head = bytearray(data)
+            return [Close(CloseCode.UNSUPPORTED, NEEDS_TLS)]
         events = stream.feed(data)
         if stream.encoding is not None or stream.protocol is None:
             return events
