@@ -82,6 +82,7 @@ def _classify_entries(
     private: PrivateFiles, root: Path, *, follow_links: bool = False
 ) -> Iterator[tuple[Path, str]]:
     """Each visible file and directory, with the reason why it is not served or ""."""
+    ancestors = {root: {root}}  # of each directory, including itself, with links resolved
     for parent, directories, files in os.walk(root, followlinks=follow_links):
         subdirectories, directories[:] = set(directories), []
         for name in sorted([*subdirectories, *files]):
@@ -90,7 +91,10 @@ def _classify_entries(
             path = Path(parent, name)
             kind = _classify(private, root, path)
             if name in subdirectories and not kind:
-                directories.append(name)
+                real, above = Path(os.path.realpath(path)), ancestors[path.parent]
+                if real not in above:  # a link can lead to a parent
+                    directories.append(name)
+                    ancestors[path] = {*above, real}
             yield path, kind
 
 
