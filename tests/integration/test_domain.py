@@ -86,6 +86,14 @@ def test_a_certificate_is_renewed_after_two_thirds_of_its_lifetime(tmp_path, peb
     assert pebble.orders == 2
 
 
+def test_a_deleted_certificate_is_replaced_at_once(tmp_path, pebble, http_port):
+    with new_job(tmp_path / "tls.d", pebble.url, http_port) as job:
+        job.run(time.time(), retry_now=False)
+        shutil.rmtree(tmp_path / "tls.d")
+        job.run(time.time(), retry_now=False)
+    assert not job.problem and (tmp_path / "tls.d/game.pem").exists()
+
+
 def test_wrong_dns_is_explained_and_retried_rarely_even_across_restarts(tmp_path, pebble, http_port):
     pebble.change_dns("set-servfail", DOMAIN)
     now = time.time()
@@ -94,7 +102,7 @@ def test_wrong_dns_is_explained_and_retried_rarely_even_across_restarts(tmp_path
             assert bool(job.problem) == bool(minute)
             job.run(now + 60 * minute, retry_now=False)
     assert pebble.orders == 4
-    assert "game.test has no certificate" in job.problem and "A and AAAA records" in job.problem
+    assert "game.test has no certificate: its name does not resolve" in job.problem
 
     pebble.change_dns("clear-servfail", DOMAIN)
     with new_job(tmp_path, pebble.url, http_port) as job:
@@ -237,6 +245,9 @@ def test_own_certificate_files_share_the_port_and_limits_count_each_address(tmp_
         sources = "127.0.0.2", "127.0.0.3", "127.0.0.3"
         served = [ping(stack.enter_context(connect(port, roots, source))) for source in sources]
         assert served == [True, True, False]
+        with closing(HTTPConnection("127.0.0.1", port)) as plain:
+            plain.request("GET", "/healthz")
+            assert b"requires TLS" in plain.getresponse().read()
 
         # A gateway that hangs must not keep its share of the port.
         hung = cluster.pid("gw-n1-0")

@@ -130,6 +130,8 @@ class Authority:
 
     def _refusal(self, error: messages.Error) -> NotIssued:
         code = str(error.typ).rpartition(":")[2]
+        if code == "connection" and "resolve" in (error.detail or ""):  # authorities differ in the type
+            code = "dns"
         wait_s = self._wait_s if code == RATE_LIMITED else 0.0
         return NotIssued(REMEDIES.get(code, OTHER_REMEDY), error.detail or code, wait_s)
 

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 from cryptography import x509
 
-from connserver import telemetry
+from connserver import system, telemetry
 from connserver.config import ClusterConfig
 from connserver.errors import ConfigError
 from connserver.runtime.periodic_job import run_periodically
@@ -82,10 +82,12 @@ class CertificateJob:
             return
         start, end = self._validity()
         is_due = now >= start + RENEW_AFTER * (end - start)
+        is_lost = not end and not self._attempts.failures  # someone has deleted the file
         try:
-            if is_due and self._attempts.allows_next(now, retry_now=retry_now):
+            if is_due and self._attempts.allows_next(now, retry_now=retry_now or is_lost):
                 self._request(now)
         except (OSError, ConfigError) as error:
+            log.warning("certificate.failed", domain=self._config.https.domain, reason=str(error))
             self.problem = f"No certificate can be requested for {self._config.https.domain}: {error}."
         else:
             self._describe()
@@ -127,6 +129,7 @@ class CertificateJob:
         log.info("certificate.obtained", domain=self._config.https.domain, expires=_format(end))
 
     def _record(self, attempts: Attempts) -> None:
+        system.make_private_directory(self._file.parent)
         with replacing(self._attempts_file) as stream:
             stream.write(msgspec.json.encode(attempts))
         self._attempts = attempts
