@@ -40,6 +40,8 @@ CERTIFICATES: Final = "certificates"
 BACKUP: Final = "backup"
 """The roles that run a periodic job. As its endpoint, each reports its last success: when the certificate
 expires, or when the last good backup was taken. Its `reason` says why the job fails."""
+CHECKING: Final = "(checking)"
+"""Follows that endpoint until the first run of the process has ended, because it may yet fail."""
 
 GroupStateName: TypeAlias = Extensible[Literal["ready", "starting", "unavailable"]]
 WorkerStateName: TypeAlias = Extensible[Literal["serving", "ready", "loading", "gone"]]

@@ -256,7 +256,7 @@ def _check_range(rule: Range, value: int) -> None:
 
 def _check_form(rule: Form, value: str) -> None:
     if not rule.accepts(value):
-        raise InvalidValue(f"{shown(value)} is not {rule.words}")
+        raise InvalidValue(f"{shown(value) if rule.is_quoted else 'this value'} is not {rule.words}")
 
 
 def _check_one_of(rule: OneOf, value: str) -> None:

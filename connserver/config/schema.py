@@ -36,10 +36,14 @@ class Range:
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """A string format: a predicate, and its description for error messages."""
+    """A string format: a predicate, and its description for error messages.
+
+    With `is_quoted` off, messages omit the rejected value, because it may contain credentials.
+    """
 
     accepts: Callable[[str], object]
     words: str
+    is_quoted: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,10 +104,11 @@ DOMAIN: Final = Form(
 TIME_OF_DAY: Final = Form(
     re.compile(r"([01]?[0-9]|2[0-3]):[0-5][0-9]\Z").match, 'a time in UTC such as "04:00"'
 )
-# Remotes with inline parameters are refused, because those are credentials, and cluster.toml is no secret.
+# URLs and remotes with inline parameters are refused: they carry credentials, and cluster.toml is no secret.
 RCLONE_PATH: Final = Form(
-    re.compile(r"((\w[\w.+@ -]*:|/)[^\0\r\n]*)?\Z").match,
+    re.compile(r"((\w[\w.+@ -]*:(?!//)|/)[^\0\r\n]*)?\Z").match,
     'a remote of rclone with a path, such as "offsite:my-bucket/game", or an absolute path',
+    is_quoted=False,
 )
 JWT_SHARED: Final = ("HS256", "HS384", "HS512")
 JWT_SIGNED: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 import psutil
 
+from connserver.cluster.states import CHECKING
 from connserver.runtime.hangup import Hangup
 from connserver.runtime.process import Lifeline, ProcessOptions
 
@@ -72,7 +73,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions, job: 
         repeating.cancel()
 
     lifeline, hangup = Lifeline(loop, options, stop), Hangup(loop, retry.set, None)
-    lifeline.ready(job.last_success, job.problem)
+    lifeline.ready(f"{job.last_success} {CHECKING}".strip(), job.problem)
     repeating = loop.create_task(_repeat(job, lifeline, retry))
     try:
         with suppress(asyncio.CancelledError):

@@ -33,7 +33,7 @@ from connserver.cluster.messages import (
     Routes,
     WorkerRecord,
 )
-from connserver.cluster.states import BACKUP, LIVING, ArchiveStateName, StorageStateName
+from connserver.cluster.states import BACKUP, CHECKING, LIVING, ArchiveStateName, StorageStateName
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.records import convert
@@ -72,7 +72,10 @@ def status(
         storage=_storage(cluster, routes),
         alerts=merged_alerts(alerts),
         operations=convert(operations, list[OperationStatus], from_attributes=True),
-        last_backup=max((row.endpoint for row in cluster.processes if row.role == BACKUP), default=""),
+        last_backup=max(
+            (row.endpoint.removesuffix(CHECKING).strip() for row in cluster.processes if row.role == BACKUP),
+            default="",
+        ),
         answered_by=cluster.node,
         level=cluster.level,
         even=cluster.placement is not None and cluster.placement.even,

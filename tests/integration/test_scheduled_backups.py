@@ -16,6 +16,7 @@ from connserver.admin.backup import scheduled
 from connserver.admin.backup.scheduled import BackupJob
 from connserver.config import BackupConfig, Locations, Overrides, load_cluster
 from tests.support.cluster import PATIENT, Cluster, new_cluster, wait_for
+from tests.support.ports import free_port
 
 pytestmark = [
     pytest.mark.integration,
@@ -103,6 +104,27 @@ def test_a_failed_copy_is_completed_later_without_another_backup(cluster, tmp_pa
     job.run(NOON + 1, retry_now=True)
     assert not job.problem and days(tmp_path / "local") == ["04"]
     assert (remote / "game" / backup.name).read_bytes() == backup.read_bytes()
+
+
+@pytest.mark.parametrize("later_s", [60, DAY_S])
+def test_a_backup_that_was_damaged_later_is_replaced_and_its_copy_is_kept(cluster, tmp_path, later_s):
+    remote = tmp_path / "remote"
+    new_job(cluster, tmp_path, copy_to=str(remote)).run(NOON, retry_now=False)
+    (backup,) = (tmp_path / "local").iterdir()
+    intact = backup.read_bytes()
+    backup.write_bytes(intact[:2_000])
+    job = new_job(cluster, tmp_path, copy_to=str(remote))
+    job.run(NOON + later_s, retry_now=False)
+    assert not job.problem and job.last_success > "2024-10-04T12:00:00Z" and len(days(remote)) == 2
+    assert (remote / backup.name).read_bytes() == intact
+
+
+def test_the_alert_has_none_of_the_remotes_credentials(cluster, tmp_path):
+    url = f"http://ann:hunter2@127.0.0.1:{free_port()}/?sig=hunter2"
+    (tmp_path / "rclone.secret").write_text(f"[offsite]\ntype = webdav\nurl = {url}\n")
+    job = new_job(cluster, tmp_path, copy_to="offsite:", rclone_config_file=tmp_path / "rclone.secret")
+    job.run(NOON, retry_now=False)
+    assert "127.0.0.1" in job.problem and "hunter2" not in job.problem
 
 
 def test_status_shows_a_failure_and_then_the_age_of_the_backup():

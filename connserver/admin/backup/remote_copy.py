@@ -10,11 +10,15 @@ from typing import Final
 
 from connserver.config import BackupConfig
 from connserver.errors import ClusterError
+from connserver.telemetry.lines import scrub
 
-OPTIONS: Final = ("--ask-password=false", "--retries=1", "--stats=0", "--quiet")
-"""The job has its own retries, with longer pauses."""
+OPTIONS: Final = ("--ask-password=false", "--stats=0", "--quiet")
+PATIENCE: Final = ("--retries=1", "--low-level-retries=3", "--contimeout=20s", "--timeout=2m")
+"""With rclone's defaults, a silent destination goes unreported for an hour. The job has its own retries."""
 DETAIL_CHARS: Final = 250
 _LOG_PREFIX: Final = re.compile(r"^(<\d>)?([\d/]+ [\d:]+ )?((ERROR|NOTICE|CRITICAL) ?: )?")
+_QUERY: Final = re.compile(r'\?[^\s"]+')
+"""Services put their credentials into the query of a URL, under many names."""
 
 
 class RemoteCopy:
@@ -24,11 +28,11 @@ class RemoteCopy:
         self._config = config
         self._directory = str(directory)
 
-    def upload(self, names: Sequence[str]) -> None:
-        """Copy the files that are missing or incomplete, and compare their sizes and checksums."""
+    def upload(self, name: str) -> None:
+        """Copy a file unless an equal one is there, and compare their sizes and checksums."""
         paths = self._directory, self._config.copy_to
-        self._rclone("copy", "--checksum", paths=paths, names=names)
-        self._rclone("check", "--one-way", paths=paths, names=names)
+        self._rclone("copy", "--checksum", paths=paths, names=[name])
+        self._rclone("check", "--one-way", paths=paths, names=[name])
 
     def list_names(self) -> list[str]:
         """Return the names of the files at the destination."""
@@ -41,7 +45,7 @@ class RemoteCopy:
 
     def _rclone(self, *words: str, paths: Sequence[str], names: Sequence[str] = ()) -> str:
         file = self._config.rclone_config_file
-        command = ["rclone", *words, *OPTIONS, *([f"--config={file}"] if file else [])]
+        command = ["rclone", *words, *OPTIONS, *PATIENCE, *([f"--config={file}"] if file else [])]
         command += ["--files-from-raw=-"] if names else []
         if file and not file.is_file():  # rclone would go on without it
             raise ClusterError(f"{file} does not exist; create it with `rclone config --config {file.name}`")
@@ -58,8 +62,8 @@ class RemoteCopy:
             raise ClusterError("rclone is not installed; install your system's package `rclone`") from None
         if result.returncode:
             first = _LOG_PREFIX.sub("", result.stderr.strip().partition("\n")[0])
+            detail = scrub(_QUERY.sub("", first))[:DETAIL_CHARS]
             raise ClusterError(
-                f"`rclone {words[0]}` failed ({first[:DETAIL_CHARS]}); check copy_to and rclone_config_file "
-                "under [backup]"
+                f"`rclone {words[0]}` failed ({detail}); check copy_to and rclone_config_file under [backup]"
             )
         return result.stdout

@@ -1,11 +1,13 @@
 """A host's `backup` process: takes, verifies, copies and removes backups as `[backup]` says.
 
 Invariant: a file gets a name of the series only after it has been verified, and an older one is removed only
-after that. The directory is therefore the only record that the job needs.
+after that. The directory is therefore the only record that the job needs. Only a file that this process has
+verified is uploaded, so that one which was damaged later never replaces its good copy.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
 import time
 from contextlib import suppress
@@ -15,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from connserver import system, telemetry
 from connserver.admin.backup.remote_copy import RemoteCopy
 from connserver.admin.backup.series import Series, last_scheduled_time
-from connserver.admin.backup.verify import verify_backup
+from connserver.admin.backup.verify import BackupContents, verify_backup
 from connserver.admin.backup.write import write_backup
 from connserver.admin.client import Admin
 from connserver.admin.host.stored_state import stored_cluster_id
@@ -56,8 +58,9 @@ class BackupJob:
         self._config = config
         self._locations = locations
         self._directory = locations.backup_dir
-        self._copied = ""
-        """The latest backup that is known to be at the remote destination."""
+        self._verified = self._copied = ""
+        """The latest backup that is known to be intact, and to be at the remote destination."""
+        self._damaged: set[str] = set()
         self._failures, self._failed_at = 0, 0.0
         hours = min(config.backup.every_hours, MAX_STALL_HOURS)
         self.stall_s = 3_600.0 * hours
@@ -76,9 +79,13 @@ class BackupJob:
         if (is_waiting and not retry_now) or not (series := self._series()):
             return
         failure = "The scheduled backup has failed"
+        if retry_now:
+            self._verified = self._copied = ""
         try:
-            latest = self._latest(series, now)
-            if latest < series.name(last_scheduled_time(self._config.backup, now)):
+            due = series.name(last_scheduled_time(self._config.backup, now))
+            while (latest := self._latest(series, now)) >= due and latest != self._verified:
+                self._verify_again(latest)
+            if latest < due:
                 self._take(series, now, latest)
                 latest = self._latest(series, now)
             failure = f"The backup {latest} was not copied to {self._config.backup.copy_to}"
@@ -106,13 +113,27 @@ class BackupJob:
 
     def _latest(self, series: Series, now: float) -> str:
         """Return the name of the latest backup or "", and update `last_success`."""
-        name = series.latest(self._names(), now)
+        name = series.latest({*self._names()} - self._damaged, now)
         taken_at = series.among([name]).get(name)
         self.last_success = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(taken_at)) if name else ""
         return name
 
+    def _verify(self, file: Path) -> BackupContents:
+        return verify_backup(file, self._config.cluster.name, storage_dir=self._locations.storage_dir)
+
+    def _verify_again(self, name: str) -> None:
+        """A file that fails no longer counts. It stays, because the cause may be elsewhere."""
+        try:
+            self._verify(self._directory / name)
+            self._verified = name
+        except (ConnServerError, OSError) as error:
+            log.warning("backup.failed", file=name, reason=str(error))
+            self._damaged.add(name)
+
     def _take(self, series: Series, now: float, previous: str) -> None:
         system.make_private_directory(self._directory)
+        if not system.may_access(self._directory, os.W_OK | os.X_OK):
+            raise PermissionError("permission denied")
         unverified = self._directory / f"{series.cluster}-{series.node}.unverified"
         unverified.unlink(missing_ok=True)
         self._require_space((self._directory / previous).stat().st_size if previous else 0)
@@ -122,6 +143,8 @@ class BackupJob:
             system.replace(unverified, file)
         finally:
             unverified.unlink(missing_ok=True)
+        self._verified = file.name
+        self._damaged.discard(file.name)
         system.sync_directory(self._directory)  # or a power failure could keep only the removals below
         log.info("backup.taken", file=str(file), bytes=file.stat().st_size)
         for name in series.expired(self._names(), file.name, self._config.backup.keep):
@@ -138,7 +161,7 @@ class BackupJob:
     def _write_and_verify(self, file: Path) -> None:
         with Admin(self._config, self._locations, SCHEDULE, lazy=True) as admin:
             write_backup(admin, str(file), progress=_Unattended())
-        contents = verify_backup(file, self._config.cluster.name, storage_dir=self._locations.storage_dir)
+        contents = self._verify(file)
         if contents.damaged:  # it would push out the backups that can repair them
             raise ClusterError(
                 f"it has {counted(contents.damaged, 'damaged object')}, so the earlier backups were kept "
@@ -149,7 +172,7 @@ class BackupJob:
         if not self._config.backup.copy_to or latest == self._copied:
             return
         remote = RemoteCopy(self._config.backup, self._directory)
-        remote.upload([*series.among(self._names())])
+        remote.upload(latest)
         remote.remove(series.expired(remote.list_names(), latest, self._config.backup.keep))
         self._copied = latest
         log.info("backup.copied", file=latest)
