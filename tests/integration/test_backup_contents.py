@@ -140,6 +140,13 @@ def test_a_backup_fills_an_empty_directory_and_has_no_secret(
     assert (restored.nodes, restored.storage.dsn) == (config.nodes, "host=db.invalid")
 
 
+def test_a_backup_names_the_games_libraries(postgres: str, config: ClusterConfig, tmp_path: Path) -> None:
+    private = f"--index-url https://ann:{SECRET}@a.invalid\nown @ https://{SECRET}@a.invalid/own.whl\n"
+    write_files(tmp_path / "game", {"requirements.txt": f"{private}-r more.txt", "more.txt": "chess==1.11.2"})
+    assert "requirements.txt" in extract(dump(postgres, tmp_path / "backup", config), tmp_path / "copy")
+    assert (tmp_path / "copy/requirements.txt").read_text() == "chess==1.11.2\n"
+
+
 def test_an_interrupted_extraction_can_be_repeated(
     postgres: str, config: ClusterConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

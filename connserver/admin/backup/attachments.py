@@ -1,4 +1,4 @@
-"""The part of a backup that is not in the database: the settings and the web files.
+"""The part of a backup that is not in the database: the settings, libraries' names and web files.
 
 They are a ZIP archive that follows the dump. `pg_restore` and earlier releases read a dump from its start and
 ignore what follows, and ZIP tools read an archive from its end, so both work on the same file.
@@ -12,7 +12,7 @@ import shutil
 import tomllib
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePath, PurePosixPath
 from typing import IO, Final
@@ -29,6 +29,7 @@ from connserver.util.quantities import megabytes
 MARKER: Final = b"\nConnServer backup: settings and web files\n"
 """Precedes the archive, and is also its comment. A file that has it only once was cut off."""
 SETTINGS: Final = "cluster.toml"
+REQUIREMENTS: Final = "requirements.txt"
 WEB_PREFIX: Final = "web/"
 MAX_SETTINGS_BYTES: Final = 1 << 20
 CHUNK_BYTES: Final = 1 << 20
@@ -45,11 +46,20 @@ def append_attachments(
     with ZipFile(stream, "w", ZIP_DEFLATED, compresslevel=1, strict_timestamps=False) as archive:
         archive.comment = MARKER
         archive.writestr(SETTINGS, settings_text(config))
+        if libraries := _libraries(config):
+            archive.writestr(REQUIREMENTS, libraries)
         for relative, path in _served_files(config, progress.say) if web_files else ():
             progress.show(f"adding web files: {count:,}")
             archive.write(path, WEB_PREFIX + relative.as_posix())
             count += 1
     return count
+
+
+def _libraries(config: ClusterConfig) -> str:
+    """The libraries that the game's directory declares, except by URL or path: those can hold passwords."""
+    from connserver.plugin.requirements import Requirements
+
+    return "".join(f"{each}\n" for _, each in Requirements([config.file.parent]).named if not each.url)
 
 
 def _served_files(config: ClusterConfig, warn: Callable[[str], None]) -> Iterator[tuple[PurePath, Path]]:
@@ -85,9 +95,10 @@ def _served_files(config: ClusterConfig, warn: Callable[[str], None]) -> Iterato
 
 @dataclass(frozen=True, slots=True)
 class Attachments:
-    """The settings, as the text of a cluster.toml, and the web files of a backup."""
+    """The settings, as the text of a cluster.toml, the requirements.txt and the web files of a backup."""
 
     settings: str
+    requirements: bytes
     web_files: list[ZipInfo]
     _archive: ZipFile
 
@@ -175,4 +186,7 @@ def _read(archive: ZipFile) -> Attachments:
         path = PurePosixPath(entry.filename)
         if ".." in path.parts or path.as_posix() != entry.filename:
             raise BadZipFile(f"{entry.filename[:80]!r} is not a valid name")
-    return Attachments(settings, web_files, archive)
+    requirements = b""
+    with suppress(KeyError), archive.open(REQUIREMENTS) as source:
+        requirements = source.read(MAX_SETTINGS_BYTES)
+    return Attachments(settings, requirements, web_files, archive)

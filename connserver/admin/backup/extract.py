@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import tomlkit
 
 from connserver import system
-from connserver.admin.backup.attachments import Attachments, open_attachments
+from connserver.admin.backup.attachments import REQUIREMENTS, Attachments, open_attachments
 from connserver.admin.backup.restore import open_backup
 from connserver.admin.backup.settings import for_one_machine
 from connserver.admin.operations import Progress
@@ -129,15 +129,23 @@ def _create(file: Path, cluster_file: Path, progress: Progress, *, adapt: bool) 
             document["gateway"]["files"] = web
         written = _write_folders(by_folder, base / web, attachments, progress)
     base.mkdir(parents=True, exist_ok=True)
-    with write_errors(cluster_file), replacing(cluster_file, mode=0o644) as stream:
-        stream.write(tomlkit.dumps(document).encode())
-        system.set_mode(stream.fileno(), 0o644)
+    if attachments.requirements and not os.path.lexists(libraries := base / REQUIREMENTS):
+        _write_public(libraries, attachments.requirements)
+        progress.say(f"Wrote the game's libraries to {libraries}; `cs-cluster install` installs them.")
+        written.append(libraries)
+    _write_public(cluster_file, tomlkit.dumps(document).encode())
     progress.say(f"Wrote the settings to {cluster_file}.")
     if notes:
         progress.say(
             f"They use {' and '.join(notes)}. `cs-cluster backup extract` writes the original settings."
         )
     return [*written, cluster_file.absolute()]
+
+
+def _write_public(file: Path, content: bytes) -> None:
+    with write_errors(file), replacing(file, mode=0o644) as stream:
+        stream.write(content)
+        system.set_mode(stream.fileno(), 0o644)
 
 
 def _plugins(file: Path, layout: _Layout, progress: Progress) -> dict[str, StoredPlugin]:
