@@ -37,6 +37,7 @@ RENAMING_MODULES = {
     "partition.versions.staging",
     # These give a file another name, without writing it.
     "connserver.admin.backup.scheduled",
+    "connserver.admin.deploy.server.activation",
     "connserver.admin.deploy.server.game_directory",
     "connserver.admin.joining.invitations",
     "connserver.runtime.web_files.published",

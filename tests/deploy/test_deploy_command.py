@@ -232,13 +232,26 @@ def test_a_domain_is_added_and_a_backup_is_restored_on_a_fresh_server(machine):
     )
     assert "vale is deployed: https://game.test/" in machine.deploy()
     assert machine.get("/", "https://127.0.0.1") == "one"
+    working = (machine.game / "cluster.toml").read_text()
+
+    # Nothing listens on port 1, so the new domain gets no certificate, and the backup is not copied.
+    machine.edit("two")
+    unreachable = 'domain = "new.test"\nacme_url = "https://127.0.0.1:1/dir"'
+    machine.write("cluster.toml", working.replace(tls, "").replace('domain = "game.test"', unreachable))
+    output = machine.deploy(status=1)
+    assert "new.test has no certificate" in output and "Reloading the plugin" not in output
+    assert machine.get("/", "https://127.0.0.1") == "one"
+    machine.write("keys/rclone.secret", "[offsite]\ntype = webdav\nurl = http://127.0.0.1:1/\n")
+    machine.write("cluster.toml", f'{working}copy_to = "offsite:"\nrclone_config_file = "keys/rclone.secret"')
+    assert "was not copied to offsite:" in machine.deploy(status=1)
+
+    machine.write("cluster.toml", working)
     machine.run(f"cp /var/lib/connserver/vale/backups.d/*.backup {machine.folder}/copy.backup")
     restore = "--from", str(machine.folder / "copy.backup")
     assert "already has game data" in machine.deploy(*restore, status=1)
 
     machine.run("cs-cluster service remove && rm -r /var/lib/connserver")
     shutil.rmtree(machine.home)
-    machine.edit("two")
     machine.deploy(*restore)
     assert machine.versions == {"two"}
     (secret,) = json.loads(machine.run("cs-cluster secret list --json"))["secrets"]

@@ -39,7 +39,7 @@ summarize_pip() {
   count=0
   while read -r word _; do
     case $word in
-      Collecting) [ $(((count += 1) % 10)) != 0 ] || echo "  downloading library $count" ;;
+      Collecting) [ $(((count += 1) % 10)) != 0 ] || echo "  $count libraries downloaded" ;;
       Installing) echo "  unpacking $count libraries" ;;
     esac
   done
@@ -53,10 +53,13 @@ install_connserver() {
   quietly /usr/bin/python3 -m venv "$environment" || return
   set -- "$upload"/connserver-*.whl
   {
-    "$environment/bin/pip" install --disable-pip-version-check --prefer-binary "$1[world,providers]" 2>&1
+    "$environment/bin/pip" install --disable-pip-version-check --prefer-binary --no-compile "$1[world,providers]" 2>&1
     echo $? >"$upload/pip-status"
   } | tee "$upload/output" | summarize_pip
   [ "$(cat "$upload/pip-status")" = 0 ] || { tail -n 20 "$upload/output"; return 1; }
+  # Unlike pip, this uses every core. Libraries can contain files that are not meant to compile.
+  echo "  compiling them"
+  "$environment/bin/python" -m compileall -qq -j0 "$environment/lib" >/dev/null 2>&1 || true
 }
 
 run_stage() {

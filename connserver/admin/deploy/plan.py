@@ -15,10 +15,12 @@ from connserver.admin.deploy.layout import ENVIRONMENTS, GAME, HOME_PREFIX, SETT
 from connserver.admin.deploy.ssh import Server
 from connserver.admin.deploy.survey import Survey, survey
 from connserver.admin.deploy.wheel import installed_files
+from connserver.admin.host.ports import listening_ports
 from connserver.admin.host.production_settings import setting_faults
 from connserver.config import ClusterConfig, is_one_machine
 from connserver.config.load import SECRET_FILE
 from connserver.errors import ClusterError
+from connserver.runtime.web_files.problems import files_note
 from connserver.util.quantities import counted, megabytes
 
 PACKAGES: Final = ("ca-certificates", "python3-venv")
@@ -110,8 +112,10 @@ def _refuse_conflicts(
     """`settings` is the digest of the new cluster.toml, or None if it may replace an edited one."""
     name = config.cluster.name
     # The server's own check is authoritative, but comes minutes later. A local.toml can change its result.
-    if "local.toml" not in server.files and (faults := [each.message for each in setting_faults(config)]):
-        raise ClusterError("\n  ".join([f"{config.file.name} is not ready for production:", *faults]))
+    if "local.toml" not in server.files:
+        if faults := [each.message for each in setting_faults(config)]:
+            raise ClusterError("\n  ".join([f"{config.file.name} is not ready for production:", *faults]))
+        _refuse_taken_ports(config, server)
     if backup is not None and server.has_data and server.command:
         raise ClusterError(
             f"the server already has game data of {name}, which `deploy` never replaces; deploy without "
@@ -122,6 +126,23 @@ def _refuse_conflicts(
             f"{HOME_PREFIX}{name}/{GAME}/{SETTINGS} was edited on the server, and this would undo that. Make "
             "the same edits here if you need them, and deploy with --force"
         )
+
+
+def _refuse_taken_ports(config: ClusterConfig, server: Survey) -> None:
+    if server.command or not (taken := sorted(listening_ports(config) & server.ports)):
+        return
+    remedy = _other_games(config, server) or "Stop the program that uses it, or choose other ports."
+    ports = ", ".join(map(str, taken))
+    raise ClusterError(f"the server already uses port {ports}. {remedy} Nothing was changed")
+
+
+def _other_games(config: ClusterConfig, server: Survey) -> str:
+    if server.command or not server.others:
+        return ""
+    return (
+        f"It runs {_listed(server.others)}, and {config.cluster.name} would be a separate game, with its own "
+        "data and ports. If you have changed `name` under [cluster], change it back."
+    )
 
 
 def _environment_name(connserver: dict[str, bytes], libraries: Sequence[str]) -> str:
@@ -151,10 +172,12 @@ def describe_plan(plan: Plan) -> Iterator[str]:
     if plan.changes_environment:
         yield f"Install ConnServer {__version__} and the game's libraries in {plan.home}."
     if plan.changes_environment and not is_first:
-        yield "Take a backup, and restart with them. Players wait for a few seconds, and stay logged in."
+        yield "Take a backup, then restart the game. Players wait for a few seconds, and stay logged in."
     if plan.changed:
         size = megabytes(sum(plan.files.public[name].stat().st_size for name in plan.changed))
         yield f"Upload {counted(len(plan.changed), 'file')} ({size}): {_listed(plan.changed)}."
+    if note := files_note(plan.config):
+        yield f"Note: {note.rstrip('.')}."
     if plan.removed:
         yield f"Remove {counted(len(plan.removed), 'file')}: {_listed(plan.removed)}."
     yield from _describe_secrets(plan)
@@ -165,18 +188,23 @@ def describe_plan(plan: Plan) -> Iterator[str]:
         data = ", with the game data that is already there" if plan.server.has_data else ""
         yield f"Install and start the service connserver-{plan.config.cluster.name}{data}."
     else:
-        yield "Update the settings, plugins and web files that differ. Players stay logged in."
+        yield "Apply the settings, reload, attach or detach plugins, and publish the web files, as needed."
+    if others := _other_games(plan.config, plan.server):
+        yield f"Share the server. {others}"
     if SETTINGS in plan.changed:
         yield from _describe_settings(plan.config)
 
 
 def _describe_secrets(plan: Plan) -> Iterator[str]:
     for name, file in plan.secrets.items():
-        creation = "" if file.exists() else "Create it here first, and keep a copy: a restore needs it."
-        yield f"Upload the secret {name}. {creation}".strip()
-    for name, file in plan.files.secrets.items():
+        if file.exists():
+            yield f"Upload the secret {name}."
+        else:
+            yield f"Generate {name} in this directory, and upload it. Keep it: a restore needs it."
+    for name, file in {SECRET_FILE: plan.config.file.with_name(SECRET_FILE), **plan.files.secrets}.items():
         if name in plan.server.files and file.is_file() and digest_of(file) != plan.server.files[name]:
-            yield f"Keep the server's {name}, which differs from yours."
+            remedy = "A restore needs it, so download" if name == SECRET_FILE else "To change it, overwrite"
+            yield f"Keep the server's {name}, which differs from yours. {remedy} {plan.home}/{GAME}/{name}."
     if plan.backup is not None and SECRET_FILE not in {*plan.secrets, *plan.server.files}:
         yield f"There is no {SECRET_FILE} here, so you must set the secrets of your plugins again."
 
@@ -184,7 +212,7 @@ def _describe_secrets(plan: Plan) -> Iterator[str]:
 def _describe_settings(config: ClusterConfig) -> Iterator[str]:
     if config.obtains_certificate:
         authority = config.https.acme_url.split("/")[2]
-        yield f"Serve {config.https.origin}/ with a certificate from {authority}, and accept its terms."
+        yield f"Serve {config.https.origin}/ with a certificate from {authority}, whose terms you accept."
     backup = config.backup
     if backup.every_hours:
         copy = f", and copy them to {backup.copy_to}" if backup.copy_to else ", on the server only"

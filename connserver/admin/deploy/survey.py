@@ -27,6 +27,8 @@ class Survey:
     * `command`: what the service runs, or "" if there is no service.
     * `environments`: the names of the complete Python environments.
     * `files`: the digest of each file in the game's directory.
+    * `others`: the names of the other clusters that have a service.
+    * `ports`: the TCP ports on which any program listens.
     """
 
     system: str
@@ -36,6 +38,8 @@ class Survey:
     environments: frozenset[str]
     record: Record
     files: dict[str, str]
+    others: list[str]
+    ports: frozenset[int]
 
 
 def script(name: str) -> str:
@@ -62,6 +66,8 @@ def survey(server: Server, cluster: str) -> Survey:
         environments=frozenset(re.findall(r"(\w+)/\.complete", fields["environments"])),
         record=msgspec.json.decode(fields["record"] or "{}", type=Record),
         files=files,
+        others=sorted({*re.findall(r"/connserver-(\S+)\.service", fields["services"])} - {cluster}),
+        ports=frozenset(int(port, 16) for port in re.findall(r":(\w{4}) 0+:0000 0A ", fields["listening"])),
     )
     if problem := _why_unsuitable(result, cluster, has_tools=bool(fields["apt"] and fields["systemd"])):
         raise ClusterError(f"{server.destination} {problem}. Nothing was changed")

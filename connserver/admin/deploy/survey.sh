@@ -16,5 +16,7 @@ field python "$python"
 field command "$(sed -n 's/^ExecStart=//p' "/etc/systemd/system/connserver-$1.service" 2>/dev/null)"
 field data "$(ls "/var/lib/connserver/$1"/*/placement 2>/dev/null)"
 field environments "$(ls "$home"/environments/*/".complete-$python" 2>/dev/null)"
+field services "$(ls /etc/systemd/system/connserver-*.service 2>/dev/null)"
+field listening "$(grep -hs ' 0A ' /proc/net/tcp /proc/net/tcp6)"
 field record "$(cat "$home/deployed.json" 2>/dev/null)"
 if cd "$home/game" 2>/dev/null; then find . -type f -exec sha256sum -z {} +; fi

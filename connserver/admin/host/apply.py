@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from typing import Final
 
 from connserver.admin.client import Admin
 from connserver.admin.following import continuing
@@ -36,6 +37,11 @@ from connserver.config.merge import merge
 from connserver.config.shared import shared_text, with_shared
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import read_settings, with_dsn
+
+PLUGINS_STAY: Final = (
+    "the partition groups keep their current plugins. `cs-cluster plugin attach` and `cs-cluster plugin "
+    "detach` change them."
+)
 
 
 class ChangedSetting(AdminRecord):
@@ -122,9 +128,11 @@ def plan_apply(
         config, [replace(old, local=replace(old.local, node=node)) for node, old in running.items()]
     )
     if plugins := [each.setting for each in change.differences if each.change is Change.PLUGINS]:
+        notes.append(f"{listed(plugins)}: {PLUGINS_STAY}")
+    if first.https.domain not in ("", config.https.domain) and config.obtains_certificate:
         notes.append(
-            f"{listed(plugins)}: the partition groups keep their current plugins. `cs-cluster plugin attach` "
-            "and `cs-cluster plugin detach` change them."
+            f"https.domain: {first.https.domain} is no longer served, and {config.https.domain} only once it "
+            "has a certificate. Its DNS records must already name this machine."
         )
     active = with_shared(first, before.settings.text or shared_text(first))
     if any(

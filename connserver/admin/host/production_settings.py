@@ -85,10 +85,11 @@ def setting_advice(config: ClusterConfig) -> Iterator[Problem]:
 
 def _data_advice(config: ClusterConfig) -> Iterator[Problem]:
     if len({node.host for node in config.nodes}) < 3:
+        copies = "" if config.backup.copy_to else "keep backups elsewhere, or "
         yield Problem(
             ("nodes",),
-            "the failure of one machine stops the game; keep backups elsewhere, or grow to three machines "
-            "with `cs-cluster node invite`",
+            f"the failure of one machine stops the game; {copies}grow to three machines with `cs-cluster "
+            "node invite`",
         )
         if config.replication.durability == "process":
             yield Problem(

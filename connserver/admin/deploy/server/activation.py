@@ -11,9 +11,14 @@ from typing import Final
 
 from connserver.admin.deploy.layout import BACKUP, SETTINGS, UPGRADE_BACKUP
 from connserver.admin.deploy.server.commands import Commands
-from connserver.admin.deploy.server.convergence import converge
+from connserver.admin.deploy.server.convergence import converge_game, converge_settings
 from connserver.admin.deploy.server.game_directory import GameDirectory
-from connserver.admin.deploy.server.outcome import job_alerts, report_outcome
+from connserver.admin.deploy.server.outcome import (
+    certificate_check,
+    has_certificate,
+    job_alerts,
+    report_outcome,
+)
 from connserver.admin.deploy.server.preparation import COMPLETE
 from connserver.admin.host.database import is_running
 from connserver.admin.host.secret_access import hand_over_secrets
@@ -49,18 +54,19 @@ def _install(game: GameDirectory, new: Commands) -> None:
         print("Restoring the backup")
         prepare_account(load_cluster(game.path / SETTINGS), ACCOUNT)
         # An interrupted restore can be continued only from the same path.
-        new.output("up", "--from", shutil.move(backup, game.home / BACKUP), "--yes")
+        new.output("up", "--from", backup.replace(game.home / BACKUP), "--yes")
     try:
         _start_service(new, ACCOUNT)
     except ClusterError:
         new.output("service", "remove", check=False)  # or systemd would keep restarting it
         raise
-    converge(new, allow_deletion=game.manifest.allow_deletion)
+    converge_game(new, allow_deletion=game.manifest.allow_deletion)
     (game.home / BACKUP).unlink(missing_ok=True)
 
 
 def _update(game: GameDirectory, new: Commands, unit: ServiceUnit) -> None:
     old = Commands(unit.python, game.path)
+    had_certificate = has_certificate(old)
     if new != old and _is_running(new):
         print(f"Taking a backup, {game.home / UPGRADE_BACKUP}")
         old.output("backup", game.home / UPGRADE_BACKUP)
@@ -69,8 +75,11 @@ def _update(game: GameDirectory, new: Commands, unit: ServiceUnit) -> None:
         game.switch()
         config = load_cluster(game.path / SETTINGS)
         hand_over_secrets(config, Locations(config).owner, print)
+        require_certificate = certificate_check(config, is_required=had_certificate)
         _ensure_service(new, unit.account)
-        converge(new, allow_deletion=game.manifest.allow_deletion)
+        converge_settings(new)
+        require_certificate()  # before the plugins, whose migrations cannot be undone
+        converge_game(new, allow_deletion=game.manifest.allow_deletion)
     except (ConnServerError, OSError) as error:
         print(f"Failed: {error}\nReturning to the previous version")
         try:
@@ -88,10 +97,12 @@ def _roll_back(game: GameDirectory, old: Commands, new: Commands, account: str) 
     if new != old and _is_running(new):
         # The new plugins may not load without the new libraries, so they must go first.
         with suppress(ClusterError):
-            converge(new, allow_deletion=False)
+            converge_settings(new)
+            converge_game(new)
     _upgrade(old, is_needed=new != old)
     _ensure_service(old, account)
-    converge(old, allow_deletion=False)
+    converge_settings(old)
+    converge_game(old)
 
 
 def _is_running(commands: Commands) -> bool:

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from connserver.admin.deploy.layout import UPLOADS
+from connserver.admin.host.apply import PLUGINS_STAY
 from connserver.errors import ClusterError
 
 ALLOW_DELETION: Final = "To accept that, deploy with --allow-deletion"
@@ -25,9 +27,13 @@ class Commands:
         with self._start(words, stderr=subprocess.STDOUT) as process:
             assert process.stdout is not None
             for line in process.stdout:
-                print(f"  {line.replace('Confirm with --yes', ALLOW_DELETION)}", end="")
+                if PLUGINS_STAY not in line:  # a deployment changes them next
+                    print(f"  {self._for_developer(line)}", end="")
         if process.returncode:
-            raise ClusterError(f"`cs-cluster {words[0]}` has refused or failed; see its message above")
+            raise ClusterError(
+                f"`cs-cluster {words[0]}` has refused or failed on the server; the commands in its message "
+                "are meant to run there"
+            )
 
     def output(self, *words: str | Path, check: bool = True) -> str:
         """Run a command, and return what it prints."""
@@ -40,6 +46,12 @@ class Commands:
     def ask(self, *words: str | Path) -> Any:
         """Run a command with --json, and return its result."""
         return json.loads(self.output(*words, "--json"))
+
+    def _for_developer(self, line: str) -> str:
+        """Use the options of `deploy`, and name the files of an upload as in the developer's directory."""
+        if self.directory.parents[1].name == UPLOADS:
+            line = line.replace(f"{self.directory}/", "")
+        return line.replace("Confirm with --yes", ALLOW_DELETION)
 
     def _start(self, words: tuple[str | Path, ...], *, stderr: int) -> subprocess.Popen[str]:
         return subprocess.Popen(

@@ -18,11 +18,15 @@ from connserver.plugin.package import folder_digest
 from connserver.runtime.web_files.problems import public_files
 
 
-def converge(commands: Commands, *, allow_deletion: bool) -> None:
-    """Raises ClusterError. The web files come last, because a new page may need the new plugins."""
-    config = load_cluster(commands.directory / SETTINGS)
+def converge_settings(commands: Commands) -> None:
+    """Raises ClusterError."""
     print("Applying the settings")
     commands.run("apply", "--yes")
+
+
+def converge_game(commands: Commands, *, allow_deletion: bool = False) -> None:
+    """Raises ClusterError. The web files come last, because a new page may need the new plugins."""
+    config = load_cluster(commands.directory / SETTINGS)
     _converge_plugins(commands, config, allow_deletion=allow_deletion)
     if config.gateway.files is not None:
         print("Publishing the web files")

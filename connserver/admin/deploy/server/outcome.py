@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -16,11 +16,12 @@ from connserver.admin.host.rolling import try_status
 from connserver.admin.host.service import unit_name
 from connserver.admin.polling import attempts
 from connserver.cluster.admin_api.status import Status
-from connserver.cluster.states import BACKUP, CERTIFICATES
+from connserver.cluster.states import BACKUP, CERTIFICATES, CHECKING, ProcessStateName
 from connserver.config import ClusterConfig, Locations, load_cluster
-from connserver.errors import ConnServerError
+from connserver.errors import ClusterError, ConnServerError
 
-JOBS: Final = {CERTIFICATES: "the certificate", BACKUP: "the first backup"}
+JOBS: Final = {CERTIFICATES: "the certificate", BACKUP: "the backup"}
+SETTLED: Final = frozenset[ProcessStateName]({"ready", "failed"})
 WAIT_S: Final = 150.0
 RETRY_WAIT_S: Final = 30.0
 """How long the retry of a failed job is awaited. A rate limit can forbid it."""
@@ -36,11 +37,46 @@ def job_alerts(commands: Commands) -> dict[str, str]:
     return {}
 
 
+def has_certificate(commands: Commands) -> bool:
+    """Whether the game serves TLS with its current settings."""
+    with suppress(ConnServerError):
+        config = load_cluster(commands.directory / SETTINGS)
+        if config.obtains_certificate:
+            return Locations(config).certificate_file.exists()
+        return config.gateway.tls_certificate_file is not None
+    return False
+
+
+def certificate_check(config: ClusterConfig, *, is_required: bool) -> Callable[[], None]:
+    """Return a function that raises ClusterError if `config`, once applied, gets no first certificate."""
+    file = Locations(config).certificate_file if is_required and config.obtains_certificate else None
+    was_attempted = file is not None and any(file.parent.glob(f"{file.stem}.*"))
+
+    def check() -> None:
+        if file is None or file.exists():
+            return
+        with Admin(config, Locations(config), lazy=True) as admin:
+            before = _problems(try_status(admin)).get(CERTIFICATES, "") if was_attempted else ""
+            if was_attempted:
+                _retry_jobs(config)
+            problem = _await_job(admin, CERTIFICATES, before, file.exists)
+        if not file.exists():
+            cause = problem.partition(". The next attempt")[0].rstrip(".")
+            raise ClusterError(cause or f"{config.https.domain} has no certificate")
+
+    return check
+
+
+def _retry_jobs(config: ClusterConfig) -> None:
+    """The operator may have fixed the DNS or the firewall since the last failure."""
+    subprocess.run(["systemctl", "reload", unit_name(config)], check=False)
+
+
 def report_outcome(commands: Commands, problems_before: Mapping[str, str], *, is_first: bool) -> bool:
     """Print the result of a deployment, and return whether nothing is missing."""
     config = load_cluster(commands.directory / SETTINGS)
-    if problems_before:  # the operator may have fixed the DNS or the firewall since
-        subprocess.run(["systemctl", "reload", unit_name(config)], check=False)
+    if problems_before:
+        _retry_jobs(config)
     is_needed = {CERTIFICATES: config.obtains_certificate, BACKUP: config.backup.every_hours}
     with Admin(config, Locations(config), lazy=True) as admin:
         problems = [
@@ -58,29 +94,33 @@ def report_outcome(commands: Commands, problems_before: Mapping[str, str], *, is
     return False
 
 
-def _await_job(admin: Admin, role: str, problem_before: str) -> str:
+def _await_job(
+    admin: Admin, role: str, problem_before: str, is_done: Callable[[], bool] = lambda: True
+) -> str:
     """Wait until a job has succeeded or failed, and return its problem or ""."""
-    started, is_announced = time.monotonic(), False
+    started, is_announced, result = time.monotonic(), False, ""
     for _ in attempts(admin.clock, WAIT_S, POLL_INTERVAL_S):
         status = try_status(admin)
         problem = _problems(status).get(role, "")
         if problem and (problem != problem_before or time.monotonic() - started > RETRY_WAIT_S):
             return problem
-        if status and not problem and any(row.role == role and row.endpoint for row in status.processes):
+        rows = status.processes if status else ()
+        result = next((row.endpoint for row in rows if row.role == role), "")
+        if result and not problem and not result.endswith(CHECKING) and is_done():
             return ""
         if not is_announced:
             print(f"Waiting for {JOBS[role]}")
             is_announced = True
-    return f"{JOBS[role].capitalize()} is not there yet; watch `cs-cluster status` on the server."
+    advice = "watch `cs-cluster status` on the server."
+    if result.removesuffix(CHECKING):  # a large game takes longer to verify and copy
+        print(f"{JOBS[role].capitalize()} is still being checked; {advice}")
+        return ""
+    return f"{JOBS[role].capitalize()} is not there yet; {advice}"
 
 
 def _problems(status: Status | None) -> dict[str, str]:
     rows = status.processes if status else ()
-    return {
-        row.role: row.reason
-        for row in rows
-        if row.role in JOBS and row.state in ("ready", "failed") and row.reason
-    }
+    return {row.role: row.reason for row in rows if row.role in JOBS and row.state in SETTLED and row.reason}
 
 
 def _address(config: ClusterConfig) -> str:

@@ -49,7 +49,7 @@ def _complete_environment(game: GameDirectory, commands: Commands) -> None:
     if (game.path / SETTINGS).exists():
         commands.output("install", game.path, check=False)
     commands.run("install", "--quiet", game.staged)
-    print("Installing PostgreSQL")
+    print("Downloading PostgreSQL, unless the server has it")
     find_programs(current_account(), game.upload)
     system.sync_disks()
     Path(sys.prefix, COMPLETE).touch()

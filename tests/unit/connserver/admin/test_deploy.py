@@ -47,7 +47,9 @@ GAME = {
     "web/login.key": "k" * 40,
 }
 FRESH = {"system": "Debian", "apt": "/usr/bin/apt-get", "systemd": "yes", "python": "Python 3.13.5"}
-FRESH |= dict.fromkeys(("command", "data", "environments", "record"), "")
+FRESH |= dict.fromkeys(("command", "data", "environments", "record", "services", "listening"), "")
+HTTPS = "   0: 00000000:01BB 00000000:0000 0A 00000000:00000000 00:00000000 00000000   999  0 4711 1"
+OTHER_GAME = "/etc/systemd/system/connserver-dale.service"
 
 
 def write(folder: Path, files: dict[str, str]) -> Path:
@@ -115,6 +117,8 @@ def test_only_what_the_server_needs_is_sent_and_secrets_are_set_apart(tmp_path):
         ("", "", {"python": "Python 3.10.12"}, "Python 3.10 is too old"),
         ("", "", {"systemd": ""}, "without apt or systemd"),
         ("", "", {"command": "python --cluster /etc/connserver/cluster.toml up"}, "installed by hand"),
+        ("", "", {"listening": HTTPS}, "already uses port 443. Stop the program"),
+        ("", "", {"listening": HTTPS, "services": OTHER_GAME}, "It runs dale.* change it back"),
     ],
 )
 def test_a_deployment_that_cannot_work_is_refused_before_any_upload(plan, old, new, fields, message):
@@ -125,6 +129,24 @@ def test_a_deployment_that_cannot_work_is_refused_before_any_upload(plan, old, n
 def test_a_cluster_secret_never_joins_existing_game_data(plan):
     assert "cluster.secret" in plan().secrets
     assert "cluster.secret" not in plan({"cluster.secret": "s" * 40}, data="n1/placement").secrets
+
+
+def test_the_plan_mentions_another_game_and_a_different_cluster_secret(plan):
+    server = {"services": OTHER_GAME, f"{'0' * 64}  ./cluster.secret\0": ""}
+    steps = " ".join(describe_plan(plan({"cluster.secret": "s" * 40}, **server)))
+    assert "vale would be a separate game" in steps
+    assert "download /opt/connserver-vale/game/cluster.secret" in steps
+
+
+@pytest.mark.posix("creates symbolic links")
+def test_links_among_the_web_files_neither_loop_nor_vanish_silently(plan, tmp_path):
+    write(tmp_path, {"web/a/one": "", "web/b/two": "", "art/tree.png": ""})
+    for name, target in {"a/b": "../b", "b/a": "../a", "a/top": "..", "art": "../art"}.items():
+        (tmp_path / "web" / name).symlink_to(target)
+    planned = plan()
+    web = {name.removeprefix("web/") for name in planned.digests if name.startswith("web/")}
+    assert web == {"index.html", "a/one", "a/b/two", "b/two", "b/a/one"}
+    assert "art (a link that leads outside the directory)" in " ".join(describe_plan(planned))
 
 
 def test_only_new_libraries_need_a_new_environment(plan):
