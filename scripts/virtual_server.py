@@ -19,6 +19,10 @@ SUITE: Final = "trixie"
 PACKAGES: Final = "systemd-sysv udev dbus kmod iproute2 openssh-server sudo ca-certificates python3"
 """Roughly what a provider's image has."""
 KERNEL: Final = "linux-image-cloud-amd64"
+KERNEL_OPTIONS: Final = (
+    "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet mitigations=off no_timer_check panic=1"
+)
+"""With emulated processors, a kernel can crash while it patches itself at boot; it then boots again."""
 USER: Final = "admin"
 BOOT_S: Final = 600
 FILES: Final = {
@@ -97,7 +101,7 @@ class VirtualServer:
             *("qemu-system-x86_64", "-nodefaults", "-display", "none", "-m", "2048", "-smp", "2"),
             *(("-accel", "kvm", "-cpu", "host") if has_kvm else ("-accel", "tcg", "-cpu", "Nehalem,+rdrand")),
             *("-kernel", f"{self._root}/vmlinuz", "-serial", f"file:{self._folder}/console.log"),
-            *("-append", "root=/dev/nvme0n1 rootwait rw console=ttyS0 quiet mitigations=off no_timer_check"),
+            *("-append", KERNEL_OPTIONS),
             *("-drive", f"file={self._folder}/disk,format=raw,if=none,id=disk,cache=unsafe"),
             *("-device", "nvme,drive=disk,serial=1"),
             *("-netdev", f"user,id=net,ipv6=off{forwards}", "-device", "virtio-net-pci,netdev=net,romfile="),
