@@ -69,6 +69,7 @@ def test_status_has_exactly_the_documented_keys(cluster: Cluster) -> None:
         "storage",
         "alerts",
         "operations",
+        "last_backup",
     }
     assert set(status["storage"]) == {"state", "lag_ops"}
     for part, keys in STATUS_KEYS.items():
