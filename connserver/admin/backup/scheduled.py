@@ -36,7 +36,7 @@ SPARE_BYTES: Final = 256 << 20
 """Left free on the disk, which may also hold the write-ahead log."""
 MAX_STALL_HOURS: Final = 3
 SCHEDULE: Final = Operator("schedule", OPERATOR)
-"""Who takes these backups, according to the audit log."""
+"""The operator that the audit log records for scheduled backups."""
 
 log = telemetry.get_logger(__name__)
 

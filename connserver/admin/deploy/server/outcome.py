@@ -1,4 +1,4 @@
-"""Waits for a deployed game's certificate and first backup, and tells the operator what is left to do."""
+"""Waits for a deployed game's certificate and backup, and tells the operator what is left to do."""
 
 from __future__ import annotations
 
