@@ -3,16 +3,22 @@
 A route is stored and sent as the MessagePack list `[start, speed, x0, y0, x1, y1, …]`, with the start in
 milliseconds of world time and the rest in hundredths of a tile. Server and clients compute positions from
 these integers, so they agree, and a walking entity causes no updates.
+
+On a map with floors, the list ends with another, `[e0, d1, e1, …]`: the elevation at the start, and after
+each of some distances along the route, all in hundredths.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from math import atan2, floor, inf, sqrt
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 
+from connserver.protocol.elevations import elevated
 from connserver.protocol.packing import reusable_packer
 
 PRECISION: Final = 100
@@ -105,14 +111,60 @@ class Route:
         return inf
 
 
+class ElevatedRoute(Route):
+    """A route on a map with floors. Its points know their elevations."""
+
+    __slots__ = ("_distances", "_elevations")
+
+    def __init__(self, numbers: Sequence[Any], data: bytes) -> None:
+        super().__init__(numbers[:-1], data)
+        self._distances = [0.0, *(number / PRECISION for number in numbers[-1][1::2])]
+        self._elevations: list[float] = [number / PRECISION for number in numbers[-1][::2]]
+        self.origin = elevated(*self.origin, self._elevations[0])
+        self.destination = elevated(*self.destination, self.elevation(self.end))
+
+    def elevation(self, now: float) -> float:
+        """Return the elevation at a time."""
+        distances, elevations = self._distances, self._elevations
+        distance = (min(now, self.end) - self.start) * self.speed
+        if distance <= 0.0 or (index := bisect_right(distances, distance)) == len(distances):
+            return elevations[0 if distance <= 0.0 else -1]
+        part = (distance - distances[index - 1]) / (distances[index] - distances[index - 1])
+        return elevations[index - 1] + part * (elevations[index] - elevations[index - 1])
+
+    def profile(self) -> list[tuple[float, float]]:
+        """Return the distances along the route between which the elevation is linear, with its values."""
+        return list(zip(self._distances, self._elevations, strict=True))
+
+    def times_at(self, elevation: float) -> Iterator[float]:
+        """Yield when the route rises or falls through an elevation."""
+        for (begin, first), (end, last) in pairwise(self.profile()) if self.speed else ():
+            if (first < elevation) != (last < elevation):
+                yield self.start + (begin + (end - begin) * (elevation - first) / (last - first)) / self.speed
+
+    def position(self, now: float) -> tuple[float, float]:
+        """Return the position at a time."""
+        return self.destination if now >= self.end else elevated(*super().position(now), self.elevation(now))
+
+    def corners(self) -> list[tuple[float, tuple[float, float]]]:
+        """Return when and where each leg ends."""
+        return [(end, elevated(x, y, self.elevation(end))) for end, x, y, _, _ in self._legs]
+
+
+def new_route(numbers: Sequence[Any], data: bytes = b"") -> Route:
+    """Return the route for an unpacked one."""
+    return ElevatedRoute(numbers, data) if len(numbers) & 1 else Route(numbers, data)
+
+
 class _Routes(dict[bytes, Route]):
     def __missing__(self, data: bytes) -> Route:
-        return self.add(msgpack.unpackb(data), data)
+        numbers = msgpack.unpackb(data)
+        return self.add(ElevatedRoute(numbers, data) if len(numbers) & 1 else Route(numbers, data))
 
-    def add(self, numbers: Sequence[int], data: bytes) -> Route:
+    def add(self, route: Route) -> Route:
         if len(self) >= MAX_CACHED_ROUTES:
             self.clear()
-        route = self[data] = Route(numbers, data)
+        self[route.data] = route
         return route
 
 
@@ -132,4 +184,13 @@ def pack_route(start: float, speed: float, points: Sequence[float]) -> bytes:
     numbers = [round(start * 1000), round(speed * PRECISION)]
     for coordinate in points:
         numbers.append(floor(coordinate * 100.0 + 1e-6))  # `to_units`, without the cost of a call
-    return _routes.add(numbers, _pack(numbers)).data
+    return _routes.add(Route(numbers, _pack(numbers))).data
+
+
+def pack_elevated_route(
+    start: float, speed: float, points: Sequence[float], profile: Sequence[tuple[float, float]]
+) -> bytes:
+    """Like `pack_route`, with the `ElevatedRoute.profile`."""
+    elevations = [round(number * PRECISION) for sample in profile for number in sample][1:]
+    numbers = [round(start * 1000), round(speed * PRECISION), *map(to_units, points), elevations]
+    return _routes.add(ElevatedRoute(numbers, _pack(numbers))).data

@@ -25,6 +25,9 @@ FEW_TILES: Final = 32
 
 SOLID: Final = 1
 OPAQUE: Final = 2
+FLOOR_BITS: Final = 2
+"""On a map with floors, the flags of each floor are shifted by this much more than those of the one below."""
+MAX_EDITABLE_FLOORS: Final = 8 // FLOOR_BITS
 
 ChunkKey: TypeAlias = tuple[int, int]
 """The column and row of a chunk."""

@@ -23,6 +23,7 @@ from connserver.world.maps.objects import MapObject, Properties
 from connserver.world.maps.scene import Scene
 
 if TYPE_CHECKING:
+    from connserver.world.maps.floors import Floors
     from connserver.world.maps.layers import Layer
 
 MAX_MAP_TILES: Final = 4096
@@ -59,10 +60,11 @@ class TilesetDescription(TypedDict):
 
 
 class SceneDescription(TypedDict):
-    """The scene position of a 3D map's corner, and its tiles per unit."""
+    """The scene position of a 3D map's corner, its tiles per unit, and its floors if they overlap."""
 
     origin: list[int]
     resolution: int
+    floors: NotRequired[int]
 
 
 class MapDescription(TypedDict):
@@ -101,6 +103,8 @@ class Contents:
     """Makes a chunk of an instance, if the map is generated."""
     scene: Scene | None = None
     """Set for a 3D map, whose objects are in scene units rather than tiles."""
+    floors: Floors | None = None
+    """Set if it has floors above each other. `solid` and `opaque` then describe the lowest."""
 
     def cut(self, key: ChunkKey) -> ChunkTiles:
         """Return a chunk of a map that is not generated."""

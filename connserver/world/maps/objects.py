@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
-from math import sqrt
+from math import inf, sqrt
 from typing import Literal
+
+from connserver.protocol.elevations import elevated
 
 Point = tuple[float, float]
 Property = str | int | float | bool
@@ -20,7 +22,8 @@ class MapObject:
 
     `x`, `y`, `width` and `height` are its bounding box in tiles, and `type` is its class in Tiled.
     `properties` are its custom properties. `points` are the corners of a polygon or polyline in map
-    coordinates. A rotated area is a polygon.
+    coordinates. A rotated area is a polygon. On a 3D map with floors, `elevation` is the y of its marker, and
+    `elevations` are the lowest and highest y that its area covers.
 
     Example:
 
@@ -41,11 +44,13 @@ class MapObject:
     properties: Properties = field(default_factory=dict)
     shape: Shape = "rectangle"
     points: tuple[Point, ...] = ()
+    elevation: float | None = None
+    elevations: tuple[float, float] = (-inf, inf)
 
     @property
     def center(self) -> tuple[float, float]:
         """The center of the bounding box."""
-        return self.x + self.width / 2, self.y + self.height / 2
+        return elevated(self.x + self.width / 2, self.y + self.height / 2, self.elevation)
 
     def contains(self, x: float, y: float) -> bool:
         """Whether the point is inside. Points and polylines contain nothing."""

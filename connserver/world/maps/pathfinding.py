@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from math import ceil, floor, hypot, inf
-from typing import Final
+from typing import Any, Final, TypeAlias, TypeVar
 
 import numpy as np
 from tcod.path import AStar
@@ -22,6 +22,11 @@ ROUNDING_MARGIN: Final = 0.01
 """A straight route keeps this far from corners, so that its points are still free after rounding."""
 REUSED_TILES: Final = 32
 """Windows up to this size share one `_Search`, because creating it takes longer than a short search."""
+
+Window: TypeAlias = tuple[int, int, int, int]
+"""The first and last column and row."""
+
+P = TypeVar("P", bound=tuple[Any, ...])
 
 
 class _Search:
@@ -68,27 +73,18 @@ class Pathfinder:
         start, goal = (x0, y0), (x1, y1)
         points = find_detour(grid, start, goal, obstacle, min(MAX_DETOUR_TILES, max_distance - distance))
         if points is None:
-            centers = self._search_outwards(
-                (floor(x0), floor(y0)), (floor(x1), floor(y1)), ceil(max_distance)
-            )
+            first, last = (floor(x0), floor(y0)), (floor(x1), floor(y1))
+            near, far = search_windows(first, last, ceil(max_distance))
+            centers = self._search(first, last, near) or self._search(first, last, far)
             if not centers:
                 return None
-            points = self._pull_tight([start, *centers, goal])[1:]
+            points = pull_tight([start, *centers, goal], grid.obstacle)[1:]
         route = [x0, y0]
         for point in points:
             route += point
         return route
 
-    def _search_outwards(self, start: Tile, goal: Tile, radius: int) -> list[Point]:
-        """Search near the ends first, and then everywhere within `radius` of the start."""
-        left, right = sorted((start[0], goal[0]))
-        top, bottom = sorted((start[1], goal[1]))
-        near = (left - BORDER_TILES, top - BORDER_TILES, right + BORDER_TILES, bottom + BORDER_TILES)
-        far = (start[0] - radius, start[1] - radius, start[0] + radius, start[1] + radius)
-        near = (max(near[0], far[0]), max(near[1], far[1]), min(near[2], far[2]), min(near[3], far[3]))
-        return self._search(start, goal, near) or self._search(start, goal, far)
-
-    def _search(self, start: Tile, goal: Tile, window: tuple[int, int, int, int]) -> list[Point]:
+    def _search(self, start: Tile, goal: Tile, window: Window) -> list[Point]:
         """Return the centers of the tiles from start to goal, or nothing if the window has no path."""
         left, top, right, bottom = max(0, window[0]), max(0, window[1]), window[2], window[3]
         if self._load is not None:
@@ -106,24 +102,35 @@ class Pathfinder:
         centers = [(left + column + 0.5, top + row + 0.5) for row, column in reversed(tiles)]
         return [*centers, (goal[0] + 0.5, goal[1] + 0.5)]
 
-    def _pull_tight(self, points: list[Point]) -> list[Point]:
-        """Drop the points that a straight line can skip. Each point must be reachable from the previous."""
-        obstacle = self._grid.obstacle
-        route, reached, last = [points[0]], 0, len(points) - 1
-        while reached < last:
-            x, y = route[-1]
-            # Look ahead in growing strides, and bisect after the first obstacle.
-            reached, hidden, stride = reached + 1, last + 1, 4
-            while reached + 1 < hidden:
-                ahead = min(reached + stride, last) if hidden > last else (reached + hidden) // 2
-                next_x, next_y = points[ahead]
-                if not obstacle(x, y, next_x, next_y, WALL_DISTANCE):
-                    reached, stride = ahead, stride * 2
-                else:
-                    hidden = ahead
-            point = points[reached]
-            while len(route) > 1 and not obstacle(*route[-2], *point, WALL_DISTANCE):
-                route.pop()
-            if point != route[-1]:
-                route.append(point)
-        return route
+
+def search_windows(start: Tile, goal: Tile, radius: int) -> tuple[Window, Window]:
+    """Return where to search: near the ends first, and then everywhere within `radius` of the start."""
+    left, right = sorted((start[0], goal[0]))
+    top, bottom = sorted((start[1], goal[1]))
+    near = (left - BORDER_TILES, top - BORDER_TILES, right + BORDER_TILES, bottom + BORDER_TILES)
+    far = (start[0] - radius, start[1] - radius, start[0] + radius, start[1] + radius)
+    return (max(near[0], far[0]), max(near[1], far[1]), min(near[2], far[2]), min(near[3], far[3])), far
+
+
+def pull_tight(points: list[P], obstacle: Callable[..., object]) -> list[P]:
+    """Drop the points that a straight line can skip. Each point must be reachable from the previous.
+
+    `obstacle` takes the items of two points and a margin, like `Grid.obstacle`.
+    """
+    route, reached, last, margin = [points[0]], 0, len(points) - 1, (WALL_DISTANCE,)
+    while reached < last:
+        origin = route[-1]
+        # Look ahead in growing strides, and bisect after the first obstacle.
+        reached, hidden, stride = reached + 1, last + 1, 4
+        while reached + 1 < hidden:
+            ahead = min(reached + stride, last) if hidden > last else (reached + hidden) // 2
+            if not obstacle(*(origin + points[ahead] + margin)):
+                reached, stride = ahead, stride * 2
+            else:
+                hidden = ahead
+        point = points[reached]
+        while len(route) > 1 and not obstacle(*(route[-2] + point + margin)):
+            route.pop()
+        if point != route[-1]:
+            route.append(point)
+    return route

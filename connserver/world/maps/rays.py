@@ -19,8 +19,8 @@ def cast_ray(
     x0, y0, x1, y1 = x0 * n, y0 * n, x1 * n, y1 * n
     if is_open(x0, y0, x1, y1):
         return None
-    column, step_x, next_x, per_column = _borders(x0, x1)
-    row, step_y, next_y, per_row = _borders(y0, y1)
+    column, step_x, next_x, per_column = tile_borders(x0, x1)
+    row, step_y, next_y, per_row = tile_borders(y0, y1)
     fraction, touched = 0.0, [(column, row)]
     while fraction <= 1.0:
         for column, row in touched:
@@ -39,7 +39,7 @@ def cast_ray(
     return None
 
 
-def _borders(start: float, end: float) -> tuple[int, int, float, float]:
+def tile_borders(start: float, end: float) -> tuple[int, int, float, float]:
     """For one axis: the first tile, the step, and the fractions up to the first border and between two."""
     tile, length = floor(start), end - start
     if not length:

@@ -16,6 +16,13 @@ RESOLUTIONS: Final = (1, 2, 4)
 """Their tile borders are at whole hundredths of a unit, so rounding a position never changes its tile."""
 HEIGHT_STEPS: Final = 100
 """An ID in the first layer is a height above the origin, in this many steps per unit. 0 is no ground."""
+FLOOR_LAYERS: Final = ("height", "walls")
+"""The layers of a 3D map. Each further floor repeats them, as `height 2` and so on."""
+
+
+def max_rise(resolution: int) -> float:
+    """Return the steps of height that can be walked between two tiles: half a unit, and a slope of 60°."""
+    return 50 + 175 / resolution
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +38,8 @@ class Marker:
     """A start point, spawn point or area of a [3D map](../3d.md), `at` a scene position `(x, y, z)`.
 
     It becomes a `MapObject` with this `type`, `name` and `properties`. With a `size` along x and z, it is a
-    rectangular area around the position.
+    rectangular area around the position, on its floor. A size `(x, y, z)` is a box, which can cover
+    several floors.
 
     Example:
 
@@ -50,14 +58,14 @@ class Marker:
         /,
         at: ScenePoint,
         *,
-        size: tuple[float, float] = (0, 0),
+        size: tuple[float, float] | ScenePoint = (0, 0),
         name: str = "",
         **properties: Property,
     ) -> None:
-        if not (are_numbers(at, 3) and are_numbers(size, 2) and min(size) >= 0):
+        if not (are_numbers(at, 3) and (are_numbers(size, 2) or are_numbers(size, 3)) and min(size) >= 0):
             raise ValueError(
-                f"the marker {name or type!r:.80} needs a position (x, y, z) and a size (x, z) that is not "
-                f"negative, not {at!r:.80} and {size!r:.80}"
+                f"the marker {name or type!r:.80} needs a position (x, y, z) and a size (x, z) or (x, y, z) that "
+                f"is not negative, not {at!r:.80} and {size!r:.80}"
             )
         self.type = type
         self.at = at

@@ -11,13 +11,14 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final, NoReturn, Self, cast
 
+from connserver.protocol.routes import pack_route
 from connserver.world.maps.area_keys import AreaKeys
 from connserver.world.maps.areas import AreaIndex
 from connserver.world.maps.contents import Chunk, Contents, MapDescription, MapError, check_size
 from connserver.world.maps.extra import import_libraries
 from connserver.world.maps.grid import Grid
 from connserver.world.maps.new_chunk import NewChunk
-from connserver.world.maps.objects import MapObject, Properties
+from connserver.world.maps.objects import MapObject, Point, Properties
 from connserver.world.maps.rays import cast_ray
 from connserver.world.maps.scene import Marker
 from connserver.world.maps.scene_queries import SceneQueries
@@ -248,6 +249,10 @@ class TileMap:
         """
         return self._pathfinder.find(x0, y0, x1, y1, max_distance)
 
+    def path_between(self, start: Point, goal: Point, max_distance: float = 48) -> list[float] | None:
+        """Like `find_path`, for positions that can be on [different floors](../3d.md#floors-and-bridges)."""
+        return self.find_path(*start, *goal, max_distance)
+
     def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
         """Return the route of a steered avatar: in direction (dx, dy), each -1, 0 or 1, for `distance`.
 
@@ -255,6 +260,12 @@ class TileMap:
         no movement is possible. Coordinates are rounded to 1/100.
         """
         return slide(self._solid, x, y, dx, dy, distance)
+
+    def floor_at(self, point: Point) -> TileMap:
+        """Return the map whose queries refer to the floor of a position. Without floors, that is this map."""
+        return self
+
+    pack_route = staticmethod(pack_route)
 
     def to_scene(self, x: float, y: float) -> tuple[float, float, float]:
         """Return the scene position of the ground at a point, with y up. On a flat map, it is (x, 0, y).
@@ -264,7 +275,7 @@ class TileMap:
         return x, 0.0, y
 
     def from_scene(self, x: float, y: float, z: float) -> tuple[float, float]:
-        """Return the point of the map that is above or below a scene position."""
+        """Return the point of the map that is above or below a scene position. It remembers its floor."""
         return x, z
 
     def objects_at(self, x: float, y: float) -> Sequence[MapObject]:
@@ -286,12 +297,17 @@ class SceneMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
 
 def in_units(grid: TileMap) -> TileMap:
     """Return the map that takes the positions of entities, for one that works in tiles."""
-    return SceneMap(grid, grid.contents.scene) if grid.contents.scene else grid
+    scene, floors = grid.contents.scene, grid.contents.floors
+    if scene and floors:
+        from connserver.world.maps.floor_queries import FloorMap
+
+        return FloorMap(grid, scene, floors)
+    return SceneMap(grid, scene) if scene else grid
 
 
 def in_tiles(tiles: TileMap) -> TileMap:
     """Reverse `in_units`."""
-    return tiles._grid if isinstance(tiles, SceneMap) else tiles
+    return tiles._grid if isinstance(tiles, SceneQueries) else tiles
 
 
 def first_wall(
@@ -335,4 +351,6 @@ def _describe(contents: Contents) -> MapDescription:
     }
     if scene:
         description["scene"] = {"origin": list(scene.origin), "resolution": scene.resolution}
+        if contents.floors:
+            description["scene"]["floors"] = contents.floors.count
     return description

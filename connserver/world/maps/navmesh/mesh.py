@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -11,18 +12,29 @@ from typing import Final
 import numpy as np
 
 from connserver.world.maps.contents import MAX_FILE_BYTES, MapError
-from connserver.world.maps.navmesh.surface import Floats
+from connserver.world.maps.navmesh.surface import Floats, Indexes, normals
 from connserver.world.maps.scene import Marker
 
 MAX_TRIANGLES: Final = 100_000
 MAX_VERTICES: Final = 3 * MAX_TRIANGLES
+EDGE_MARGIN: Final = 0.25
+"""Godot's default for how far apart the edges of two regions can be."""
+MAX_LISTED: Final = 5
 
 
 @dataclass(slots=True)
 class Mesh:
-    """Triangles by number, corner and scene axis, with the file's markers and warnings about it."""
+    """Triangles by number, corner and scene axis, with the file's markers and warnings about it.
+
+    `regions` has the index of each triangle's region in a scene, or else -1. The `joinable` ones are
+    connected across gaps of up to `edge_margin`.
+    """
 
     triangles: Floats
+    regions: Indexes
+    region_names: list[str] = field(default_factory=list)
+    joinable: list[int] = field(default_factory=list)
+    edge_margin: float = EDGE_MARGIN
     markers: list[Marker] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
@@ -39,9 +51,20 @@ def read_source(path: Path) -> str:
             raise MapError(
                 f"it has {size} bytes, and at most {MAX_FILE_BYTES} are allowed; save the mesh alone"
             )
-        return path.read_text("utf-8-sig", "replace")
+        data = path.read_bytes()
     except OSError as error:
         raise MapError(f"it cannot be read ({error.strerror}); check its permissions") from None
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # as PowerShell writes it
+    text = data.decode("utf-16" if is_utf16 else "utf-8", "replace")
+    return text.replace("\ufeff", "").replace("\r\n", "\n").replace("\r", "\n")
+
+
+def listed(noun: str, names: Sequence[str]) -> str:
+    """Return the start of a sentence about some nodes, such as "the links 'A', 'B' are"."""
+    names = list(dict.fromkeys(names))
+    shown = ", ".join(f"{name!r:.80}" for name in names[:MAX_LISTED])
+    rest = f" and {len(names) - MAX_LISTED} more" if len(names) > MAX_LISTED else ""
+    return f"the {noun}s {shown}{rest} are" if len(names) > 1 else f"the {noun} {shown} is"
 
 
 def check_counts(vertices: int, triangles: int) -> None:
@@ -53,13 +76,21 @@ def check_counts(vertices: int, triangles: int) -> None:
         )
 
 
-def triangulate(coordinates: Sequence[float], polygons: Iterable[Sequence[int]]) -> Floats:
+def triangulate(coordinates: Sequence[float], polygons: Iterable[Sequence[int]]) -> Mesh:
     """Return the triangles of convex polygons, whose corners are indexes of vertices."""
     vertices = np.array(coordinates, np.float64).reshape(-1, 3)
-    corners: list[tuple[int, int, int]] = []
+    corners: list[tuple[int, int, int, int]] = []
     for number, polygon in enumerate(polygons, 1):
         check_counts(len(vertices), len(corners) + len(polygon) - 2)
         if len(polygon) < 3 or min(polygon) < 0 or max(polygon) >= len(vertices):
             raise MapError(f"its polygon {number} lacks a vertex; export the mesh again")
-        corners += [(polygon[0], *edge) for edge in pairwise(polygon[1:])]
-    return vertices[np.array(corners, np.intp).reshape(-1, 3)]
+        corners += [(number, polygon[0], *edge) for edge in pairwise(polygon[1:])]
+    table = np.array(corners, np.intp).reshape(-1, 4)
+    mesh = Mesh(vertices[table[:, 1:]], np.full(len(table), -1))
+    with np.errstate(all="ignore"):  # the builder refuses coordinates that are not finite
+        windings = normals(mesh.triangles)[:, 1]
+    if len(concave := np.intersect1d(table[windings > 0.01, 0], table[windings < -0.01, 0])):
+        mesh.warnings.append(
+            f"its polygon {concave[0]} is concave, so ground is added in its notch; export it as triangles"
+        )
+    return mesh

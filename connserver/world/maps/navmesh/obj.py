@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from typing import Final
 
 from connserver.world.maps.contents import MapError
-from connserver.world.maps.navmesh.mesh import MAX_VERTICES, Mesh, check_counts, read_source, triangulate
+from connserver.world.maps.navmesh.mesh import MAX_VERTICES, Mesh, check_counts, triangulate
 
-_STATEMENT: Final = re.compile(r"^[ \t]*([vf])[ \t]([^\n#]*)", re.MULTILINE)
+_STATEMENT: Final = re.compile(r"^[^\S\n]*([vf])[^\S\n]((?:\\\n|[^\n#])*+)", re.MULTILINE)
 
 
-def read_obj(path: Path) -> Mesh:
+def read_obj(text: str) -> Mesh:
     """Return the faces of all objects and groups, whichever way they are wound."""
-    text, triangles = read_source(path), 0
+    triangles = 0
     coordinates: list[float] = []
     faces: list[list[int]] = []
     for statement in _STATEMENT.finditer(text):
         # C# writes decimal commas in many locales, and Unicode's minus sign in some.
-        words = statement[2].replace(",", ".").replace("\N{MINUS SIGN}", "-").split(maxsplit=MAX_VERTICES)
+        arguments = statement[2].replace(",", ".").replace("\N{MINUS SIGN}", "-")
+        words = arguments.replace("\\\n", " ").split(maxsplit=MAX_VERTICES)
         vertices = len(coordinates) // 3
         triangles += max(1, len(words) - 2) if statement[1] == "f" else 0
         check_counts(vertices, triangles)
@@ -35,4 +35,4 @@ def read_obj(path: Path) -> Mesh:
             raise MapError(
                 f"line {line} is not valid ({statement[0]!r:.80}); export the mesh again"
             ) from None
-    return Mesh(triangulate(coordinates, faces))
+    return triangulate(coordinates, faces)

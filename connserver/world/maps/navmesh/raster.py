@@ -12,10 +12,9 @@ from typing import Final
 
 import numpy as np
 
-from connserver.world.maps.navmesh.surface import MAX_STEP, Fragments, Indexes, Mask, label_components
+from connserver.world.maps.navmesh.surface import Fragments, Indexes, Mask, label_components
+from connserver.world.maps.scene import HEIGHT_STEPS, max_rise
 
-MAX_SLOPE: Final = 1.75
-"""60 degrees. Neighbors whose heights differ by more than this and a step are a cliff, even on the mesh."""
 THINNING_PASSES: Final = 2
 
 
@@ -37,7 +36,7 @@ class Raster:
         self.heights[~self.free] = 0
         for links, step in ((self._right, 1), (self._down, columns)):
             rise = abs(self.heights[step:] - self.heights[:-step])
-            links[:-step] &= self.free[step:] & (rise <= MAX_STEP + MAX_SLOPE / resolution)
+            links[:-step] &= self.free[step:] & (rise <= max_rise(resolution) / HEIGHT_STEPS)
 
     def carve(self, divided: Indexes) -> None:
         """Remove the tiles that are `divided` by a wall or cliff, off the mesh, or beside an unlinked one."""

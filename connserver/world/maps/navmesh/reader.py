@@ -7,17 +7,23 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import ceil, floor
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
+from numpy.typing import NDArray
 
-from connserver.world.maps.chunks import OPAQUE, SOLID
+from connserver.world.maps.chunks import FLOOR_BITS, OPAQUE, SOLID
 from connserver.world.maps.contents import MAX_MAP_TILES, MAX_OBJECTS, Contents, MapError, MapWarning
+from connserver.world.maps.floors import MIN_HEADROOM, Floors, number_floors
 from connserver.world.maps.layers import Layer
-from connserver.world.maps.navmesh.godot import read_godot
-from connserver.world.maps.navmesh.mesh import Mesh
+from connserver.world.maps.navmesh.areas import opaque_areas, place_on_floors, to_object
+from connserver.world.maps.navmesh.gaps import find_gaps
+from connserver.world.maps.navmesh.godot import is_godot, read_godot
+from connserver.world.maps.navmesh.losses import MIN_AREA, Losses
+from connserver.world.maps.navmesh.mesh import Mesh, check_counts, listed, read_source
 from connserver.world.maps.navmesh.obj import read_obj
 from connserver.world.maps.navmesh.raster import Raster
+from connserver.world.maps.navmesh.stacks import Stacks
 from connserver.world.maps.navmesh.surface import (
     MAX_STEP,
     Floats,
@@ -28,9 +34,10 @@ from connserver.world.maps.navmesh.surface import (
     cut_into_fragments,
     label_components,
     normals,
+    pairs_of,
 )
 from connserver.world.maps.objects import MapObject
-from connserver.world.maps.scene import HEIGHT_STEPS, RESOLUTIONS, Marker, Scene, are_numbers
+from connserver.world.maps.scene import FLOOR_LAYERS, HEIGHT_STEPS, RESOLUTIONS, Marker, Scene, are_numbers
 
 ENTRANCES: Final = ("start", "arrival")
 """The types of the markers whose ground is kept."""
@@ -40,9 +47,10 @@ MAX_COORDINATE: Final = 100_000
 MAX_AREA_TILES: Final = 5_000_000
 ORIGIN_STEP: Final = 16
 """The default origin is a multiple of this, so that most edits of a scene do not move it."""
-MIN_REPORTED_AREA: Final = 2
-MAX_REPORTED_PLACES: Final = 5
-PLACE_SPACING: Final = 16
+MAX_FLOORS: Final = 16
+MAX_NODES: Final = 10_000_000
+"""Tiles times floors."""
+MAX_WARNINGS: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,20 +81,29 @@ class MeshOptions:
 
 def read_navmesh(path: Path, options: MeshOptions) -> Contents:
     """Read a file of Godot, or an OBJ file. Raises `MapError`."""
+    mesh = None
     try:
         options.check()
-        mesh = read_obj(path) if path.suffix.lower() == ".obj" else read_godot(path)
+        mesh = read_mesh(path)
         contents = _Builder(mesh, options).build()
     except MapError as error:
-        raise MapError(f"{path}: {error}") from None
-    for warning in mesh.warnings[-MAX_REPORTED_PLACES:]:
+        # What the file lacks is often in a part that was not read.
+        causes = f" (Warning: {'. '.join(mesh.warnings[:MAX_WARNINGS])})" if mesh and mesh.warnings else ""
+        raise MapError(f"{path}: {error}{causes}") from None
+    for warning in mesh.warnings[-MAX_WARNINGS:]:
         warnings.warn(f"{path}: {warning}", MapWarning, stacklevel=3)
     return contents
 
 
+def read_mesh(path: Path) -> Mesh:
+    """Return the triangles and markers of a file."""
+    text = read_source(path)
+    return read_obj(text) if path.suffix.lower() == ".obj" and not is_godot(text) else read_godot(text, path)
+
+
 class _Builder:
     def __init__(self, mesh: Mesh, options: MeshOptions) -> None:
-        self._options, self._warnings = options, mesh.warnings
+        self._mesh, self._options = mesh, options
         self._lowest, self._highest = options.heights or (-np.inf, np.inf)
         markers = [*mesh.markers, *options.markers]
         if len(markers) > MAX_OBJECTS:
@@ -94,16 +111,17 @@ class _Builder:
         self._markers = [marker for marker in markers if self._lowest <= marker.at[1] <= self._highest]
         if not (abs(mesh.triangles) <= MAX_COORDINATE).all():
             raise MapError(f"a vertex is not within {MAX_COORDINATE} units of the scene's origin; move it")
-        triangles = mesh.triangles[:, :, [0, 2, 1]] * (-1 if options.mirror_x else 1, 1, 1)
-        triangles = triangles[abs(normals(triangles)[:, 2]) > 1e-9]  # vertical ones cover nothing
-        if not len(triangles):
+        mesh.triangles = mesh.triangles * (-1 if options.mirror_x else 1, 1, 1)
+        _drop_vertical(mesh)
+        if not len(mesh.triangles):
             raise MapError("it has no walkable polygons; bake the navigation mesh with y up, and save it")
+        triangles = mesh.triangles[:, :, [0, 2, 1]]
         self._measure(triangles.min(axis=(0, 1)), triangles.max(axis=(0, 1)))
-        self._triangles = (triangles - (self._left, self._top, 0)) * (
-            options.resolution,
-            options.resolution,
-            1,
-        )
+        self._scene = Scene((self._left, self._base, self._top), options.resolution, options.eye_height)
+        self._losses = Losses(mesh, self._scene, self._columns)
+        _join_regions(mesh)
+        scale = options.resolution, options.resolution, 1
+        self._triangles = (mesh.triangles[:, :, [0, 2, 1]] - (self._left, self._top, 0)) * scale
 
     def _measure(self, low: Floats, high: Floats) -> None:
         """Choose the map's origin and size."""
@@ -126,65 +144,120 @@ class _Builder:
 
     def build(self) -> Contents:
         """Return the map. Its objects are in units, and everything else is in tiles."""
-        columns, rows, resolution = self._columns, self._rows, self._options.resolution
-        raster = self._rasterize()
-        ids = np.rint((raster.heights - self._base) * HEIGHT_STEPS) * self._reached_tiles(raster)
-        ids = ids[: columns * rows].astype(np.uint32).reshape(rows, columns)
-        objects = [self._to_object(number, marker) for number, marker in enumerate(self._markers, 1)]
-        solid, opaque = ids == 0, ids == 0
-        for area in objects:
-            if "opaque" in area.properties:
-                bounds = area.x, area.y, area.x + area.width, area.y + area.height
-                left, top, right, bottom = (max(0, round(bound * resolution)) for bound in bounds)
-                opaque[top:bottom, left:right] = bool(area.properties["opaque"])
-        return Contents(
-            columns,
-            rows,
-            solid.tobytes(),
-            opaque.tobytes(),
-            layers=[Layer("height", ids), Layer("walls", np.zeros_like(ids))],
-            objects=objects,
-            tile_flags=lambda layer, tile: SOLID | OPAQUE if layer and tile else 0,
-            scene=Scene((self._left, self._base, self._top), resolution, self._options.eye_height),
+        fragments, first, second, connected = self._find_ground()
+        joints = first[connected], second[connected]
+        patches = label_components(len(fragments.tile), *joints)
+        is_apart = patches[first] != patches[second]
+        ones, others = fragments.select(first), fragments.select(second)
+        gaps = abs(ones.height - others.height) * (ones.covers_center & others.covers_center)
+        objects = [to_object(number, marker, self._scene) for number, marker in enumerate(self._markers, 1)]
+        if (is_apart & (gaps > MAX_STEP)).any():
+            stacks = Stacks(fragments, joints, self._base, self._columns, self._options.resolution)
+            return self._build_floors(stacks, objects)
+        is_covered = gaps >= MIN_HEADROOM / HEIGHT_STEPS
+        self._losses.report_tiles(
+            ones.tile[is_covered],
+            np.minimum(ones.height, others.height)[is_covered],
+            "a slope that starts on the same polygon covers it; bake the mesh, or subdivide the slope",
         )
+        raster = Raster(fragments, self._columns, self._rows, self._options.resolution)
+        raster.carve(ones.tile[is_apart])
+        return self._build_single_floor(raster, objects)
 
-    def _rasterize(self) -> Raster:
-        """Return the tiles of the mesh's islands that have an entrance."""
+    def _find_ground(self) -> tuple[Fragments, Indexes, Indexes, Mask]:
+        """Return the islands that have an entrance, their pairs in one tile, and which are connected."""
         fragments = cut_into_fragments(self._triangles, self._columns, self._rows)
         if self._options.heights:
             fragments = fragments.select(
                 (self._lowest <= fragments.height) & (fragments.height <= self._highest)
             )
-        first, second = fragments.pairs()
-        connected = are_connected(self._triangles, fragments, first, second)
-        joints, triangle = (first[connected], second[connected]), fragments.triangle
-        islands = label_components(len(self._triangles), triangle[joints[0]], triangle[joints[1]])
+        first, second = pairs_of(fragments.tile)
+        connected, triangle = are_connected(self._triangles, fragments, first, second), fragments.triangle
+        joints = triangle[first[connected]], triangle[second[connected]]
+        islands = label_components(len(self._triangles), *joints)
         entrances = self._find_entrances(fragments.tile, fragments.height)
-        kept = np.isin(islands, islands[triangle[entrances]])[triangle]
+        is_kept = np.isin(islands, islands[triangle[entrances]])
+        self._losses.report_islands(fragments, islands, is_kept, self._markers)
+        kept = is_kept[triangle]
+        numbers, pairs = kept.cumsum(dtype=np.int32) - 1, kept[first] & kept[second]
+        return fragments.select(kept), numbers[first[pairs]], numbers[second[pairs]], connected[pairs]
 
-        patches = label_components(len(triangle), *joints)
-        apart = kept[first] & kept[second] & (patches[first] != patches[second])
-        self._check_floors(fragments.select(first[apart]), fragments.select(second[apart]))
-        divided, fragments = fragments.tile[first[apart]], fragments.select(kept)
-        raster = Raster(fragments, self._columns, self._rows, self._options.resolution)
-        raster.carve(divided)
-        return raster
+    def _build_single_floor(self, raster: Raster, objects: list[MapObject]) -> Contents:
+        tiles = np.flatnonzero(raster.free)
+        tiles = tiles[self._are_reached(tiles, raster.heights[tiles], raster.regions()[tiles])]
+        ids = np.zeros((self._rows, self._columns), np.uint32)
+        ids.ravel()[tiles] = np.rint((raster.heights[tiles] - self._base) * HEIGHT_STEPS)
+        opaque = ids == 0
+        for _, bounds, is_opaque in opaque_areas(objects, self._scene):
+            opaque[bounds] = is_opaque
+        return self._contents([ids], opaque, objects)
 
-    def _reached_tiles(self, raster: Raster) -> Mask:
-        """Return which tiles are connected to an entrance, and warn about ground that is not."""
-        regions, tiles = raster.regions(), np.flatnonzero(raster.free)
-        entrances = tiles[self._find_entrances(tiles, raster.heights[tiles])]
-        reached = raster.free & np.isin(regions, regions[entrances])
-        lost = np.flatnonzero(raster.free & ~reached)
-        lost = lost[
-            np.bincount(regions[lost])[regions[lost]] >= MIN_REPORTED_AREA * self._options.resolution**2
-        ]
-        if len(lost):
-            self._warnings.append(
-                f"the ground at {self._name_places(lost, raster.heights[lost])} is dropped, because the way "
-                "there is too narrow or too steep; raise `resolution`, or widen the way"
+    def _build_floors(self, stacks: Stacks, objects: list[MapObject]) -> Contents:
+        reason = f"it has less than {MIN_HEADROOM / HEIGHT_STEPS:g} unit of headroom; remove it from the mesh"
+        self._losses.report_tiles(stacks.cramped.tile, stacks.cramped.height, reason)
+        while True:  # without the nodes that are out of reach, others can be the nearest to each other
+            stacks.carve()
+            nodes = np.flatnonzero(stacks.free)
+            tiles, levels = stacks.tiles[nodes], stacks.levels[nodes]
+            is_reached = self._are_reached(tiles, self._base + levels / HEIGHT_STEPS, stacks.regions()[nodes])
+            if is_reached.all():
+                break
+            stacks.remove(nodes[~is_reached])
+        count = int(number_floors(tiles).max()) + 1
+        if count > MAX_FLOORS or count * self._columns * self._rows > MAX_NODES:
+            raise MapError(
+                f"it has {count} floors of {self._columns} × {self._rows} tiles, but the limits are "
+                f"{MAX_FLOORS} floors and {MAX_NODES} tiles on all; lower `resolution`, or load its parts as "
+                "maps of their own with heights=(lowest, highest)"
             )
-        return reached
+        floors = Floors(tiles, levels, self._columns, self._rows, self._options.resolution)
+        objects = self._place_on_floors(objects, floors)
+        for area, bounds, is_opaque in opaque_areas(objects, self._scene):
+            ground = floors.levels[:, *bounds]
+            elevations = self._base + ground / HEIGHT_STEPS
+            is_covered = (area.elevations[0] <= elevations) & (elevations < area.elevations[1])
+            floors.opaque[:, *bounds][is_covered | (ground == 0)] = is_opaque
+        return self._contents(list(floors.levels), floors.opaque[0], objects, floors)
+
+    def _place_on_floors(self, objects: list[MapObject], floors: Floors) -> list[MapObject]:
+        placed = [
+            place_on_floors(*pair, floors, self._scene) for pair in zip(objects, self._markers, strict=True)
+        ]
+        if names := [area.name or area.type for area, is_doubtful in placed if is_doubtful]:
+            self._mesh.warnings.append(
+                f"{listed('area', names)} cut off halfway to another floor, which also leaves out other "
+                "ground; choose the elevations with a size (x, y, z)"
+            )
+        return [item for item, _ in placed]
+
+    def _contents(
+        self, levels: list[NDArray[Any]], opaque: Mask, objects: list[MapObject], floors: Floors | None = None
+    ) -> Contents:
+        layers = [
+            Layer(f"{name} {number}" if number > 1 else name, ids)
+            for number, heights in enumerate(levels, 1)
+            for name, ids in zip(FLOOR_LAYERS, (heights, np.zeros_like(heights)), strict=True)
+        ]
+        return Contents(
+            self._columns,
+            self._rows,
+            (levels[0] == 0).tobytes(),
+            opaque.tobytes(),
+            layers=layers,
+            objects=objects,
+            tile_flags=_tile_flags,
+            scene=self._scene,
+            floors=floors,
+        )
+
+    def _are_reached(self, tiles: Indexes, heights: Floats, regions: Indexes) -> Mask:
+        """Return which of some sorted tiles are connected to an entrance, and warn about the others."""
+        is_reached = np.isin(regions, regions[self._find_entrances(tiles, heights)])
+        lost = np.flatnonzero(~is_reached)
+        lost = lost[np.bincount(regions[lost])[regions[lost]] >= MIN_AREA * self._options.resolution**2]
+        reason = "the way there is too narrow or too steep; raise `resolution`, or widen the way"
+        self._losses.report_tiles(tiles[lost], heights[lost], reason)
+        return is_reached
 
     def _find_entrances(self, tiles: Indexes, heights: Floats) -> list[int]:
         """Return the index of the nearest of some sorted tiles for each start or arrival marker."""
@@ -198,7 +271,7 @@ class _Builder:
                 (z - self._top + np.array([-1, 1]) * (MARKER_REACH + 1)) * resolution, 0, self._rows
             )
             first, end = np.searchsorted(tiles, rows.astype(tiles.dtype) * self._columns)
-            xs, zs = self._centers(tiles[first:end])
+            xs, zs = self._losses.centers(tiles[first:end])
             distances = np.hypot(np.hypot(xs - x, zs - z), heights[first:end] - y)
             if distances.min(initial=np.inf) > MARKER_REACH:
                 raise MapError(
@@ -208,43 +281,26 @@ class _Builder:
             nearest.append(int(first + distances.argmin()))
         return nearest
 
-    def _check_floors(self, ones: Fragments, others: Fragments) -> None:
-        """Raise `MapError` if the fragments of any pair are above each other."""
-        stacked = ones.covers_center & others.covers_center & (abs(ones.height - others.height) > MAX_STEP)
-        if stacked.any():
-            places = self._name_places(ones.tile[stacked], ones.height[stacked], others.height[stacked])
-            raise MapError(
-                f"it has reachable floors above each other at {places}; load each floor as a map of its own "
-                "with heights=(lowest, highest), or block the lower one there and bake again"
-            )
 
-    def _name_places(self, tiles: Indexes, *heights: Floats) -> str:
-        """Return the scene positions of a few of the tiles, which are well apart."""
-        (xs, zs), remaining = self._centers(tiles), np.arange(len(tiles))
-        places: list[str] = []
-        while len(remaining) and len(places) < MAX_REPORTED_PLACES:
-            index = remaining[len(remaining) // 2]
-            ys = " and ".join(f"{y:.1f}" for y in sorted(each[index] for each in heights))
-            places.append(f"(x = {xs[index]:.1f}, z = {zs[index]:.1f}, y = {ys})")
-            remaining = remaining[
-                np.hypot(xs[remaining] - xs[index], zs[remaining] - zs[index]) > PLACE_SPACING
-            ]
-        return ", ".join(places) + (" and elsewhere" if len(remaining) else "")
+def _drop_vertical(mesh: Mesh) -> None:
+    """Remove the triangles that cover nothing."""
+    is_ground = abs(normals(mesh.triangles)[:, 1]) > 1e-9
+    mesh.triangles, mesh.regions = mesh.triangles[is_ground], mesh.regions[is_ground]
 
-    def _centers(self, tiles: Indexes) -> tuple[Floats, Floats]:
-        """Return the x and z that tiles have in the scene."""
-        (rows, columns), resolution = np.divmod(tiles, self._columns), self._options.resolution
-        return self._left + (columns + 0.5) / resolution, self._top + (rows + 0.5) / resolution
 
-    def _to_object(self, number: int, marker: Marker) -> MapObject:
-        (x, _, z), (width, depth) = marker.at, map(float, marker.size)
-        bounds = x - self._left - width / 2, z - self._top - depth / 2, width, depth
-        return MapObject(
-            number,
-            marker.name,
-            marker.type,
-            "markers",
-            *bounds,
-            marker.properties,
-            "rectangle" if width and depth else "point",
-        )
+def _join_regions(mesh: Mesh) -> None:
+    """Fill the gaps that Godot's edge connections cross."""
+    is_joinable = np.isin(mesh.regions, mesh.joinable)
+    quads = find_gaps(
+        mesh.triangles[is_joinable][:, :, [0, 2, 1]], mesh.regions[is_joinable], mesh.edge_margin
+    )
+    check_counts(0, len(quads))
+    added = quads[:, [[0, 1, 2], [0, 2, 3]]].reshape(-1, 3, 3)[:, :, [0, 2, 1]]
+    mesh.triangles = np.concatenate((mesh.triangles, added))
+    mesh.regions = np.append(mesh.regions, np.full(len(added), -1))
+    _drop_vertical(mesh)
+
+
+def _tile_flags(layer: int, tile: int) -> int:
+    number, is_walls = divmod(layer, len(FLOOR_LAYERS))
+    return (SOLID | OPAQUE) << number * FLOOR_BITS if is_walls and tile else 0

@@ -48,23 +48,24 @@ class Fragments(NamedTuple):
         """Return some of the rows."""
         return Fragments._make(column[rows] for column in self)
 
-    def pairs(self) -> tuple[Indexes, Indexes]:
-        """Return all pairs of rows that have the same tile."""
-        rows = np.flatnonzero(self.tile[:-1] == self.tile[1:])
-        last = np.searchsorted(self.tile, self.tile[rows], side="right") - 1
-        if (last - rows).sum() > MAX_PAIRS:
-            raise MapError(_TOO_DENSE)
-        owners, others = _expand(rows + 1, last)
-        return rows[owners], others
+
+def pairs_of(keys: Indexes) -> tuple[Indexes, Indexes]:
+    """Return all pairs of rows that have the same of some sorted keys."""
+    rows = np.flatnonzero(keys[:-1] == keys[1:])
+    last = np.searchsorted(keys, keys[rows], side="right") - 1
+    if (last - rows).sum() > MAX_PAIRS:
+        raise MapError(_TOO_DENSE)
+    owners, others = expand_ranges(rows + 1, last)
+    return rows[owners], others
 
 
 def cut_into_fragments(triangles: Floats, columns: int, rows: int) -> Fragments:
     """Rasterize triangles conservatively. A corner is (x, y, height), with x and y in tiles."""
     ys = triangles[:, :, 1]
-    triangle, row = _expand(*_touched(ys.min(axis=1), ys.max(axis=1), rows), limit=MAX_FRAGMENTS // 4)
+    triangle, row = expand_ranges(*_touched(ys.min(axis=1), ys.max(axis=1), rows), limit=MAX_FRAGMENTS // 4)
     corners = triangles[triangle]
     first, last = _touched(*_extent(corners, row - TOLERANCE, row + 1 + TOLERANCE), columns)
-    span, column = _expand(first, last)
+    span, column = expand_ranges(first, last)
 
     left, right = _extent(corners, row + _CENTER_Y, row + _CENTER_Y)
     covers_center = ((left - _CENTER_X)[span] <= column) & (column < (right - _CENTER_X)[span])
@@ -186,7 +187,7 @@ def _touched(low: Floats, high: Floats, size: int) -> tuple[Indexes, Indexes]:
     return first, last
 
 
-def _expand(first: Indexes, last: Indexes, limit: int = MAX_FRAGMENTS) -> tuple[Indexes, Indexes]:
+def expand_ranges(first: Indexes, last: Indexes, limit: int = MAX_FRAGMENTS) -> tuple[Indexes, Indexes]:
     """For each number in some inclusive ranges, return the index of its range, and the number."""
     counts = last - first + 1
     if counts.sum() > limit:

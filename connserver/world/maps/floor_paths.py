@@ -1,0 +1,130 @@
+"""Finds routes across floors: a straight line, a detour, or else A* in a window, then string pulling."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from math import ceil, dist, floor
+from typing import Final, TypeAlias
+
+import numpy as np
+from tcod.path import CustomGraph, Pathfinder
+
+from connserver.world.maps.detours import find_detour
+from connserver.world.maps.floors import NONE, Floors
+from connserver.world.maps.grid import POCKET_TILES, WALL_DISTANCE, clamp_into
+from connserver.world.maps.pathfinding import (
+    MAX_DETOUR_TILES,
+    ROUNDING_MARGIN,
+    Window,
+    pull_tight,
+    search_windows,
+)
+
+Waypoint: TypeAlias = tuple[float, float, int]
+"""A point and its node."""
+
+_STEPS: Final = (0, 1), (1, 0), (0, -1), (-1, 0)
+"""The row and column of each side."""
+
+_FIRST_RADIUS: Final = 8
+
+
+def find_path(
+    floors: Floors, start: Waypoint, goal: Waypoint, max_distance: float, load: Callable[..., object] | None
+) -> list[float] | None:
+    """Like `Pathfinder.find`, between free nodes. `load` is called with each window before it is searched."""
+
+    def is_blocked(x0: float, y0: float, node: int, x1: float, y1: float, end: int, margin: float) -> bool:
+        return floors.walk(node, x0, y0, x1, y1, margin)[0] != end
+
+    end, obstacle = floors.walk(start[2], *start[:2], *goal[:2], ROUNDING_MARGIN)
+    if end == goal[2]:
+        return [*start[:2], *goal[:2]]
+    if obstacle != NONE and (detour := _find_detour(floors, start, goal, obstacle, max_distance)):
+        return detour
+    ends = (floor(start[0]), floor(start[1])), (floor(goal[0]), floor(goal[1]))
+    for window in search_windows(*ends, ceil(max_distance)):
+        if load is not None:
+            load(*window)
+        if centers := _search(floors, start[2], goal[2], window):
+            points = pull_tight([start, *centers, goal], is_blocked)
+            return [coordinate for point in points for coordinate in point[:2]]
+    return None
+
+
+def _find_detour(
+    floors: Floors, start: Waypoint, goal: Waypoint, obstacle: int, max_distance: float
+) -> list[float] | None:
+    """Guess a way around an obstacle on the floor of the start, and return it if the ground leads there."""
+    (x, y, node), (row, column) = start, divmod(obstacle, floors.width)
+    slack, route = min(MAX_DETOUR_TILES, max_distance - dist(start[:2], goal[:2])), [x, y]
+    for point in find_detour(floors.grids[node // floors.area], (x, y), goal[:2], (column, row), slack) or ():
+        if (node := floors.walk(node, route[-2], route[-1], *point, WALL_DISTANCE)[0]) == NONE:
+            return None
+        route += point
+    return route if node == goal[2] else None
+
+
+def _search(floors: Floors, start: int, goal: int, window: Window) -> list[Waypoint]:
+    """Return the centers of the nodes from start to goal, or nothing if the window has no path."""
+    left, top = max(window[0], 0), max(window[1], 0)
+    rows, columns = slice(top, window[3] + 1), slice(left, window[2] + 1)
+    is_free = ~floors.solid_in(rows, columns)
+    count = int(np.flatnonzero(is_free.any(axis=(1, 2)))[-1]) + 1
+    is_free, links = is_free[:count], floors.links[:, :count, rows, columns]
+    climbs = np.where(links, links - np.arange(1, count + 1, dtype=np.int8)[:, None, None], count)
+    graph = CustomGraph(is_free.shape)
+    graph.set_heuristic(cardinal=1)
+    for side, step in enumerate(_STEPS):
+        for climb in range(1 - count, count):
+            if (condition := climbs[side] == climb).any():
+                graph.add_edge((climb, *step), cost=is_free, condition=condition)
+
+    def index(node: int) -> tuple[int, int, int]:
+        row, column = divmod(node % floors.area, floors.width)
+        return node // floors.area, row - top, column - left
+
+    # The search runs backwards, because an unreachable goal is usually in a small enclosure.
+    search = Pathfinder(graph)
+    search.add_root(index(goal))
+    path = (search.path_from(index(start)) + np.array((0, top, left))).tolist()
+    centers = [(i + 0.5, j + 0.5, number * floors.area + j * floors.width + i) for number, j, i in path]
+    return centers if centers[-1][2] == goal else []
+
+
+def free_points(
+    floors: Floors, x: float, y: float, level: float | None, max_distance: float
+) -> Iterator[Waypoint]:
+    """Yield a point well inside each free node that a level refers to, from the nearest on."""
+    searched = -1.0
+    for reach in sorted({min(_FIRST_RADIUS, max_distance), max_distance}):
+        left, top = max(floor(x - reach), 0), max(floor(y - reach), 0)
+        window = slice(top, max(floor(y + reach) + 1, 0)), slice(left, max(floor(x + reach) + 1, 0))
+        levels = floors.levels[:, *window].astype(np.int32)
+        numbers = np.where(levels, abs(levels - (level or 0)), np.inf).argmin(axis=0)
+        rows, columns = np.nonzero(~np.take_along_axis(floors.solid_in(*window), numbers[None], 0)[0])
+        grounds, rows, columns = levels[numbers[rows, columns], rows, columns], rows + top, columns + left
+        gaps = (np.maximum(abs(tiles + 0.5 - at) - 0.25, 0) for tiles, at in ((columns, x), (rows, y)))
+        distances = np.hypot(*gaps)
+        order = np.flatnonzero((searched < distances) & (distances <= reach))
+        order, searched = order[np.argsort(distances[order], kind="stable")], reach
+        while len(order):
+            first, order = order[0], order[1:]
+            point = clamp_into(x, int(columns[first])), clamp_into(y, int(rows[first]))
+            if (node := floors.locate(*point, level)) != NONE:
+                yield *point, node
+            else:  # the wanted floor is close, so the rest of this other floor need not be tried
+                order = order[abs(grounds[order] - (level or 0)) < abs(grounds[order] - grounds[first])]
+
+
+def is_pocket(floors: Floors, node: int) -> bool:
+    """Whether a free node is enclosed with so few others that an entity would be trapped there."""
+    reached, frontier = {node, NONE}, [node]
+    while frontier:
+        node = frontier.pop()
+        added = {floors.step(node, side) for side in range(4)} - reached
+        reached |= added
+        frontier += added
+        if len(reached) - 1 > POCKET_TILES:
+            return False
+    return True

@@ -1,0 +1,279 @@
+"""The queries of a 3D map with floors above each other. Each of its views refers to one elevation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from math import dist, floor, inf, isfinite
+from mmap import mmap
+from typing import Final, Protocol, Self
+
+from connserver.protocol.elevations import elevated, elevation_of
+from connserver.protocol.routes import PRECISION, pack_elevated_route, to_units
+from connserver.world.maps.floor_lines import Sheet, first_opaque, profile
+from connserver.world.maps.floor_paths import Waypoint, find_path, free_points, is_pocket
+from connserver.world.maps.floors import NONE, Floors
+from connserver.world.maps.grid import MAX_POCKETS, MAX_SEARCH_TILES, POCKET_TILES, TOUCH
+from connserver.world.maps.objects import MapObject, Point
+from connserver.world.maps.scene import FLOOR_LAYERS, HEIGHT_STEPS, Scene, ScenePoint
+from connserver.world.maps.scene_queries import SceneQueries
+from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap
+
+MAX_POCKET_POINTS: Final = MAX_POCKETS * POCKET_TILES
+
+
+class BuiltTiles(Protocol):
+    """What the queries need from an editable world. Coordinates are in tiles."""
+
+    @property
+    def flags(self) -> bytearray | mmap:
+        """See `Floors.flags`. Only those of loaded chunks are current."""
+
+    def use_tile(self, x: float, y: float) -> None:
+        """Load the tile on which the running handler's result depends."""
+
+    def use_path(self, path: Sequence[float]) -> None:
+        """Note a path that the running handler has found."""
+
+    def load_line(self, x0: float, y0: float, x1: float, y1: float, margin: int) -> bool:
+        """Load the chunks around a line. Returns False if it leaves the map or is too long."""
+
+    def load_window(self, left: int, top: int, right: int, bottom: int) -> object:
+        """Load those chunks of a rectangle that are available."""
+
+
+class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the final attributes itself
+    """A 3D map with floors. Without an elevation, it refers to the lowest ground of each tile."""
+
+    def __init__(self, grid: TileMap, scene: Scene, floors: Floors, built: BuiltTiles | None = None) -> None:
+        super().__init__(grid, scene)
+        vars(self)["layers"] = FLOOR_LAYERS
+        self._floors = floors if built is None else floors.with_flags(built.flags)
+        self._built = built
+        self._level: float | None = None
+
+    def __repr__(self) -> str:
+        return f"{super().__repr__()[:-1]}, with {self._floors.count} floors>"
+
+    # --- elevations ---
+
+    def floor_at(self, point: Point) -> Self:
+        if (elevation := elevation_of(point)) is None:
+            return self
+        view = object.__new__(type(self))
+        view.__dict__.update(self.__dict__, _level=self._to_level(elevation))
+        return view
+
+    def _to_level(self, elevation: float) -> float:
+        return (elevation - self._scene.origin[1]) * HEIGHT_STEPS
+
+    def _to_elevation(self, level: float) -> float:
+        return self._scene.origin[1] + level / HEIGHT_STEPS
+
+    def _node(self, x: float, y: float) -> int:
+        return self._floors.locate(x * self.resolution, y * self.resolution, self._level)
+
+    def _ground(self, x: float, y: float) -> float:
+        """Return the level of the ground at a point, or that of the view where its floor has none."""
+        if (node := self._node(x, y)) == NONE:
+            return self._level or 0.0
+        return self._floors.level_at(node, x * self.resolution, y * self.resolution)
+
+    def _in_units(self, point: Waypoint) -> Point:
+        (x, y, node), n = point, self.resolution
+        return elevated(x / n, y / n, self._to_elevation(self._floors.level[node]))
+
+    def on_ground(self, point: Point) -> Point:
+        """Return a point with the elevation of the ground that it refers to."""
+        view, (x, y) = self.floor_at(point), point
+        node = view._node(x, y)
+        level = view._level or 0.0 if node == NONE else self._floors.level[node]
+        return elevated(x, y, self._to_elevation(level))
+
+    def to_scene(self, x: float, y: float) -> ScenePoint:
+        n, (left, _, top) = self.resolution, self._scene.origin
+        node = self._floors.nearest(self._floors.tile_at(x * n, y * n), self._level or 0.0)
+        level = 0.0 if node == NONE else self._floors.level_at(node, x * n, y * n)
+        return left + x, self._to_elevation(level), top + y
+
+    def from_scene(self, x: float, y: float, z: float) -> Point:
+        return elevated(*super().from_scene(x, y, z), y)
+
+    def pack_route(self, start: float, speed: float, points: Sequence[float]) -> bytes:  # type: ignore[override]
+        n = self.resolution
+        rounded = [to_units(coordinate) * n / PRECISION for coordinate in points]
+        corners = list(zip(rounded[::2], rounded[1::2], strict=True))
+        level = self.floor_at(points)._level if len(points) == 2 else self._level  # type: ignore[arg-type]
+        samples = profile(self._floors, corners, self._ground(*points[:2]) if level is None else level)
+        elevations = [(distance / n, self._to_elevation(level)) for distance, level in samples]
+        return pack_elevated_route(start, speed, points, elevations)
+
+    def objects_at(self, x: float, y: float) -> Sequence[MapObject]:
+        if not (areas := self.area_index.at(x, y)):
+            return areas
+        elevation = self._to_elevation(self._ground(x, y))
+        return [area for area in areas if area.elevations[0] <= elevation < area.elevations[1]]
+
+    # --- tiles ---
+
+    def tile(self, layer: str | int, x: float, y: float) -> int:
+        number, node = self._layer_index(layer), self._node(x, y)
+        return 0 if node == NONE else super().tile(self._layer_of(node, number), x, y)
+
+    def set_tile(self, layer: str | int, x: float, y: float, tile: int) -> None:
+        number, node = self._layer_index(layer), self._node(x, y)
+        if number == 0 or not self._contains(x, y) or self._built is None:
+            super().set_tile(number, x, y, tile)  # which says why it cannot
+        elif node != NONE:
+            super().set_tile(self._layer_of(node, number), x, y, tile)
+
+    def _layer_of(self, node: int, number: int) -> int:
+        return node // self._floors.area * len(FLOOR_LAYERS) + number
+
+    def is_free(self, x: float, y: float) -> bool:
+        if self._built is not None:
+            self._built.use_tile(x * self.resolution, y * self.resolution)
+        return self._floors.is_free(self._node(x, y))
+
+    def nearest_free(self, x: float, y: float, max_distance: float = 8) -> Point | None:
+        return next(map(self._in_units, self._free_points(x, y, self._search_tiles(max_distance))), None)
+
+    def way_out(self, x: float, y: float) -> Point | None:
+        return self.nearest_open(x, y, WAY_OUT_TILES) or self.nearest_free(
+            x, y, WAY_OUT_TILES / self.resolution
+        )
+
+    def nearest_open(self, x: float, y: float, reach_tiles: int) -> Point | None:
+        """Like `Grid.nearest_open`."""
+        n, points = self.resolution, islice(self._free_points(x, y, reach_tiles), MAX_POCKET_POINTS)
+        outside = (at for at in points if at[:2] == (x * n, y * n) or not is_pocket(self._floors, at[2]))
+        return next(map(self._in_units, outside), None)
+
+    def _free_points(self, x: float, y: float, reach_tiles: float) -> Iterator[Waypoint]:
+        if not isfinite(x + y):
+            return
+        node, x, y = self._node(x, y), x * self.resolution, y * self.resolution
+        self._load_around(x, y, reach_tiles + POCKET_TILES)
+        if self._floors.is_free(node):
+            yield x, y, node
+        floors = self._floors
+        if (
+            -reach_tiles <= x <= floors.width + reach_tiles
+            and -reach_tiles <= y <= floors.height + reach_tiles
+        ):
+            yield from free_points(floors, x, y, self._level, reach_tiles)
+
+    def _load_around(self, x: float, y: float, reach_tiles: float) -> None:
+        if self._built is not None:
+            x, y = min(max(x, 0.0), self._floors.width - 1), min(max(y, 0.0), self._floors.height - 1)
+            self._built.load_line(x, y, x, y, floor(min(reach_tiles, MAX_SEARCH_TILES)) + 2)
+
+    # --- lines ---
+
+    def _line(self, x0: float, y0: float, x1: float, y1: float) -> tuple[float, float, float, float] | None:
+        """Return a line in tiles, with its chunks loaded, or None if it leaves the map."""
+        n = self.resolution
+        line = x0 * n, y0 * n, x1 * n, y1 * n
+        if self._built is not None:
+            return line if self._built.load_line(*line, 0) else None
+        return line if self._contains(x0, y0) and self._contains(x1, y1) else None
+
+    def is_clear(self, x0: float, y0: float, x1: float, y1: float) -> bool:
+        line, node = self._line(x0, y0, x1, y1), self._node(x0, y0)
+        return bool(line and self._floors.is_free(node) and self._floors.walk(node, *line, TOUCH)[0] != NONE)
+
+    def first_obstacle(self, x0: float, y0: float, x1: float, y1: float) -> Point | None:
+        n, floors, node = self.resolution, self._floors, self._node(x0, y0)
+        x, y = min(max(x1, 0.0), self.width - TOUCH), min(max(y1, 0.0), self.height - TOUCH)
+        fraction = min(
+            1.0 if x == x1 else (x - x0) / (x1 - x0 or inf), 1.0 if y == y1 else (y - y0) / (y1 - y0 or inf)
+        )
+        x, y = x0 + (x1 - x0) * fraction, y0 + (y1 - y0) * fraction
+        if not (line := self._line(x0, y0, x, y)) or not floors.is_free(node):
+            return (floor(x0 * n) + 0.5) / n, (floor(y0 * n) + 0.5) / n
+        if (tile := floors.walk(node, *line, TOUCH)[1]) != NONE:
+            return self._center_of(tile)
+        if fraction == 1.0:
+            return None
+        x, y = x + (x1 - x) * 1e-6, y + (y1 - y) * 1e-6  # the first tile outside the map
+        return (floor(x * n) + 0.5) / n, (floor(y * n) + 0.5) / n
+
+    def _center_of(self, tile: int) -> Point:
+        row, column = divmod(tile, self._floors.width)
+        return (column + 0.5) / self.resolution, (row + 0.5) / self.resolution
+
+    def line_of_sight(self, x0: float, y0: float, x1: float, y1: float) -> bool:
+        return self.is_visible((x0, y0), (x1, y1))
+
+    def is_visible(self, start: Point, end: Point) -> bool:
+        """Like `line_of_sight`. An end without an elevation is where the ground leads from the start."""
+        if (line := self._line(*start, *end)) is None:
+            return False
+        first = self.floor_at(start)._ground(*start)
+        if elevation_of(end) is None:
+            last = profile(self._floors, (line[:2], line[2:]), first)[-1][1]
+        else:
+            last = self.floor_at(end)._ground(*end)
+        return self._first_opaque((*line[:2], first), (*line[2:], last)) is None
+
+    def first_wall(self, start: Point, end: Point) -> tuple[float, Point] | None:
+        """Like `tile_map.first_wall`, between two points with elevations, which may be in the air."""
+        n, first, last = self.resolution, self.floor_at(start)._level, self.floor_at(end)._level
+        assert first is not None and last is not None
+        self._load_around(start[0] * n, start[1] * n, dist(start, end) * n)
+        found = self._first_opaque((start[0] * n, start[1] * n, first), (end[0] * n, end[1] * n, last))
+        if found is None:
+            return None
+        fraction, tile = found
+        wall = (-1.0, -1.0) if tile == NONE else self._center_of(tile)
+        return fraction, elevated(*wall, self._to_elevation(first + (last - first) * fraction))
+
+    def _first_opaque(self, start: ScenePoint, end: ScenePoint) -> tuple[float, int] | None:
+        return first_opaque(self._floors, start, end, self._scene.eye_height * HEIGHT_STEPS, self._is_open)
+
+    def _is_open(self, tile: int, level: float) -> bool:
+        elevation, is_open = self._to_elevation(level), False
+        for area in self.area_index.at(*self._center_of(tile)):
+            if "opaque" in area.properties and area.elevations[0] <= elevation < area.elevations[1]:
+                is_open = not area.properties["opaque"]
+        return is_open
+
+    def distance(self, start: Point, end: Point) -> float:
+        """Return the distance in space, or infinity between floors without a line of sight."""
+        first, last = elevation_of(start), elevation_of(end)
+        if first is None or last is None:
+            return dist(start, end)
+        n, floors, levels = self.resolution, self._floors, (self._to_level(first), self._to_level(last))
+        for x, y in (start, end) if first != last else ():
+            tile = floors.tile_at(x * n, y * n)
+            if floors.nearest(tile, levels[0]) != floors.nearest(tile, levels[1]):
+                if not self.is_visible(start, end):
+                    return inf
+                break
+        return dist((*start, first), (*end, last))
+
+    # --- routes ---
+
+    def find_path(
+        self, x0: float, y0: float, x1: float, y1: float, max_distance: float = 48
+    ) -> list[float] | None:
+        return self.path_between((x0, y0), (x1, y1), max_distance)
+
+    def path_between(self, start: Point, goal: Point, max_distance: float = 48) -> list[float] | None:
+        reach, n, built = self._search_tiles(max_distance), self.resolution, self._built
+        if not (self._contains(*start) and self._contains(*goal)) or dist(start, goal) > max_distance:
+            return None
+        x0, y0, x1, y1 = [to_units(coordinate) * n / PRECISION for coordinate in (*start, *goal)]
+        if built is not None:
+            built.load_line(x0, y0, x1, y1, 0)
+        view, floors = self.floor_at(start), self._floors
+        first, last = floors.locate(x0, y0, view._level), floors.locate(x1, y1, view.floor_at(goal)._level)
+        if not (floors.is_free(first) and floors.is_free(last)):
+            return None
+        path = find_path(floors, (x0, y0, first), (x1, y1, last), reach, built and built.load_window)
+        if path is not None and built is not None:
+            built.use_path(path)
+        return path and self._route_in_units(path)
+
+    def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
+        raise NotImplementedError(Sheet)
