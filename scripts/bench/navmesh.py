@@ -31,8 +31,8 @@ from connserver.world.maps.navmesh.surface import Floats
 from connserver.world.maps.scene import RESOLUTIONS
 
 COLUMNS = (
-    "Scene | Resolution | Floors | Reachable in Godot | Only in Godot | Only here | Length: min | median | p95 | "
-    "max | Off the mesh: max | Height error: p99 | Path: mean | Load"
+    "Scene | Resolution | Floors | Reachable in Godot | Only in Godot | Only here | Length: min | "
+    "median | p95 | max | Off the mesh: max | Height error: p99 | Path: mean | Load"
 )
 ADDON = Path(__file__).resolve().parents[2] / "clients/godot/addons/connserver"
 MIN_LENGTH = 5

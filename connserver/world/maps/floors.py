@@ -38,6 +38,10 @@ NONE: Final = -1
 RIGHT, DOWN, LEFT, UP = range(4)
 """The sides of a tile. `side ^ 2` is the opposite one."""
 
+_X_SIDES: Final = ((), (RIGHT,)), ((LEFT,), (LEFT, RIGHT))
+_Y_SIDES: Final = ((), (DOWN,)), ((UP,), (UP, DOWN))
+"""By whether a line passes near the lower end of a tile's border, and near the higher."""
+
 
 class Floors:
     """`levels` has the level of each node by floor, row and column, and 0 where there is no ground."""
@@ -138,22 +142,22 @@ class Floors:
         As in `Grid.obstacle`, it must keep `margin` from the other tiles in the rectangle of its ends.
         """
         dx, dy, step = x1 - x0, y1 - y0, self.step
-        (left, right), (top, bottom) = sorted((floor(x0), floor(x1))), sorted((floor(y0), floor(y1)))
         reach = margin * (abs(dx) + abs(dy))
+        column, row = floor(x0), floor(y0)
+        (left, right), (top, bottom) = sorted((column, floor(x1))), sorted((row, floor(y1)))
         for fraction, side in crossings(x0, y0, x1, y1):
             if (ahead := step(node, side)) == NONE:
                 return NONE, node % self.area + self.offsets[side]
-            row, column = divmod(node % self.area, self.width)
             if side & 1:
-                offset, near = x0 + dx * fraction - column, reach / abs(dy)
-                passed = offset <= near and column > left, offset >= 1 - near and column < right
+                offset, near, row = x0 + dx * fraction - column, reach / abs(dy), row + 2 - side
+                corners = _X_SIDES[offset <= near and column > left][offset >= 1.0 - near and column < right]
             else:
-                offset, near = y0 + dy * fraction - row, reach / abs(dx)
-                passed = offset <= near and row > top, offset >= 1 - near and row < bottom
-            for is_passed, corner in zip(passed, (LEFT, RIGHT) if side & 1 else (UP, DOWN), strict=True):
-                if is_passed and (beside := step(node, corner)) == NONE:
+                offset, near, column = y0 + dy * fraction - row, reach / abs(dx), column + 1 - side
+                corners = _Y_SIDES[offset <= near and row > top][offset >= 1.0 - near and row < bottom]
+            for corner in corners:
+                if (beside := step(node, corner)) == NONE:
                     return NONE, node % self.area + self.offsets[corner]
-                if is_passed and not step(beside, side) == step(ahead, corner) != NONE:
+                if not step(beside, side) == self.linked(ahead, corner) != NONE:
                     return NONE, ahead % self.area + self.offsets[corner]
             node = ahead
         return node, NONE

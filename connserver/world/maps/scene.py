@@ -38,8 +38,8 @@ class Marker:
     """A start point, spawn point or area of a [3D map](../3d.md), `at` a scene position `(x, y, z)`.
 
     It becomes a `MapObject` with this `type`, `name` and `properties`. With a `size` along x and z, it is a
-    rectangular area around the position, on its floor. A size `(x, y, z)` is a box, which can cover
-    several floors.
+    rectangular area around the position, on its floor. A size `(x, y, z)` is a box, which can cover several
+    floors.
 
     Example:
 

@@ -43,6 +43,12 @@ class _Section(NamedTuple):
     attributes: dict[str, str]
     values: dict[str, str]
 
+    def flag(self, name: str, default: bool) -> bool:
+        """Return a boolean property."""
+        if (value := self.values.get(name, str(default)).lower()) not in ("true", "false", "1", "0"):
+            raise ValueError(f"{name} = {value}")
+        return value in ("true", "1")
+
 
 class _Placement(NamedTuple):
     """A node's global transform, or None if that depends on a node of another file."""
@@ -116,11 +122,11 @@ class _Scene:
                 raise MapError(f"its edge connection margin must be from 0 to {MAX_EDGE_MARGIN}; change it")
         if node.attributes.keys() & {"instance", "instance_placeholder"}:
             self._note("instanced scene", name, f"not read, nor any ground or marker inside; {_EXPORT}")
-        if values.get("enabled") == "false":
+        if kind in ("NavigationRegion3D", "NavigationLink3D") and not node.flag("enabled", True):
             return
         if kind == "NavigationLink3D":
             self._note("link", name, "ignored; use an area that teleports instead")
-        if kind == "GridMap" and values.get("bake_navigation") == "true":
+        if kind == "GridMap" and node.flag("bake_navigation", False):
             self._note("GridMap", name, f"not read; {_EXPORT}")
         is_region = kind == "NavigationRegion3D"
         if is_region and values.get("navigation_mesh", "null") == "null":
@@ -148,7 +154,7 @@ class _Scene:
             return
         self._triangle_count += len(triangles)
         check_counts(0, self._triangle_count)
-        if node.values.get("use_edge_connections") != "false":
+        if node.flag("use_edge_connections", True):
             self._mesh.joinable.append(len(self._regions))
         self._shared_layers &= int(node.values.get("navigation_layers", "1"))
         self._mesh.region_names.append(name)
@@ -205,7 +211,7 @@ def _nodes(sections: list[_Section]) -> Iterator[tuple[_Section, _Placement]]:
                 local[:3, :3], local[:3, 3] = np.reshape(numbers[:9], (3, 3)), numbers[9:]
             is_exact = node.values.keys().isdisjoint(_TRANSFORM_PARTS)
             placement = _Placement(local, is_exact)
-            if parent and node.values.get("top_level") != "true":
+            if parent and not node.flag("top_level", False):
                 outer, is_outer_exact = placements.get(parent, _Placement(None))
                 placement = _Placement(None if outer is None else outer @ local, is_exact and is_outer_exact)
         placements[f"{parent}/{name}".removeprefix("./") if parent else "."] = placement

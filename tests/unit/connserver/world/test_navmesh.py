@@ -1,13 +1,13 @@
 """Maps from navigation meshes. tests/clients/test_godot_3d.py compares baked ones with Godot."""
 
 from itertools import pairwise
-from math import cos, dist, nan, sin
+from math import dist, nan
 from random import Random
 
 import pytest
 
 from connserver.world.maps import MapError, MapWarning, Marker, TileMap
-from tests.support.meshes import load_mesh, obj_text, quad
+from tests.support.meshes import load_mesh, obj_text, quad, turned
 
 pytestmark = pytest.mark.filterwarnings("error", "ignore::ResourceWarning")
 
@@ -49,10 +49,6 @@ def walked(tiles, start, goal):
     return route and sum(dist(*leg) for leg in pairwise(zip(route[::2], route[1::2], strict=True)))
 
 
-def turned(points, angle):
-    return [(x * cos(angle) - z * sin(angle), y, x * sin(angle) + z * cos(angle)) for x, y, z in points]
-
-
 @resolutions
 @pytest.mark.parametrize("angle", [0, 0.3, 0.785, 2])
 def test_narrow_doors_stay_open_and_thin_walls_closed(tmp_path, resolution, angle):
@@ -84,18 +80,36 @@ def test_a_cliff_is_climbed_by_its_ramp(tmp_path, resolution, face):
 
 
 def test_islands_are_dropped_unless_they_have_an_entrance(tmp_path):
-    polygons = FLOOR, quad(0, 0, 10, 10, 3), quad(4, 4, 6, 6, 0.8), quad(10, 10, 14, 14)
+    polygons = FLOOR, quad(0, 0, 6, 6, 3), quad(4, 4, 6, 6, 0.8), quad(10, 10, 14, 14)
     tiles = load_mesh(tmp_path, *polygons)
     assert tiles.to_scene(5, 5) == (5, 0, 5) and not tiles.is_free(12, 12)
-    assert load_mesh(tmp_path, *polygons, start=(1, 3.5, 1)).to_scene(5, 5) == (5, 3, 5)
+    with pytest.warns(MapWarning, match=r"y = 0.0\) is dropped, .* although it is much of the level"):
+        assert load_mesh(tmp_path, *polygons, start=(1, 3.5, 1)).to_scene(5, 5) == (5, 3, 5)
     tiles = load_mesh(tmp_path, *polygons, markers=[Marker("arrival", (12, 0, 12))])
     assert tiles.is_free(12, 12) and tiles.find_path(1, 1, 12, 12) is None
 
 
-def test_floors_above_each_other_are_located_and_can_be_loaded_apart(tmp_path):
+LOSSES = {
+    r"\(x = 3.0, z = 2.0, y = 3.2\) .* it has a 'wolf' marker": [quad(0, 0, 5, 5, 3)],
+    r"\(x = 10.1, .* a narrow gap separates it": [quad(10.2, 0, 13, 10)],
+    "a slope that starts on the same polygon covers it": [[(4, 0, 0), (4, 0, 3), (10, 4, 2)]],
+    "less than 1 unit of headroom": [
+        quad(10, 0, 12, 2, 0, 0.8),
+        quad(12, 0, 13, 9, 0.8),
+        quad(5, 5, 12, 9, 0.8),
+    ],
+    "polygon 2 is concave": [[(14, 0, 0), (14, 0, 1), (11, 0, 1), (11, 0, 4), (10, 0, 4), (10, 0, 0)]],
+}
+
+
+@pytest.mark.parametrize("warning", LOSSES)
+def test_ground_is_not_lost_or_invented_in_silence(tmp_path, warning):
+    with pytest.warns(MapWarning, match=warning):
+        load_mesh(tmp_path, FLOOR, *LOSSES[warning], markers=[Marker("wolf", (3, 3.2, 2))])
+
+
+def test_floors_can_be_loaded_apart(tmp_path):
     house = FLOOR, quad(10, 0, 16, 2, 0, 3), quad(16, 0, 18, 8, 3), quad(9, 6, 16, 7, 3)
-    with pytest.raises(MapError, match=r"level.obj: .* at \(x = 9.\d, z = 6.\d, y = 0.0 and 3.0\); load"):
-        load_mesh(tmp_path, *house)
     upstairs = [Marker("start", (17, 3, 1))]
     lower, upper = (load_mesh(tmp_path, *house, markers=upstairs, heights=each) for each in ((-1, 2), (1, 4)))
     assert (lower.to_scene(9.5, 6.5)[1], upper.to_scene(9.5, 6.5)[1]) == (0, 3)
@@ -159,13 +173,108 @@ def test_a_scene_of_godot(tmp_path):
         TileMap.load(path)
 
 
+def region(name, x, more=""):
+    """A node with the mesh of 8 × 4 units."""
+    place = f"transform = Transform3D(1, 0, 0, 0, 1, 0, 0, 0, 1, {x}, 0, 0)"
+    heading = f'[node name="{name}" type="NavigationRegion3D" parent="."]'
+    return f'{heading}\n{place}\nnavigation_mesh = SubResource("1")\n{more}\n'
+
+
+def load_scene(folder, *nodes, root="", head="", hall=region("Hall", 0)):  # noqa: B008
+    text = f'[gd_scene format=3]\n{head}[sub_resource type="NavigationMesh" id="1"]{SQUARE}'
+    text += f'[node name="Level" type="Node3D"]\n{root}\n{hall}{"".join(nodes)}'
+    (folder / "level.tscn").write_text(text)
+    return TileMap.load(folder / "level.tscn", markers=START)
+
+
+@resolutions
+@pytest.mark.parametrize("gap", [0.02, 0.24])
+def test_regions_are_joined_within_the_edge_connection_margin(tmp_path, resolution, gap):
+    load_scene(tmp_path, region("Wing", 8 + gap))
+    assert TileMap.load(tmp_path / "level.tscn", markers=START, resolution=resolution).is_clear(1, 1, 15, 3)
+
+
+def test_a_region_that_godot_would_not_join_is_reported(tmp_path):
+    for wing in (region("Wing", 8.3), region("Wing", 8.1, "use_edge_connections = false")):
+        with pytest.warns(
+            MapWarning, match="the region 'Wing' is dropped, because no start point leads there"
+        ):
+            assert not load_scene(tmp_path, wing).is_free(12, 1)
+    assert load_scene(tmp_path, region("Wing", 9), root="metadata/edge_connection_margin = 1.5").is_free(
+        8.5, 1
+    )
+
+
+UNREAD = {
+    "the instanced scene 'Wing' is not read": '[node name="Wing" parent="." instance=ExtResource("2")]',
+    "the instanced scene 'Far' is": '[node name="Far" parent="." instance_placeholder="res://far.tscn"]',
+    "the GridMap 'Grid' is not read": '[node name="Grid" type="GridMap" parent="."]\nbake_navigation = true',
+    "the region 'New' is empty": '[node name="New" type="NavigationRegion3D" parent="."]',
+    "the node 'Wing' is misplaced": region("Wing", 8, "position = Vector3(0, 0, 4)"),
+    "no navigation layer in common": region("Wing", 8, "navigation_layers = 2"),
+    "the links '0', '1', '2', '3', '4' and 25 more are ignored": "".join(
+        f'[node name="{number}" type="NavigationLink3D" parent="."]\n' for number in range(30)
+    ),
+}
+
+
+@pytest.mark.parametrize("warning", UNREAD)
+def test_what_a_scene_has_besides_is_reported(tmp_path, warning):
+    with pytest.warns(MapWarning, match=warning):
+        load_scene(tmp_path, UNREAD[warning])
+
+
+def test_an_error_names_the_instance_that_may_have_the_ground(tmp_path):
+    with pytest.raises(MapError, match=r"no walkable polygons.*instanced scene 'Wing'.*Godot addon"):
+        load_scene(tmp_path, hall='[node name="Wing" parent="." instance=ExtResource("2")]')
+
+
+@pytest.mark.parametrize("second", ['path="res://b/nav.tres"', 'path="res://a/nav.tres" uid="uid://other"'])
+def test_meshes_with_the_same_file_name_are_not_confused(tmp_path, second):
+    (tmp_path / "nav.tres").write_text(RESOURCE.replace("format=3", 'format=3 uid="uid://a"'))
+    head = f'[ext_resource path="res://a/nav.tres" id="A"]\n[ext_resource {second} id="B"]\n'
+    nodes = (
+        region(name, x).replace('SubResource("1', f'ExtResource("{name}') for name, x in (("A", 8), ("B", 16))
+    )
+    with pytest.warns(MapWarning, match="the region 'B' is read from a nav.tres that may be another one"):
+        load_scene(tmp_path, *nodes, head=head)
+
+
+def test_only_spatial_nodes_pass_their_transform_on(tmp_path):
+    folder = '[node name="Sky" type="WorldEnvironment" parent="Hall"]\n'
+    tiles = load_scene(
+        tmp_path, folder, region("Wing", 0).replace('"."', '"Hall/Sky"'), hall=region("Hall", 8)
+    )
+    assert tiles.is_clear(1, 1, 15, 1)
+
+
+SAVED_AS = {
+    "UTF-16": lambda text: text.encode("utf-16"),
+    "old line ends": lambda text: text.replace("\n", "\r").encode(),
+    "indented, with trailing spaces": lambda text: text.replace("\n", " \t\n  ").encode(),
+    "no spaces around =": lambda text: text.replace(" = ", "=").encode(),
+    "capitalized": lambda text: text.replace("false", "False").encode(),
+    "wrapped": lambda text: text.replace("), ", "),\n").replace(" -3 ", " \\\n-3 ").encode(),
+}
+
+
+@pytest.mark.parametrize("form", SAVED_AS)
+@pytest.mark.parametrize("name", ["level.tscn", "LEVEL.TRES", "scene.obj", "mesh.obj"])
+def test_the_map_is_the_same_however_a_file_is_named_or_saved(tmp_path, form, name):
+    expected = load_scene(tmp_path, region("Wing", 8), region("Off", 16, "enabled = false")).describe()
+    text = obj_text(quad(0, 0, 16, 4)) if name == "mesh.obj" else (tmp_path / "level.tscn").read_text()
+    (tmp_path / name).write_bytes(SAVED_AS[form](text))
+    assert TileMap.load(tmp_path / name, markers=START).describe() == expected
+
+
 PROBLEMS = {
+    "polygons are incomplete": ("a.tres", RESOURCE.partition(" 2, 3)")[0], {}),
     "no walkable polygons": ("a.tres", RESOURCE.replace(SQUARE, ""), {}),
     "contains a 'Theme'": ("a.tres", RESOURCE.replace("NavigationMesh", "Theme"), {}),
     "text format of Godot 4": ("a.res", "RSCC\0", {}),
     "save it again": ("a.tres", RESOURCE.replace("4e0", "x"), {}),
     "polygon 2 lacks a vertex": ("a.tres", RESOURCE.replace("2, 3)", "2, 4)"), {}),
-    "wing.tres; copy that file": ("a.tscn", SCENE, {}),
+    "wing.tres; export .* or copy that file": ("a.tscn", SCENE, {}),
     "'Hall' is inside an instanced scene": ("a.tscn", SCENE.replace('"."', '"House/Floor"'), {}),
     "line 2 is not valid": ("a.obj", "#\nv 1 2", {}),
     "a vertex is not within": ("a.obj", obj_text(quad(0, 0, 1, nan)), {}),
