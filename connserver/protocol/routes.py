@@ -11,14 +11,13 @@ each of some distances along the route, all in hundredths.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Sequence
 from math import atan2, floor, inf, sqrt
 from typing import Any, Final
 
 import msgpack
 
-from connserver.protocol.elevations import elevated
+from connserver.protocol.elevations import elevated, elevation_of
 from connserver.protocol.packing import reusable_packer
 
 PRECISION: Final = 100
@@ -136,12 +135,6 @@ class ElevatedRoute(Route):
         """Return the distances along the route between which the elevation is linear, with its values."""
         return list(zip(self._distances, self._elevations, strict=True))
 
-    def times_at(self, elevation: float) -> Iterator[float]:
-        """Yield when the route rises or falls through an elevation."""
-        for (begin, first), (end, last) in pairwise(self.profile()) if self.speed else ():
-            if (first < elevation) != (last < elevation):
-                yield self.start + (begin + (end - begin) * (elevation - first) / (last - first)) / self.speed
-
     def position(self, now: float) -> tuple[float, float]:
         """Return the position at a time."""
         return self.destination if now >= self.end else elevated(*super().position(now), self.elevation(now))
@@ -151,9 +144,9 @@ class ElevatedRoute(Route):
         return [(end, elevated(x, y, self.elevation(end))) for end, x, y, _, _ in self._legs]
 
 
-def new_route(numbers: Sequence[Any], data: bytes = b"") -> Route:
+def new_route(numbers: Sequence[Any]) -> Route:
     """Return the route for an unpacked one."""
-    return ElevatedRoute(numbers, data) if len(numbers) & 1 else Route(numbers, data)
+    return ElevatedRoute(numbers, b"") if len(numbers) & 1 else Route(numbers, b"")
 
 
 class _Routes(dict[bytes, Route]):
@@ -185,6 +178,13 @@ def pack_route(start: float, speed: float, points: Sequence[float]) -> bytes:
     for coordinate in points:
         numbers.append(floor(coordinate * 100.0 + 1e-6))  # `to_units`, without the cost of a call
     return _routes.add(Route(numbers, _pack(numbers))).data
+
+
+def pack_position(start: float, point: Sequence[float], speed: float = 0) -> bytes:
+    """Pack a route that stays at a point, and at its elevation if it has one."""
+    if (elevation := elevation_of(point)) is None:
+        return pack_route(start, speed, point)
+    return pack_elevated_route(start, speed, point, [(0.0, elevation)])
 
 
 def pack_elevated_route(

@@ -78,7 +78,7 @@ def length(points: Iterable[Sequence[float]]) -> float:
 
 def distance_off_mesh(triangles: Floats, tiles: TileMap, path: Sequence[float]) -> float:
     """Return how far a route strays, seen from above, from the triangles at its height."""
-    route = read_route(tiles.pack_route(0, 1, path))
+    route = read_route(tiles._pack_route(0, 1, path))
     points = map(route.position, np.linspace(0, route.end, int(route.end * 4) + 2).tolist())
     samples = np.array([tiles.floor_at(point).to_scene(*point) for point in points])
     low, high = triangles.min(axis=1) - (1, 0.3, 1), triangles.max(axis=1) + np.array((1, 0.3, 1))

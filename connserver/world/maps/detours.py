@@ -16,6 +16,8 @@ MAX_EXTENT_TILES: Final = 6
 """How far an obstacle is followed in each direction."""
 MAX_NESTING: Final = 2
 """A leg that meets another obstacle gets a detour of its own, up to this depth."""
+DETOUR_REACH: Final = 24
+"""How far the longest path can leave the rectangle of its ends without a search."""
 
 
 def find_detour(

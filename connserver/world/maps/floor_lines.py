@@ -7,7 +7,7 @@ from itertools import pairwise
 from math import dist, inf
 from typing import Final, TypeAlias
 
-from connserver.world.maps.floors import NONE, Floors, crossings
+from connserver.world.maps.floors import NONE, STEPS, Floors, crossings
 from connserver.world.maps.objects import Point
 
 Sample: TypeAlias = tuple[float, float]
@@ -93,7 +93,7 @@ def first_opaque(
     for (entered, side), (left, _) in pairwise(borders):
         if side != NONE:
             row, column = divmod(tile, floors.width)
-            tile = floors.tile_at(column + (1, 0, -1, 0)[side], row + (0, 1, 0, -1)[side])
+            tile = floors.tile_at(column + STEPS[side][0], row + STEPS[side][1])
         former, node = node, under((entered + left) / 2)
         if node != NONE:
             is_blocked = floors.is_opaque(node)
@@ -122,8 +122,7 @@ class Sheet:
         if (tile := floors.tile_at(column, row)) == NONE:
             return False
         if (node := nodes.get(tile)) is None:
-            sides = (column + 1, row), (column, row + 1), (column - 1, row), (column, row - 1)
-            around = [nodes.get(floors.tile_at(*side), NONE) for side in sides]
+            around = [nodes.get(floors.tile_at(column + right, row + down), NONE) for right, down in STEPS]
             reference = next((other for other in around if other != NONE), self._last)
             node = floors.nearest(tile, floors.level[reference])
             is_linked = all(other in (NONE, floors.linked(node, side)) for side, other in enumerate(around))

@@ -10,8 +10,8 @@ import numpy as np
 from tcod.path import CustomGraph, Pathfinder
 
 from connserver.world.maps.detours import find_detour
-from connserver.world.maps.floors import NONE, Floors
-from connserver.world.maps.grid import POCKET_TILES, WALL_DISTANCE, clamp_into
+from connserver.world.maps.floors import NONE, STEPS, Floors
+from connserver.world.maps.grid import POCKET_TILES, WALL_DISTANCE, Tile, clamp_into
 from connserver.world.maps.pathfinding import (
     MAX_DETOUR_TILES,
     ROUNDING_MARGIN,
@@ -22,9 +22,6 @@ from connserver.world.maps.pathfinding import (
 
 Waypoint: TypeAlias = tuple[float, float, int]
 """A point and its node."""
-
-_STEPS: Final = (0, 1), (1, 0), (0, -1), (-1, 0)
-"""The row and column of each side."""
 
 _FIRST_RADIUS: Final = 8
 
@@ -40,7 +37,7 @@ def find_path(
     end, obstacle = floors.walk(start[2], *start[:2], *goal[:2], ROUNDING_MARGIN)
     if end == goal[2]:
         return [*start[:2], *goal[:2]]
-    if obstacle != NONE and (detour := _find_detour(floors, start, goal, obstacle, max_distance)):
+    if obstacle and (detour := _find_detour(floors, start, goal, obstacle, max_distance)):
         return detour
     ends = (floor(start[0]), floor(start[1])), (floor(goal[0]), floor(goal[1]))
     for window in search_windows(*ends, ceil(max_distance)):
@@ -53,12 +50,12 @@ def find_path(
 
 
 def _find_detour(
-    floors: Floors, start: Waypoint, goal: Waypoint, obstacle: int, max_distance: float
+    floors: Floors, start: Waypoint, goal: Waypoint, obstacle: Tile, max_distance: float
 ) -> list[float] | None:
     """Guess a way around an obstacle on the floor of the start, and return it if the ground leads there."""
-    (x, y, node), (row, column) = start, divmod(obstacle, floors.width)
+    x, y, node = start
     slack, route = min(MAX_DETOUR_TILES, max_distance - dist(start[:2], goal[:2])), [x, y]
-    for point in find_detour(floors.grids[node // floors.area], (x, y), goal[:2], (column, row), slack) or ():
+    for point in find_detour(floors.grids[node // floors.area], (x, y), goal[:2], obstacle, slack) or ():
         if (node := floors.walk(node, route[-2], route[-1], *point, WALL_DISTANCE)[0]) == NONE:
             return None
         route += point
@@ -75,10 +72,10 @@ def _search(floors: Floors, start: int, goal: int, window: Window) -> list[Waypo
     climbs = np.where(links, links - np.arange(1, count + 1, dtype=np.int8)[:, None, None], count)
     graph = CustomGraph(is_free.shape)
     graph.set_heuristic(cardinal=1)
-    for side, step in enumerate(_STEPS):
+    for side, (right, down) in enumerate(STEPS):
         for climb in range(1 - count, count):
             if (condition := climbs[side] == climb).any():
-                graph.add_edge((climb, *step), cost=is_free, condition=condition)
+                graph.add_edge((climb, down, right), cost=is_free, condition=condition)
 
     def index(node: int) -> tuple[int, int, int]:
         row, column = divmod(node % floors.area, floors.width)

@@ -10,13 +10,15 @@ from typing import Final, Protocol, Self
 
 from connserver.protocol.elevations import elevated, elevation_of
 from connserver.protocol.routes import PRECISION, pack_elevated_route, to_units
+from connserver.world.maps.detours import DETOUR_REACH
 from connserver.world.maps.floor_lines import Sheet, first_opaque, profile
 from connserver.world.maps.floor_paths import Waypoint, find_path, free_points, is_pocket
-from connserver.world.maps.floors import NONE, Floors
+from connserver.world.maps.floors import MIN_HEADROOM, NONE, Floors, crossings
 from connserver.world.maps.grid import MAX_POCKETS, MAX_SEARCH_TILES, POCKET_TILES, TOUCH
 from connserver.world.maps.objects import MapObject, Point
 from connserver.world.maps.scene import FLOOR_LAYERS, HEIGHT_STEPS, Scene, ScenePoint
 from connserver.world.maps.scene_queries import SceneQueries
+from connserver.world.maps.sliding import heading_reach, slide_on
 from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap
 
 MAX_POCKET_POINTS: Final = MAX_POCKETS * POCKET_TILES
@@ -99,20 +101,45 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
     def from_scene(self, x: float, y: float, z: float) -> Point:
         return elevated(*super().from_scene(x, y, z), y)
 
-    def pack_route(self, start: float, speed: float, points: Sequence[float]) -> bytes:  # type: ignore[override]
+    def _pack_route(self, start: float, speed: float, points: Sequence[float]) -> bytes:  # type: ignore[override]
         n = self.resolution
         rounded = [to_units(coordinate) * n / PRECISION for coordinate in points]
         corners = list(zip(rounded[::2], rounded[1::2], strict=True))
-        level = self.floor_at(points)._level if len(points) == 2 else self._level  # type: ignore[arg-type]
-        samples = profile(self._floors, corners, self._ground(*points[:2]) if level is None else level)
+        samples = profile(self._floors, corners, self._ground(points[0], points[1]))
         elevations = [(distance / n, self._to_elevation(level)) for distance, level in samples]
         return pack_elevated_route(start, speed, points, elevations)
+
+    def pack_course(self, start: float, speed: float, line: Sequence[float], target: Point) -> bytes:
+        """Pack the route of a projectile: along the ground, or straight at what is visible on another floor."""
+        origin = self.on_ground((line[0], line[1]))
+        if self.leads_to(origin, target) or not self.is_visible(origin, target):
+            return self._pack_route(start, speed, line)
+        first, last = (self._to_elevation(self.floor_at(end)._ground(*end)) for end in (origin, target))
+        return pack_elevated_route(start, speed, line, [(0.0, first), (dist(origin, target), last)])
+
+    # --- areas ---
 
     def objects_at(self, x: float, y: float) -> Sequence[MapObject]:
         if not (areas := self.area_index.at(x, y)):
             return areas
-        elevation = self._to_elevation(self._ground(x, y))
+        elevation = elevation_of(self.on_ground((x, y))) or 0.0
         return [area for area in areas if area.elevations[0] <= elevation < area.elevations[1]]
+
+    def area_borders(self, start: Point, end: Point) -> list[float]:
+        """Like `AreaIndex.borders_along`, including where the ground rises or falls out of an area."""
+        (left, right), (top, bottom) = sorted((start[0], end[0])), sorted((start[1], end[1]))
+        areas = self.area_index.bordering(left, top, right, bottom).union(self.area_index.at(*start))
+        limits = {self._to_level(limit) for area in areas for limit in area.elevations if isfinite(limit)}
+        fractions, floors, n = self.area_index.borders_along(start, end), self._floors, self.resolution
+        node = self.floor_at(start)._node(*start) if limits else NONE
+        for fraction, side in crossings(start[0] * n, start[1] * n, end[0] * n, end[1] * n):
+            former, node = node, floors.linked(node, side)
+            if node == NONE:
+                break
+            low, high = sorted((floors.level[former], floors.level[node]))
+            if low < high and any(low - 1 <= limit <= high + 1 for limit in limits):
+                fractions.append(fraction)
+        return sorted(fractions)
 
     # --- tiles ---
 
@@ -126,6 +153,11 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
             super().set_tile(number, x, y, tile)  # which says why it cannot
         elif node != NONE:
             super().set_tile(self._layer_of(node, number), x, y, tile)
+
+    def floor_of(self, column: int, row: int) -> int | None:
+        """Return the number that the view's floor has in a tile, or None if it has no ground there."""
+        node = self._floors.locate(column, row, self._level)
+        return None if node == NONE else node // self._floors.area
 
     def _layer_of(self, node: int, number: int) -> int:
         return node // self._floors.area * len(FLOOR_LAYERS) + number
@@ -184,19 +216,15 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
 
     def first_obstacle(self, x0: float, y0: float, x1: float, y1: float) -> Point | None:
         n, floors, node = self.resolution, self._floors, self._node(x0, y0)
-        x, y = min(max(x1, 0.0), self.width - TOUCH), min(max(y1, 0.0), self.height - TOUCH)
-        fraction = min(
-            1.0 if x == x1 else (x - x0) / (x1 - x0 or inf), 1.0 if y == y1 else (y - y0) / (y1 - y0 or inf)
-        )
-        x, y = x0 + (x1 - x0) * fraction, y0 + (y1 - y0) * fraction
-        if not (line := self._line(x0, y0, x, y)) or not floors.is_free(node):
-            return (floor(x0 * n) + 0.5) / n, (floor(y0 * n) + 0.5) / n
-        if (tile := floors.walk(node, *line, TOUCH)[1]) != NONE:
-            return self._center_of(tile)
-        if fraction == 1.0:
-            return None
-        x, y = x + (x1 - x) * 1e-6, y + (y1 - y) * 1e-6  # the first tile outside the map
-        return (floor(x * n) + 0.5) / n, (floor(y * n) + 0.5) / n
+        if not isfinite(x0 + y0 + x1 + y1):
+            raise ValueError(f"first_obstacle: ({x0}, {y0}) and ({x1}, {y1}) must be finite")
+        column, row, line = floor(x0 * n), floor(y0 * n), (x0 * n, y0 * n, x1 * n, y1 * n)
+        self._load_around(*line[:2], dist(line[:2], line[2:]))
+        if floors.is_free(node):
+            if (obstacle := floors.walk(node, *line, TOUCH)[1]) is None:
+                return None
+            column, row = obstacle
+        return (column + 0.5) / n, (row + 0.5) / n
 
     def _center_of(self, tile: int) -> Point:
         row, column = divmod(tile, self._floors.width)
@@ -218,8 +246,8 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
 
     def first_wall(self, start: Point, end: Point) -> tuple[float, Point] | None:
         """Like `tile_map.first_wall`, between two points with elevations, which may be in the air."""
-        n, first, last = self.resolution, self.floor_at(start)._level, self.floor_at(end)._level
-        assert first is not None and last is not None
+        n = self.resolution
+        first, last = (self.floor_at(point)._level or 0.0 for point in (start, end))
         self._load_around(start[0] * n, start[1] * n, dist(start, end) * n)
         found = self._first_opaque((start[0] * n, start[1] * n, first), (end[0] * n, end[1] * n, last))
         if found is None:
@@ -238,18 +266,31 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
                 is_open = not area.properties["opaque"]
         return is_open
 
+    def leads_to(self, start: Point, end: Point) -> bool:
+        """Whether a line that follows the ground arrives on the floor of its end, if that has one."""
+        if elevation_of(end) is None or not (self._contains(*start) and self._contains(*end)):
+            return True
+        n, floors = self.resolution, self._floors
+        ends = [(x * n, y * n) for x, y in (start, end)]
+        level = profile(floors, ends, self.floor_at(start)._ground(*start))[-1][1]
+        return abs(level - self.floor_at(end)._ground(*end)) < MIN_HEADROOM / 2
+
+    def are_on_different_floors(self, start: Point, end: Point) -> bool:
+        """Whether either point has ground above or below it that is nearer to the other's elevation."""
+        first, last, n, floors = elevation_of(start), elevation_of(end), self.resolution, self._floors
+        if first is None or last is None or first == last:
+            return False
+        first, last = self._to_level(first), self._to_level(last)
+        tiles = (floors.tile_at(x * n, y * n) for x, y in (start, end))
+        return any(floors.nearest(tile, first) != floors.nearest(tile, last) for tile in tiles)
+
     def distance(self, start: Point, end: Point) -> float:
         """Return the distance in space, or infinity between floors without a line of sight."""
         first, last = elevation_of(start), elevation_of(end)
         if first is None or last is None:
             return dist(start, end)
-        n, floors, levels = self.resolution, self._floors, (self._to_level(first), self._to_level(last))
-        for x, y in (start, end) if first != last else ():
-            tile = floors.tile_at(x * n, y * n)
-            if floors.nearest(tile, levels[0]) != floors.nearest(tile, levels[1]):
-                if not self.is_visible(start, end):
-                    return inf
-                break
+        if self.are_on_different_floors(start, end) and not self.is_visible(start, end):
+            return inf
         return dist((*start, first), (*end, last))
 
     # --- routes ---
@@ -265,7 +306,7 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
             return None
         x0, y0, x1, y1 = [to_units(coordinate) * n / PRECISION for coordinate in (*start, *goal)]
         if built is not None:
-            built.load_line(x0, y0, x1, y1, 0)
+            built.load_line(x0, y0, x1, y1, DETOUR_REACH)
         view, floors = self.floor_at(start), self._floors
         first, last = floors.locate(x0, y0, view._level), floors.locate(x1, y1, view.floor_at(goal)._level)
         if not (floors.is_free(first) and floors.is_free(last)):
@@ -276,4 +317,8 @@ class FloorMap(SceneQueries, TileMap):  # type: ignore[misc]  # it sets the fina
         return path and self._route_in_units(path)
 
     def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
-        raise NotImplementedError(Sheet)
+        n, node = self.resolution, self._node(x, y)
+        distance = min(distance * n, MAX_SEARCH_TILES)
+        self._load_around(x * n, y * n, heading_reach(distance))
+        is_free = Sheet(self._floors, node).is_free if self._floors.is_free(node) else lambda i, j: False
+        return self._route_in_units(slide_on(is_free, x * n, y * n, dx, dy, distance))

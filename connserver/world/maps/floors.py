@@ -22,7 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from connserver.world.maps.chunks import FLOOR_BITS, OPAQUE, SOLID
-from connserver.world.maps.grid import Grid
+from connserver.world.maps.grid import Grid, Tile
 from connserver.world.maps.rays import tile_borders
 from connserver.world.maps.scene import HEIGHT_STEPS, max_rise
 
@@ -37,6 +37,8 @@ NONE: Final = -1
 
 RIGHT, DOWN, LEFT, UP = range(4)
 """The sides of a tile. `side ^ 2` is the opposite one."""
+STEPS: Final = (1, 0), (0, 1), (-1, 0), (0, -1)
+"""The column and row of each side."""
 
 _X_SIDES: Final = ((), (RIGHT,)), ((LEFT,), (LEFT, RIGHT))
 _Y_SIDES: Final = ((), (DOWN,)), ((UP,), (UP, DOWN))
@@ -136,8 +138,10 @@ class Floors:
         node = self.linked(node, side)
         return node if self.flags is None or self.is_free(node) else NONE
 
-    def walk(self, node: int, x0: float, y0: float, x1: float, y1: float, margin: float) -> tuple[int, int]:
-        """Follow a line from a free node. Return its last node and NONE, or NONE and the tile in its way.
+    def walk(
+        self, node: int, x0: float, y0: float, x1: float, y1: float, margin: float
+    ) -> tuple[int, Tile | None]:
+        """Follow a line from a free node. Return its last node, or else NONE and the tile in its way.
 
         As in `Grid.obstacle`, it must keep `margin` from the other tiles in the rectangle of its ends.
         """
@@ -147,7 +151,7 @@ class Floors:
         (left, right), (top, bottom) = sorted((column, floor(x1))), sorted((row, floor(y1)))
         for fraction, side in crossings(x0, y0, x1, y1):
             if (ahead := step(node, side)) == NONE:
-                return NONE, node % self.area + self.offsets[side]
+                return NONE, self._beside(node, side)
             if side & 1:
                 offset, near, row = x0 + dx * fraction - column, reach / abs(dy), row + 2 - side
                 corners = _X_SIDES[offset <= near and column > left][offset >= 1.0 - near and column < right]
@@ -156,11 +160,15 @@ class Floors:
                 corners = _Y_SIDES[offset <= near and row > top][offset >= 1.0 - near and row < bottom]
             for corner in corners:
                 if (beside := step(node, corner)) == NONE:
-                    return NONE, node % self.area + self.offsets[corner]
+                    return NONE, self._beside(node, corner)
                 if not step(beside, side) == self.linked(ahead, corner) != NONE:
-                    return NONE, ahead % self.area + self.offsets[corner]
+                    return NONE, self._beside(ahead, corner)
             node = ahead
-        return node, NONE
+        return node, None
+
+    def _beside(self, node: int, side: int) -> Tile:
+        row, column = divmod(node % self.area, self.width)
+        return column + STEPS[side][0], row + STEPS[side][1]
 
     def level_at(self, node: int, x: float, y: float) -> float:
         """Interpolate between the centers of linked nodes, as docs/reference/netcode.md specifies."""

@@ -265,7 +265,7 @@ class TileMap:
         """Return the map whose queries refer to the floor of a position. Without floors, that is this map."""
         return self
 
-    pack_route = staticmethod(pack_route)
+    _pack_route = staticmethod(pack_route)  # with floors, it adds the elevations of the ground
 
     def to_scene(self, x: float, y: float) -> tuple[float, float, float]:
         """Return the scene position of the ground at a point, with y up. On a flat map, it is (x, 0, y).

@@ -22,7 +22,7 @@ def at(tiles, *position):
 
 def route_between(tiles, start, goal):
     path = tiles.path_between(start, goal)
-    return path and read_route(tiles.floor_at(start).pack_route(0, 1, path))
+    return path and read_route(tiles.floor_at(start)._pack_route(0, 1, path))
 
 
 def ground_along(tiles, route):

@@ -1,0 +1,73 @@
+"""The terrain of a map with floors. A tile's flags have FLOOR_BITS for each floor, so chunks stay as they are."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from mmap import mmap
+from typing import TYPE_CHECKING
+
+from connserver.protocol.elevations import elevation_of
+from connserver.protocol.routes import read_route
+from connserver.world import Entity
+from connserver.world.maps.chunks import CHUNK_AREA, Blocker, ChunkKey
+from connserver.world.maps.floor_queries import FloorMap
+from connserver.world.maps.grid import MAX_SEARCH_TILES
+from connserver.world.places import Point
+from partition.callbacks.world_table import WorldKind
+from partition.features.worlds.terrain.terrain import Terrain, tile_of
+
+if TYPE_CHECKING:
+    from partition.features.worlds.terrain.terrains import Terrains
+
+
+class FloorTerrain(Terrain):
+    """Implements `BuiltTiles`. Its first grid has the flags themselves, and only `in_units` answers queries."""
+
+    CELL_VALUES = bytes(range(256)), Terrain.CELL_VALUES[1]
+
+    def __init__(self, terrains: Terrains, world: WorldKind, place: str) -> None:
+        super().__init__(terrains, world, place)
+        assert self.contents.scene and self.contents.floors
+        self.in_units = self._map = FloorMap(self, self.contents.scene, self.contents.floors, self)
+
+    @property
+    def flags(self) -> bytearray | mmap:
+        return self._cells[0]
+
+    def use_tile(self, x: float, y: float) -> None:
+        super().is_free(x, y)
+
+    def use_path(self, path: Sequence[float]) -> None:
+        if self.draft is not None:
+            self.draft.paths.append((self, tuple(path)))
+
+    def load_line(self, x0: float, y0: float, x1: float, y1: float, margin: int) -> bool:
+        return self._load_line(x0, y0, x1, y1, margin)
+
+    def load_window(self, left: int, top: int, right: int, bottom: int) -> bool:
+        return self._load_window(left, top, right, bottom)
+
+    def is_free(self, x: float, y: float) -> bool:
+        return self._map.is_free(x / self.resolution, y / self.resolution)
+
+    def open_ground(self, point: Point, reach_tiles: int) -> Point | None:
+        view = self._map.floor_at(point)
+        free = view.nearest_open(*point, reach_tiles)
+        if free is None and reach_tiles >= MAX_SEARCH_TILES:
+            return view.nearest_free(*point, reach_tiles / self.resolution)
+        return free
+
+
+def on_own_floor(entity: Entity, footprint: dict[ChunkKey, Blocker]) -> dict[ChunkKey, Blocker]:
+    """Move the tiles of a blocking entity to its floor, and drop those where that has no ground."""
+    tiles, point = entity.DECLARATION.world.map_of(entity.place), read_route(entity.route).destination
+    if not isinstance(tiles, FloorMap):
+        return footprint
+    view = tiles.floor_at(point if elevation_of(point) is not None else entity.spawn_position)
+
+    def lift(key: ChunkKey, indexes: list[int]) -> list[int]:
+        floors = (view.floor_of(*tile_of(key, index)) for index in indexes)
+        pairs = zip(floors, indexes, strict=True)
+        return [floor * CHUNK_AREA + index for floor, index in pairs if floor is not None]
+
+    return {key: (kind, lift(key, indexes)) for key, (kind, indexes) in footprint.items()}
