@@ -56,6 +56,9 @@ const UPKEEP_S = 0.25;
 const STEER_S = 2.0;
 const STEER_REPEAT_S = 1.0;
 const DIAGONAL_RATIO = 0.4142;
+const HEADING_SCALE = 100;
+const SHARP_TURN = 50.0;
+const TURN_LAG = 2.0;
 const CHUNK_TILES = 32;
 const CHUNK_REACH_TILES = 32;
 const MAX_CHUNK_REACH_TILES = 128;
@@ -1211,41 +1214,133 @@ class Trajectory {
   }
 }
 
+// Slanted walls, which are staircases on a grid; see docs/reference/netcode.md, "Sliding along walls".
+// Points are [x, y] in hundredths of a tile, and an axis is an index into them.
+
+const MAX_STEP_TILES = 8, LEAD = 300, MAX_SHORTCUT = 1600, MAX_DEVIATION = 150, CLEARANCE = 6;
+
+const tileOf = coordinate => Math.floor(coordinate / 100);
+
+/** Whether a direction is within about 68° of a wall's. */
+function leadsAlong(wallX, wallY, dx, dy) {
+  const dot = wallX * dx + wallY * dy;
+  return dot > 0 && 7 * dot * dot > (wallX * wallX + wallY * wallY) * (dx * dx + dy * dy);
+}
+
+/**
+ * If the solid tile ahead on an axis is in a step that the direction leads along, returns two points around its corner.
+ * `isOpen(axis, ahead, aside)`: whether a tile is free, counted from the point's in the direction's quadrant.
+ */
+function wayAroundStep(isOpen, point, signs, sizes, axis) {
+  const faceTiles = side => {  // positive if the face ends at an outer corner
+    let count = 1;
+    for (; count <= MAX_STEP_TILES && isOpen(axis, 0, side * count); count++) if (isOpen(axis, 1, side * count)) return count;
+    return -count;
+  };
+  const other = 1 - axis, side = faceTiles(1) > 0 ? 1 : -1, outer = faceTiles(side), inner = faceTiles(-side);
+  const width = outer - inner - 1;
+  if (outer < 0 || inner > 0 || width > MAX_STEP_TILES) return;
+  let depth = 1;
+  while (depth < MAX_STEP_TILES && isOpen(axis, depth + 1, side * outer)) depth++;
+  if (min(width, depth) > 1 || !leadsAlong(depth, side * width, sizes[axis], sizes[other])) return;
+  const corner = [...point];
+  corner[other] = tileOf(point[other]) * 100 + 50 + side * signs[other] * (100 * outer - 25);
+  const beyond = [...corner];
+  beyond[axis] = tileOf(point[axis]) * 100 + (signs[axis] > 0 ? 100 : -1);
+  return [corner, beyond];
+}
+
+/** Returns the first part of a route, of at most `length`. */
+function shorten([first, ...rest], length) {
+  const route = [first];
+  for (const point of rest) {
+    const [x, y] = route.at(-1), dx = point[0] - x, dy = point[1] - y, leg = Math.ceil(Math.sqrt(dx * dx + dy * dy));
+    if (leg > length) return [...route, [x + Math.trunc(dx * length / leg), y + Math.trunc(dy * length / leg)]];
+    route.push(point);
+    length -= leg;
+  }
+  return route;
+}
+
+/** Whether a straight leg from (x, y) to the point `last` can replace those from `first` on. */
+function isShortcut(isFree, [x, y], points, first, last) {
+  const [endX, endY] = points[last], dx = endX - x, dy = endY - y, longer = max(abs(dx), abs(dy));
+  const offset = (px, py) => abs(dx * (py - y) - dy * (px - x));
+  if (longer > MAX_SHORTCUT || points.slice(first, last).some(point => offset(...point) > MAX_DEVIATION * longer)) return false;
+  for (let j = tileOf(min(y, endY)); j <= tileOf(max(y, endY)); j++)
+    for (let i = tileOf(min(x, endX)); i <= tileOf(max(x, endX)); i++)
+      if (offset(i * 100 + 50, j * 100 + 50) <= (50 + CLEARANCE) * (abs(dx) + abs(dy)) && !isFree(i, j)) return false;
+  return true;
+}
+
+/** Replaces the zigzag along steps with shortcuts. `corners` are the indexes of their outer corners. */
+function straighten(isFree, points, corners) {
+  const lead = shorten(points.slice(0, corners[0]).reverse(), LEAD);
+  let index = corners[0] - lead.length;
+  const route = [...points.slice(0, index + 1), lead.at(-1)];
+  while (++index < points.length) {
+    index = corners.filter(corner => corner > index && isShortcut(isFree, route.at(-1), points, index, corner)).pop() ?? index;
+    route.push(points[index]);
+  }
+  return route;
+}
+
 // Sliding along walls, exactly as the server computes it; see docs/reference/netcode.md.
 
-/** The steps along one axis into the next tile if that is open, and otherwise to 0.25 tiles before it. */
-function stepsAlong(position, direction, isOpen) {
-  const inTile = position % 100;
-  if (direction > 0) return isOpen ? 100 - inTile : max(0, 75 - inTile);
-  if (direction < 0) return isOpen ? inTile + 1 : max(0, inTile - 25);
-  return 0;
-}
+const AXES = [0, 1];
 
 /** Returns the points [x0, y0, x1, y1, …] in tiles. `isFree(i, j)` says whether a tile is walkable. */
 function slide(isFree, x, y, dx, dy, length) {
-  const { floor } = Math;
+  const { ceil, floor } = Math;
   if (!isFree(floor(x), floor(y))) return [x, y];
-  let px = min(floor(x * 100 + 0.5), floor(x) * 100 + 99), py = min(floor(y * 100 + 0.5), floor(y) * 100 + 99);
-  let budget = floor(length * 100000 + 0.5), heading;
-  const points = [px / 100, py / 100];
-  for (;;) {
-    const i = floor(px / 100), j = floor(py / 100);
-    let openX = isFree(i + dx, j), openY = isFree(i, j + dy);
-    if (openX && openY && !isFree(i + dx, j + dy)) {  // a corner: pass it on the nearer side
-      openX = stepsAlong(px, dx, true) <= stepsAlong(py, dy, true);
-      openY = !openX;
+  const sizes = [abs(dx), abs(dy)], signs = [dx < 0 ? -1 : 1, dy < 0 ? -1 : 1], longer = max(...sizes);
+  const total = floor(length * 100000 + 0.5), corners = [];
+  let point = [x, y].map(value => min(floor(value * 100 + 0.5), floor(value) * 100 + 99));
+  let points = [], budget = total, leg, carries;
+  const isOpen = (axis, ahead, aside) =>
+    isFree(tileOf(point[0]) + signs[0] * (axis ? aside : ahead), tileOf(point[1]) + signs[1] * (axis ? ahead : aside));
+
+  while (budget >= 1000) {
+    const exits = AXES.map(axis => sizes[axis] ? signs[axis] > 0 ? 100 - point[axis] % 100 : point[axis] % 100 + 1 : 0);
+    const walls = AXES.filter(axis => sizes[axis] && !isOpen(axis, 1, 0));
+    const isCorner = dx && dy && !walls.length && !isOpen(0, 1, 1);  // pass it along the axis that leaves this tile first
+    const closed = isCorner ? [exits[0] * sizes[1] <= exits[1] * sizes[0] ? 1 : 0] : walls;
+    const rooms = exits.map((exit, axis) => closed.includes(axis) ? max(0, exit - (signs[axis] > 0 ? 25 : 26)) : exit);
+    const moving = AXES.filter(axis => rooms[axis]);
+
+    const touched = walls.filter(axis => longer > 1 && !rooms[axis]);
+    const around = touched.map(axis => wayAroundStep(isOpen, point, signs, sizes, axis)).find(Boolean);
+    if (around) {
+      if (!corners.length) budget += floor(budget / 2) + 200000;  // because straightening shortens the route
+      corners.push(points.push(point, around[0]) - 1);
+      budget -= 1000 * (abs(around[1][0] - point[0]) + abs(around[1][1] - point[1]));
+      point = around[1];
+      leg = undefined;
+      continue;
     }
-    const nx = stepsAlong(px, dx, openX), ny = stepsAlong(py, dy, openY), isDiagonal = nx > 0 && ny > 0;
-    const cost = isDiagonal ? 1415 : 1000, steps = min(isDiagonal ? min(nx, ny) : nx + ny, floor(budget / cost));
-    if (!(steps > 0)) return points;
-    budget -= steps * cost;
-    const mx = nx && dx, my = ny && dy;
-    px += mx * steps;
-    py += my * steps;
-    if (heading === 3 * mx + my) points.length -= 2;  // extend the last leg
-    heading = 3 * mx + my;
-    points.push(px / 100, py / 100);
+    const isSlanted = moving.length > 1, cost = isSlanted ? ceil(1000 * Math.sqrt(dx * dx + dy * dy) / longer) : 1000;
+    if (!moving.length || budget < cost || touched.some(axis => !leadsAlong(0, 1, sizes[axis], sizes[1 - axis]))) break;
+
+    // Rounding could move a shallow leg into a solid tile of the row or column that it has just left.
+    const grazes = axis =>
+      3 * sizes[axis] < longer && exits[axis] > 92 && tileOf(points.at(-1)[axis]) !== tileOf(point[axis]) && !isOpen(axis, -1, 1);
+    if (`${moving}` !== leg || AXES.some(grazes)) {
+      points.push(point);
+      leg = `${moving}`;
+      carries = [0, 0];
+    }
+    const rates = AXES.map(axis => isSlanted ? sizes[axis] : rooms[axis] && longer);
+    const count = min(floor(budget / cost), ...moving.map(axis => ceil((rooms[axis] * longer - carries[axis]) / rates[axis])));
+    budget -= count * cost;
+    point = AXES.map(axis => {
+      const progress = carries[axis] + count * rates[axis];
+      carries[axis] = progress % longer;
+      return point[axis] + signs[axis] * floor(progress / longer);
+    });
   }
+  points.push(point);
+  if (corners.length) points = shorten(straighten(isFree, points, corners), floor(total / 1000));
+  return points.filter((each, index) => `${each}` !== `${points[index - 1]}`).flat().map(value => value / 100);
 }
 
 // The inputs of an avatar and their prediction: docs/reference/netcode.md, "Avatar inputs" and "Predicting the avatar".
@@ -1255,16 +1350,35 @@ const WALK = "avatar.walk";
 
 const toHundredths = coordinate => Math.floor(coordinate * 100 + 0.000001);
 
+/** The hundredth at which a heading starts: the nearest one, unless that is in the next tile. */
+function nearestInTile(coordinate, resolution) {
+  const below = toHundredths(coordinate);
+  return coordinate * 100 - below >= 0.5 && (below + 1) * resolution % 100 ? below + 1 : below;
+}
+
+const signOf = (along, across) => abs(along) > DIAGONAL_RATIO * abs(across) ? Math.sign(along) : 0;
+
 class AvatarInputs {
   #link; #number = 0; #ack = 0; #pending = []; #needsResend = false;
-  #held = { dx: 0, dy: 0 }; #steeredAt = 0; #needsSteer = false;
+  #held = [0, 0]; #steered = [0, 0];  // the heading that the player holds, and that of the last steer
+  #steeredAt = 0; #needsSteer = false; #anyAngle;
   #move;  // the last steer or walk; its number is 0 if it was dropped or lost
   zone;  // where inputs go; undefined until the connection's first full snapshot
 
   constructor(link) { this.#link = link; }
 
   get #isOpen() { return this.zone && this.#link.isReady(); }
-  get #isHeld() { return !!(this.#held.dx || this.#held.dy); }
+  get #isHeld() { return this.#held.some(Boolean); }
+
+  /** What the zone takes for a heading: itself, or the nearest of eight directions. */
+  #direction([dx, dy]) { return this.#anyAngle ? [dx, dy] : [signOf(dx, dy), signOf(dy, dx)]; }
+
+  /** A slight turn waits, so that a stick or a camera does not send a steer on every frame. */
+  get #isTurnDue() {
+    const [dx, dy] = this.#direction(this.#held), [sentX, sentY] = this.#direction(this.#steered);
+    const turn = max(abs(dx - sentX), abs(dy - sentY));
+    return turn >= (this.#anyAngle ? SHARP_TURN : 1) || turn * (localTime() - this.#steeredAt) >= TURN_LAG;
+  }
 
   /** Returns the input's number, or 0 if it was dropped. `time`: a server time. */
   send(method, args, time) {
@@ -1287,18 +1401,16 @@ class AvatarInputs {
     this.#needsResend = false;
   }
 
-  /** Holds the nearest of the eight directions. Returns whether that is a change. */
+  /** Holds the direction of a vector. Returns whether a steer is due for it. */
   hold(x, y) {
-    const axis = (along, across) => abs(along) > DIAGONAL_RATIO * abs(across) ? Math.sign(along) : 0;
-    const dx = axis(x, y), dy = axis(y, x);
-    if (dx === this.#held.dx && dy === this.#held.dy) return false;
-    this.#held = { dx, dy };
-    return this.#needsSteer = true;
+    const longer = max(abs(x), abs(y));
+    this.#held = [x, y].map(value => longer < Infinity && Math.floor(value / longer * HEADING_SCALE + 0.5) || 0);
+    return this.#isTurnDue;
   }
 
   /** Forgets the held direction without stopping the avatar. */
   release() {
-    this.#held = { dx: 0, dy: 0 };
+    this.#held = this.#steered = [0, 0];
     this.#needsSteer = false;
   }
 
@@ -1326,8 +1438,9 @@ class AvatarInputs {
   }
 
   /** A full snapshot has arrived from `zone`, which may lack the inputs that went elsewhere. */
-  redirect(zone) {
+  redirect(zone, anyAngle) {
     this.zone = zone;
+    this.#anyAngle = anyAngle;
     this.#needsResend = true;
     this.steerAgain();
   }
@@ -1337,13 +1450,14 @@ class AvatarInputs {
     const now = localTime(), move = this.#move, isSteer = move?.method === STEER;
     this.#pending = this.#pending.filter(input => now - input.sentAt <= PENDING_S);
     const isPending = this.#pending.includes(move), isLost = move && !isPending && (!move.number || move.number > this.#ack);
-    this.#needsSteer ||= isSteer && isLost;
+    this.#needsSteer ||= isSteer && isLost || this.#isTurnDue;
     // While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
     if (!(isSteer && isPending) && now - this.#steeredAt >= STEER_REPEAT_S) this.steerAgain();
     if (!this.#isOpen) return;
     this.#resend();
     if (this.#needsSteer) {
-      this.send(STEER, this.#held, time);
+      const [dx, dy] = this.#direction(this.#steered = this.#held);
+      this.send(STEER, { dx, dy }, time);
       this.#needsSteer = false;
       this.#steeredAt = now;
     } else if (isLost) this.send(WALK, move.args, move.time);
@@ -1354,7 +1468,8 @@ class AvatarInputs {
     const n = map.resolution, isFree = (i, j) => map.isFree(i / n, j / n) !== false;
     for (const { method, args, time } of this.#pending) {
       if (method !== STEER) continue;
-      const start = max(time, route.start), [x, y] = route.position(start).map(value => toHundredths(value) / 100);
+      const start = max(time, route.start), round = max(abs(args.dx), abs(args.dy)) > 1 ? nearestInTile : toHundredths;
+      const [x, y] = route.position(start).map(value => round(value, n) / 100);
       const points = slide(isFree, x * n, y * n, args.dx, args.dy, speed * STEER_S * n).map(value => value / n);
       route = new Route([Math.round(start * 1000), Math.round(speed * 100), ...points.map(toHundredths)]);
     }
@@ -1600,7 +1715,7 @@ export class World {
     if (hasMoved) this.#inputs.teleported();
     if (all) {
       this.#epoch = epoch;
-      this.#inputs.redirect(zone);
+      this.#inputs.redirect(zone, world.any_angle);
     }
     const { renderTime } = this, modified = new Set(), wait = hasMoved ? 0 : min(t - renderTime, this.#delay);
     const later = { dueAt: localTime() + wait, leaving: [], events: [] }, isDelayed = wait > 0 || this.#delayed.length;

@@ -3,7 +3,7 @@
 Start with `world` and `entity`. This package is the API that games use; `partition/features/worlds/` runs it.
 """
 
-from connserver.world.avatar import Avatar
+from connserver.world.avatar import Avatar, Heading
 from connserver.world.checked_entity import CheckedEntity
 from connserver.world.entity import Entity
 from connserver.world.fields import nearby, own
@@ -16,6 +16,7 @@ __all__ = [
     "Avatar",
     "CheckedEntity",
     "Entity",
+    "Heading",
     "MapObject",
     "Marker",
     "NewChunk",

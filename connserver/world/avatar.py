@@ -15,10 +15,13 @@ from collections.abc import Iterable
 from math import ceil, dist
 from typing import Annotated, Any, Final
 
+from connserver.client_constants import HEADING_SCALE
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.plugin.context import Context, Target
 from connserver.plugin.results import Result
 from connserver.plugin.rooms import method
 from connserver.protocol.annotations import Bounds
+from connserver.protocol.headings import is_heading, nearest_of_eight
 from connserver.protocol.objects import Object, transient
 from connserver.protocol.references import Ref
 from connserver.protocol.routes import PRECISION, pack_route, read_route, to_units
@@ -48,6 +51,10 @@ CLICK_RANGE: Final = 2
 """A click on a solid tile leads to a free one within this distance."""
 
 Direction = Annotated[int, Bounds(min=-1, max=1)]
+"""A component of one of eight directions, for an override of `Avatar.steer` that takes no others."""
+
+Heading = Annotated[int, Bounds(min=-HEADING_SCALE, max=HEADING_SCALE)]
+"""A component of a direction at any angle: an integer from -100 to 100. See `Avatar.steer`."""
 
 
 class Avatar(Entity):
@@ -122,13 +129,20 @@ class Avatar(Entity):
             self.walk_to(*goal)
 
     @method(STEER, fast=True, rate_hz=40)
-    def steer(self, ctx: Context, dx: Direction, dy: Direction) -> None:
-        """Walk in the direction of the keys that the player holds, sliding along walls; (0, 0) stops."""
+    def steer(self, ctx: Context, dx: Heading, dy: Heading) -> None:
+        """Walk in the direction that the player holds, at full speed and sliding along walls; (0, 0) stops.
+
+        Only the angle of (dx, dy) matters; see `TileMap.slide`. An override gets any angle if it annotates
+        both as `Heading`. Otherwise, client libraries send it the nearest of eight directions, as -1, 0 or 1.
+        """
+        if (has_heading := is_heading(dx, dy)) and ctx.level < FeatureLevel.RETRIES:
+            # After a failover or a crossing, the previous release could not continue this `hold`.
+            (dx, dy), has_heading = nearest_of_eight(dx, dy), False
         present, age_s = running.get().present, ctx.now - ctx.render_time
         self.cs_input_lag_s = min(max(LAG_MARGIN * age_s, LAG_DECAY * self.cs_input_lag_s), MAX_LAG_S)
         time = max(present - min(age_s, MAX_STEER_DELAY_S), self._final_time(present))
         tiles, speed = self.tiles, self._checked_speed(None)
-        start, x, y = self._departure(tiles, round(time, 3))
+        start, x, y = self._departure(tiles, round(time, 3), to_nearest=has_heading)
         if self._has_intent and self.cs_intent != LAND:
             self._cs_set_intent(f"{HOLD} {dx} {dy} {start + STEER_S:.3f}" if dx or dy else "")
         self.route = pack_route(start, speed, tiles.slide(x, y, dx, dy, speed * STEER_S))
@@ -171,7 +185,7 @@ class Avatar(Entity):
         final = start if start > final_at else final_at
         return final if final < present else present
 
-    def _departure(self, tiles: TileMap, time: float) -> tuple[float, float, float]:
+    def _departure(self, tiles: TileMap, time: float, to_nearest: bool = False) -> tuple[float, float, float]:
         route = read_route(self.route)
         x, y = exact = route.position(time)
         if not tiles.is_free(x, y) and not self.DECLARATION.world.editable:
@@ -180,7 +194,10 @@ class Avatar(Entity):
             time = min(route.start, time + STEER_S)
         # The point is rounded as clients predict it, which can move it ahead. The route then starts as much
         # later as walking there would take, or repeating an input would be faster than holding a key.
-        x, y = to_units(x) / PRECISION, to_units(y) / PRECISION
+        if to_nearest:
+            x, y = _round_within_tile(x, tiles.resolution), _round_within_tile(y, tiles.resolution)
+        else:
+            x, y = to_units(x) / PRECISION, to_units(y) / PRECISION
         if time < route.end and route.speed:
             corner = route.last_corner(time)
             if (ahead := dist(corner, (x, y)) - dist(corner, exact)) > 0.0:
@@ -197,3 +214,10 @@ class Avatar(Entity):
     def _export(self, ctx: Context) -> dict[str, Any]:
         """Return the game's fields, for an export of the user's data."""
         return running.get().entities.export(self)
+
+
+def _round_within_tile(coordinate: float, resolution: int) -> float:
+    """Round to the nearest hundredth. Rounding down would pull a player who keeps turning to one side."""
+    units = to_units(coordinate)
+    rounds_up = coordinate * PRECISION - units >= 0.5 and (units + 1) * resolution % PRECISION != 0
+    return (units + rounds_up) / PRECISION

@@ -16,7 +16,7 @@ DETOUR: Final = "detour"
 """`detour X Y REACH`: the route ends before a new wall, and a path to this goal has yet to be found."""
 
 HOLD: Final = "hold"
-"""`hold DX DY UNTIL`: the player holds a key, which counts until this world time."""
+"""`hold DX DY UNTIL`: the player holds this direction of `avatar.steer`, until this world time."""
 
 LAND: Final = "land"
 """The entity was put on a tile that the group did not know, and has yet to be moved to a free one."""

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, TypeAlias, Union, get_args, get_origin
 from msgspec import Struct
 
 from connserver.protocol.objects import Object
-from connserver.world import Entity, Projectile
+from connserver.world import Entity, Heading, Projectile
+from connserver.world.avatar import STEER
 from connserver.world.declarations import EntityDeclaration, FlightDeclaration, WorldDeclaration
 from connserver.world.maps.chunks import OPAQUE, SOLID
 from partition.objects.kinds import Kind
@@ -111,6 +112,13 @@ class WorldKind(Struct, frozen=True, kw_only=True, eq=False):
         return {
             each.stored_name: SOLID | OPAQUE if each.opaque else SOLID for each in declared if each.blocks
         }
+
+    @property
+    def takes_headings(self) -> bool:
+        """Whether the avatar steers at any angle. An override with a plain `int` may expect -1, 0 or 1."""
+        steer = self.methods.get(STEER)
+        parameters = steer.signature.parameters if steer is not None else ()
+        return {each.name for each in parameters if each.annotation == Heading} >= {"dx", "dy"}
 
     @property
     def new_features(self) -> list[str]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from connserver.client.worlds.tiles import WorldMap
 from connserver.errors import ClientError
+from connserver.protocol.headings import nearest_of_eight, to_heading
 from connserver.protocol.model import Message, Value
 from connserver.protocol.world_state import SeenEntity, WorldEvent, WorldState
 
@@ -126,8 +127,14 @@ class WorldView:
         """Send the input `avatar.walk`, as a click on this point does."""
         self.input("avatar.walk", x=x, y=y)
 
-    def steer(self, dx: int, dy: int) -> None:
-        """Send the input `avatar.steer`, as keys do. The avatar walks for up to two seconds; (0, 0) stops."""
+    def steer(self, dx: float, dy: float) -> None:
+        """Send `avatar.steer` for any vector, as a client library does.
+
+        The avatar walks in that direction for up to two seconds; (0, 0) stops.
+        """
+        dx, dy = to_heading(dx, dy)
+        if not self._state.description.get("any_angle"):
+            dx, dy = nearest_of_eight(dx, dy)
         self.input("avatar.steer", dx=dx, dy=dy)
 
     def leave(self) -> None:

@@ -1,5 +1,5 @@
 // The inputs of an avatar and their prediction: docs/reference/netcode.md, "Avatar inputs" and "Predicting the avatar".
-import { DIAGONAL_RATIO, PENDING_S, STEER_REPEAT_S, STEER_S } from "./constants.js";
+import { DIAGONAL_RATIO, HEADING_SCALE, PENDING_S, SHARP_TURN, STEER_REPEAT_S, STEER_S, TURN_LAG } from "./constants.js";
 import { Route } from "./route.js";
 import { slide } from "./slide.js";
 import { abs, copy, localTime, max } from "./values.js";
@@ -9,16 +9,35 @@ export const WALK = "avatar.walk";
 
 const toHundredths = coordinate => Math.floor(coordinate * 100 + 0.000001);
 
+/** The hundredth at which a heading starts: the nearest one, unless that is in the next tile. */
+function nearestInTile(coordinate, resolution) {
+  const below = toHundredths(coordinate);
+  return coordinate * 100 - below >= 0.5 && (below + 1) * resolution % 100 ? below + 1 : below;
+}
+
+const signOf = (along, across) => abs(along) > DIAGONAL_RATIO * abs(across) ? Math.sign(along) : 0;
+
 export class AvatarInputs {
   #link; #number = 0; #ack = 0; #pending = []; #needsResend = false;
-  #held = { dx: 0, dy: 0 }; #steeredAt = 0; #needsSteer = false;
+  #held = [0, 0]; #steered = [0, 0];  // the heading that the player holds, and that of the last steer
+  #steeredAt = 0; #needsSteer = false; #anyAngle;
   #move;  // the last steer or walk; its number is 0 if it was dropped or lost
   zone;  // where inputs go; undefined until the connection's first full snapshot
 
   constructor(link) { this.#link = link; }
 
   get #isOpen() { return this.zone && this.#link.isReady(); }
-  get #isHeld() { return !!(this.#held.dx || this.#held.dy); }
+  get #isHeld() { return this.#held.some(Boolean); }
+
+  /** What the zone takes for a heading: itself, or the nearest of eight directions. */
+  #direction([dx, dy]) { return this.#anyAngle ? [dx, dy] : [signOf(dx, dy), signOf(dy, dx)]; }
+
+  /** A slight turn waits, so that a stick or a camera does not send a steer on every frame. */
+  get #isTurnDue() {
+    const [dx, dy] = this.#direction(this.#held), [sentX, sentY] = this.#direction(this.#steered);
+    const turn = max(abs(dx - sentX), abs(dy - sentY));
+    return turn >= (this.#anyAngle ? SHARP_TURN : 1) || turn * (localTime() - this.#steeredAt) >= TURN_LAG;
+  }
 
   /** Returns the input's number, or 0 if it was dropped. `time`: a server time. */
   send(method, args, time) {
@@ -41,18 +60,16 @@ export class AvatarInputs {
     this.#needsResend = false;
   }
 
-  /** Holds the nearest of the eight directions. Returns whether that is a change. */
+  /** Holds the direction of a vector. Returns whether a steer is due for it. */
   hold(x, y) {
-    const axis = (along, across) => abs(along) > DIAGONAL_RATIO * abs(across) ? Math.sign(along) : 0;
-    const dx = axis(x, y), dy = axis(y, x);
-    if (dx === this.#held.dx && dy === this.#held.dy) return false;
-    this.#held = { dx, dy };
-    return this.#needsSteer = true;
+    const longer = max(abs(x), abs(y));
+    this.#held = [x, y].map(value => longer < Infinity && Math.floor(value / longer * HEADING_SCALE + 0.5) || 0);
+    return this.#isTurnDue;
   }
 
   /** Forgets the held direction without stopping the avatar. */
   release() {
-    this.#held = { dx: 0, dy: 0 };
+    this.#held = this.#steered = [0, 0];
     this.#needsSteer = false;
   }
 
@@ -80,8 +97,9 @@ export class AvatarInputs {
   }
 
   /** A full snapshot has arrived from `zone`, which may lack the inputs that went elsewhere. */
-  redirect(zone) {
+  redirect(zone, anyAngle) {
     this.zone = zone;
+    this.#anyAngle = anyAngle;
     this.#needsResend = true;
     this.steerAgain();
   }
@@ -91,13 +109,14 @@ export class AvatarInputs {
     const now = localTime(), move = this.#move, isSteer = move?.method === STEER;
     this.#pending = this.#pending.filter(input => now - input.sentAt <= PENDING_S);
     const isPending = this.#pending.includes(move), isLost = move && !isPending && (!move.number || move.number > this.#ack);
-    this.#needsSteer ||= isSteer && isLost;
+    this.#needsSteer ||= isSteer && isLost || this.#isTurnDue;
     // While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
     if (!(isSteer && isPending) && now - this.#steeredAt >= STEER_REPEAT_S) this.steerAgain();
     if (!this.#isOpen) return;
     this.#resend();
     if (this.#needsSteer) {
-      this.send(STEER, this.#held, time);
+      const [dx, dy] = this.#direction(this.#steered = this.#held);
+      this.send(STEER, { dx, dy }, time);
       this.#needsSteer = false;
       this.#steeredAt = now;
     } else if (isLost) this.send(WALK, move.args, move.time);
@@ -108,7 +127,8 @@ export class AvatarInputs {
     const n = map.resolution, isFree = (i, j) => map.isFree(i / n, j / n) !== false;
     for (const { method, args, time } of this.#pending) {
       if (method !== STEER) continue;
-      const start = max(time, route.start), [x, y] = route.position(start).map(value => toHundredths(value) / 100);
+      const start = max(time, route.start), round = max(abs(args.dx), abs(args.dy)) > 1 ? nearestInTile : toHundredths;
+      const [x, y] = route.position(start).map(value => round(value, n) / 100);
       const points = slide(isFree, x * n, y * n, args.dx, args.dy, speed * STEER_S * n).map(value => value / n);
       route = new Route([Math.round(start * 1000), Math.round(speed * 100), ...points.map(toHundredths)]);
     }

@@ -139,7 +139,7 @@ export class World {
     if (hasMoved) this.#inputs.teleported();
     if (all) {
       this.#epoch = epoch;
-      this.#inputs.redirect(zone);
+      this.#inputs.redirect(zone, world.any_angle);
     }
     const { renderTime } = this, modified = new Set(), wait = hasMoved ? 0 : min(t - renderTime, this.#delay);
     const later = { dueAt: localTime() + wait, leaving: [], events: [] }, isDelayed = wait > 0 || this.#delayed.length;

@@ -15,6 +15,8 @@ namespace ConnServer
 
         /// <summary>Where inputs go; null until the connection's first full snapshot.</summary>
         public string Zone;
+        /// <summary>Whether the zone takes headings.</summary>
+        public bool AnyAngle;
 
         readonly Client client;
         readonly InputWriter writer;
@@ -23,7 +25,8 @@ namespace ConnServer
         /// <summary>The last steer or walk. Its number is 0 if it was dropped or lost.</summary>
         Input move;
         bool needsResend;
-        int heldX, heldY;
+        /// <summary>The heading that the player holds, and that of the last steer.</summary>
+        Pair held, steered;
         bool needsSteer;
         double steeredAt = double.NegativeInfinity;
 
@@ -45,7 +48,7 @@ namespace ConnServer
         }
 
         bool IsOpen => Zone != null && client.State == ClientState.Ready;
-        bool IsHeld => heldX != 0 || heldY != 0;
+        bool IsHeld => held.Longer != 0;
 
         /// <summary>Returns the input's number, or 0 if it was dropped. The time is the server's.</summary>
         public long Send(string method, Map args, double time)
@@ -71,22 +74,21 @@ namespace ConnServer
             return input.Number;
         }
 
-        /// <summary>Holds the nearest of the eight directions. Returns whether that is a change.</summary>
+        /// <summary>Holds the direction of a vector. Returns whether a steer is due for it.</summary>
         public bool Hold(double x, double y)
         {
-            int dx = Axis(x, y), dy = Axis(y, x);
-            if (dx == heldX && dy == heldY)
-                return false;
-            heldX = dx;
-            heldY = dy;
-            needsSteer = true;
-            return true;
+            double longer = Math.Max(Math.Abs(x), Math.Abs(y));
+            held = longer > 0 && longer < double.PositiveInfinity
+                ? new Pair(
+                    (int)Math.Floor(x / longer * HeadingScale + 0.5), (int)Math.Floor(y / longer * HeadingScale + 0.5))
+                : default(Pair);
+            return IsTurnDue();
         }
 
         /// <summary>Forgets the held direction, with or without stopping the avatar.</summary>
         public void Release(bool stops)
         {
-            heldX = heldY = 0;
+            held = steered = default(Pair);
             needsSteer = stops;
         }
 
@@ -138,7 +140,7 @@ namespace ConnServer
                 pending.RemoveAt(0);
             bool isSteer = move?.Method == Steer, isPending = pending.Contains(move);
             bool isLost = move != null && !isPending && (move.Number == 0 || move.Number > ack);
-            needsSteer |= isSteer && isLost;
+            needsSteer |= (isSteer && isLost) || IsTurnDue();
             // While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
             if (!(isSteer && isPending) && now - steeredAt >= SteerRepeatS)
                 SteerAgain();
@@ -148,7 +150,9 @@ namespace ConnServer
                 Send(Walk, move.Args, move.Time);
             if (!IsOpen || !needsSteer)
                 return pending.Count < count;
-            Send(Steer, new Map { ["dx"] = heldX, ["dy"] = heldY }, serverTime);
+            var direction = Direction(held);
+            Send(Steer, new Map { ["dx"] = direction.X, ["dy"] = direction.Y }, serverTime);
+            steered = held;
             needsSteer = false;
             steeredAt = now;
             return true;
@@ -163,16 +167,41 @@ namespace ConnServer
                     continue;
                 double start = Math.Max(input.Time, route.Start);
                 var from = route.Position(start);
-                double x = Hundredths(from.X) / 100, y = Hundredths(from.Y) / 100;
-                int dx = Math.Sign(input.Args.GetNumber("dx")), dy = Math.Sign(input.Args.GetNumber("dy"));
-                var numbers = new List<object> { Round(start * 1000), Round(speed * 100) };
+                int dx = Component(input.Args.GetNumber("dx")), dy = Component(input.Args.GetNumber("dy"));
                 int n = map.Resolution;
+                bool isHeading = new Pair(dx, dy).Longer > 1;
+                double x = Departure(from.X, isHeading, n), y = Departure(from.Y, isHeading, n);
+                var numbers = new List<object> { Round(start * 1000), Round(speed * 100) };
                 foreach (double coordinate in Sliding.Slide(map.IsSolid, x * n, y * n, dx, dy, speed * SteerS * n))
                     numbers.Add(Hundredths(coordinate / n));
                 route = new Route(numbers);
             }
             return route;
         }
+
+        /// <summary>What the zone takes for a heading: itself, or the nearest of eight directions.</summary>
+        Pair Direction(Pair heading) =>
+            AnyAngle ? heading : new Pair(Axis(heading.X, heading.Y), Axis(heading.Y, heading.X));
+
+        /// <summary>A slight turn waits, so that a stick or a camera does not send a steer on every frame.</summary>
+        bool IsTurnDue()
+        {
+            int turn = (Direction(held) - Direction(steered)).Longer;
+            return turn > 0 && (!AnyAngle || turn >= SharpTurn || turn * (Shares.Clock() - steeredAt) >= TurnLag);
+        }
+
+        /// <summary>
+        /// Rounds down, except that a heading starts at the nearest hundredth unless that is in the next tile.
+        /// </summary>
+        static double Departure(double coordinate, bool isHeading, int resolution)
+        {
+            double below = Hundredths(coordinate);
+            bool roundsUp = isHeading && coordinate * 100 - below >= 0.5 && (below + 1) * resolution % 100 != 0;
+            return (roundsUp ? below + 1 : below) / 100;
+        }
+
+        /// <summary>Keeps what a game has passed to <c>Input</c> within the range that the server accepts.</summary>
+        static int Component(double given) => (int)Math.Max(-HeadingScale, Math.Min(given, HeadingScale));
 
         static int Axis(double along, double across) =>
             Math.Abs(along) > DiagonalRatio * Math.Abs(across) ? Math.Sign(along) : 0;

@@ -54,6 +54,9 @@ namespace ConnServer
         public const double SteerS = 2.0;
         public const double SteerRepeatS = 1.0;
         public const double DiagonalRatio = 0.4142;
+        public const int HeadingScale = 100;
+        public const double SharpTurn = 50.0;
+        public const double TurnLag = 2.0;
         public const int ChunkTiles = 32;
         public const int ChunkReachTiles = 32;
         public const int MaxChunkReachTiles = 128;

@@ -47,6 +47,7 @@ namespace ConnServer
             {
                 isNewPlace = Describe(frame.GetMap("world"));
                 epoch = frame.GetInteger("epoch");
+                inputs.AnyAngle = frame.GetMap("world").GetFlag("any_angle");
                 inputs.Redirect(frame.GetText("room"));
             }
             SetTiles(frame);

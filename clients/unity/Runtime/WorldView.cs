@@ -92,8 +92,11 @@ namespace ConnServer
         /// <summary>The entity with this ID; null if it is not in view.</summary>
         public WorldEntity Find(string id) => entities.TryGetValue(id, out var entity) ? entity : null;
 
-        /// <summary>Walks in the nearest of eight directions until the next call; (0, 0) stops.</summary>
-        /// <remarks>The movement is predicted. Only changes are sent, so you can call it on every frame.</remarks>
+        /// <summary>Walks in the direction of a vector until the next call, at full speed; (0, 0) stops.</summary>
+        /// <remarks>
+        /// The movement is predicted. Only changes are sent, and slight ones less often, so you can call it on
+        /// every frame.
+        /// </remarks>
         public void Steer(double dx, double dy)
         {
             if (inputs.Hold(dx, dy))

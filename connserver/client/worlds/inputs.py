@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 
 from connserver.client.shares import local_time
 from connserver.client.worlds.link import Link
-from connserver.client_constants import DIAGONAL_RATIO, PENDING_S, STEER_REPEAT_S
+from connserver.client_constants import PENDING_S, SHARP_TURN, STEER_REPEAT_S, TURN_LAG
+from connserver.protocol.headings import nearest_of_eight, to_heading
 from connserver.protocol.model import Message
 
 STEER: Final = "avatar.steer"
@@ -26,7 +27,10 @@ class AvatarInputs:
     """Numbers inputs, repeats them in the avatar's next zone, and keeps a held direction alive."""
 
     def __init__(self, link: Link) -> None:
-        self.held = (0, 0)
+        self.any_angle = False
+        """Whether the zone takes headings."""
+        self._held = self._steered = (0, 0)
+        """The heading that the player holds, and the one with which the last steer was sent."""
         self._link = link
         self._zone = ""
         self._number = self._ack = 0
@@ -39,7 +43,7 @@ class AvatarInputs:
     @property
     def needs_upkeep(self) -> bool:
         """Whether `flush` can have something to do before the next frame."""
-        is_due = self._needs_resend or self._needs_steer or self.held != (0, 0)
+        is_due = self._needs_resend or self._needs_steer or self._held != (0, 0)
         return is_due or self._is_move_unconfirmed
 
     @property
@@ -70,19 +74,26 @@ class AvatarInputs:
             [self._zone, each.number, each.method, each.args, each.time]
         )
 
-    def hold(self, x: float, y: float) -> None:
-        """Hold the nearest of the eight directions."""
-        held = _sign(x, y), _sign(y, x)
-        if held != self.held:
-            self.held, self._needs_steer = held, True
+    def hold(self, x: float, y: float) -> bool:
+        """Hold the direction of a vector. Returns whether a steer is due for it."""
+        self._held = to_heading(x, y)
+        return self._is_turn_due()
+
+    def _is_turn_due(self) -> bool:
+        """A slight turn waits, so that a stick or a camera does not send a steer on every frame."""
+        held, steered = self._held, self._steered
+        if not self.any_angle:
+            return nearest_of_eight(*held) != nearest_of_eight(*steered)
+        turn = max(abs(held[0] - steered[0]), abs(held[1] - steered[1]))
+        return turn >= SHARP_TURN or turn * (local_time() - self._steered_at) >= TURN_LAG
 
     def release(self) -> None:
         """Forget the held direction without stopping the avatar."""
-        self.held, self._needs_steer = (0, 0), False
+        self._held, self._steered, self._needs_steer = (0, 0), (0, 0), False
 
     def steer_again(self) -> None:
         """Note that the avatar's route may no longer follow the held direction."""
-        self._needs_steer |= self.held != (0, 0)
+        self._needs_steer |= self._held != (0, 0)
 
     def teleported(self) -> None:
         """Note that the avatar has left the place that its player last clicked on."""
@@ -113,18 +124,15 @@ class AvatarInputs:
         self._pending = [each for each in self._pending if now - each.sent_at <= PENDING_S]
         is_steer, is_pending = move is not None and move.method == STEER, move in self._pending
         is_lost = self._is_move_unconfirmed and not is_pending
-        self._needs_steer |= is_steer and is_lost
+        self._needs_steer |= (is_steer and is_lost) or self._is_turn_due()
         # While a steer is unacknowledged, as in a failover, repeating it only adds movement to take back.
         if not (is_steer and is_pending) and now - self._steered_at >= STEER_REPEAT_S:
             self.steer_again()
         if self._needs_resend:
             self._needs_resend = not all(map(self._write, self._pending))
         if self._needs_steer:
-            if self._send(STEER, {"dx": self.held[0], "dy": self.held[1]}, self._link.now()):
-                self._needs_steer, self._steered_at = False, now
+            dx, dy = self._held if self.any_angle else nearest_of_eight(*self._held)
+            if self._send(STEER, {"dx": dx, "dy": dy}, self._link.now()):
+                self._needs_steer, self._steered, self._steered_at = False, self._held, now
         elif is_lost and move is not None:
             self._send(WALK, move.args, move.time)
-
-
-def _sign(along: float, across: float) -> int:
-    return (1 if along > 0 else -1) if abs(along) > DIAGONAL_RATIO * abs(across) else 0

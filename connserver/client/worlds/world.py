@@ -148,13 +148,11 @@ class World(Generic[S]):
         return self.input(WALK, x=x, y=y)
 
     def steer(self, dx: float, dy: float) -> None:
-        """Walk in the nearest of eight directions until the next call; (0, 0) stops.
+        """Walk in the direction of a vector until the next call, at full speed; (0, 0) stops.
 
-        Only changes are sent, so it can be called on every frame.
+        Only changes are sent, and slight ones less often, so it can be called on every frame.
         """
-        held = self._inputs.held
-        self._inputs.hold(dx, dy)
-        if self._inputs.held != held:
+        if self._inputs.hold(dx, dy):
             self._update()
 
     def input(self, method: str, /, **fields: Value) -> int:
@@ -218,6 +216,7 @@ class World(Generic[S]):
             return False
         inputs.acknowledge(state.ack, changes.lost)
         if changes.is_full:
+            inputs.any_angle = bool(state.description.get("any_angle"))
             inputs.redirect(state.zone)
         is_new_place = changes.is_full and self._set_map(state.description["map"])
         if changes.squares:

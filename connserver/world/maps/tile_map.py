@@ -249,10 +249,13 @@ class TileMap:
         return self._pathfinder.find(x0, y0, x1, y1, max_distance)
 
     def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
-        """Return the route of a steered avatar: in direction (dx, dy), each -1, 0 or 1, for `distance`.
+        """Return the route of a steered avatar: in direction (dx, dy), for `distance`.
 
-        A diagonal slides along walls. The route ends 0.25 tiles before a wall, and has only its start if
+        The components are integers from -100 to 100, so (100, 36) is at 20°. The route slides along walls,
+        also slanted ones, and ends 0.25 tiles before a wall that it meets head-on. It has only its start if
         no movement is possible. Coordinates are rounded to 1/100.
+
+        If both components are -1, 0 or 1, only a diagonal slides, and every inner corner stops it.
         """
         return slide(self._solid, x, y, dx, dy, distance)
 

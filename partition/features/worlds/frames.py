@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from connserver.cluster.feature_levels import FeatureLevel
 from connserver.protocol.packing import array_header, map_header, reusable_packer
 from connserver.world.places import split_place
 from partition.features.worlds.crowds import Crowd
@@ -70,7 +71,8 @@ class Publication:
     In its methods, `fields` are packed items of the frame's map, and `values` are those of its `set`.
     """
 
-    def __init__(self, zone: Zone, turn: TurnBuilder, terrains: Terrains | None = None) -> None:
+    def __init__(self, zone: Zone, turn: TurnBuilder, level: int, terrains: Terrains | None = None) -> None:
+        self._level = level
         self._terrains = terrains
         self._zone = zone
         self._turn = turn
@@ -234,6 +236,8 @@ class Publication:
                 **editable,
             },
         }
+        if world.takes_headings and self._level >= FeatureLevel.RETRIES:
+            description["any_angle"] = True
         return _pack({"world": description})[1:]
 
     def _pack_frame(

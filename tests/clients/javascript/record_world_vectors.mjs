@@ -15,6 +15,12 @@ const hit = at => ({ at, input: "realm.hit", args: {} });
 const orcDies = (at, t = at) =>
   receive(at, frame({}, { t: OFFSET + t, gone: [["near", "orc"]], events: [["died", "orc", 900, 500, {}], ["swing", "me", 1050, 1050, {}]] }));
 const walker = { orc: orc(99.5, 4, 5, 5, 25, 5) };
+/** The first frame of a zone that takes headings. */
+const anyAngle = (more, map) => {
+  const message = whole({ self }, more, map);
+  return { ...message, world: { ...message.world, any_angle: true } };
+};
+const slantedWall = { ...chunk(0), solid: Array.from({ length: 32 }, (_, row) => row < 22 ? 0 : 2 ** Math.min(32, 3 * row - 42) - 1) };
 
 const SCENARIOS = {
   "a route is played back": [first({ orc: orc(100, 4, 5, 5, 6, 5, 6, 5, 7, 6) }), ...draws(100, 14)],
@@ -67,6 +73,16 @@ const SCENARIOS = {
     receive(100.25, frame({}, { tiles: [[12, 10, 1, [1], [[5, 1]]]] })), ...draws(100.2, 7)],
   "a wall on a 3D map": [receive(100, whole({ self }, {}, { scene: { origin: [-16, -2, 32], resolution: 2 } })),
     { at: 100.05, chunk: chunk(24) }, steer(100.1, 1, 1), ...draws(100.2, 9, 0.2)],
+  "steering at any angle": [receive(100, anyAngle()), steer(100.1, 3, 1), steer(100.333, -0.002, -0.007), steer(100.577, 1, 1), steer(100.8, 0, 0),
+    ...draws(100, 14)],
+  "slight turns wait, and sharp ones do not": [receive(100, anyAngle()), steer(100.1, 1, 0), steer(100.12, 1, 0.1), steer(100.28, 1, 0.1), steer(100.32, 1, 0.1),
+    steer(100.33, 1, 0.7), steer(100.34, 1, 0.5), ...upkeeps(100.5, 1), steer(100.6, 1, 0.51), ...upkeeps(101.3, 1), steer(101.35, 0, 0), ...draws(100.1, 9, 0.15)],
+  "a heading starts in its own tile": [receive(100, anyAngle({}, { scene: { origin: [0, 0, 0], resolution: 2 } })), steer(100.1, 1, 0), steer(100.349, 0, 1),
+    ...draws(100.4, 4, 0.2)],
+  "a slanted wall on a 3D map": [receive(100, anyAngle({}, { scene: { origin: [0, 0, 0], resolution: 2 } })), { at: 100.05, chunk: slantedWall },
+    steer(100.1, 1, 0.75), ...draws(100.2, 9, 0.2)],
+  "a held direction follows what each zone takes": [first(), steer(100.1, 1, 0.3), steer(100.15, 1, 0.2), receive(100.2, anyAngle({ epoch: 2, ack: 1 })),
+    receive(100.4, whole({ self }, { epoch: 3, ack: 2 })), ...draws(100.1, 8)],
 };
 
 async function record([start, ...steps], rtt) {

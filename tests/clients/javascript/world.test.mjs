@@ -89,6 +89,28 @@ inWorld("keys move the avatar at once, and the server's route changes nothing", 
   assert.equal(peer.takeInputs().length, 1);
 });
 
+const anyAngle = whole({ self });
+anyAngle.world.any_angle = true;
+
+inWorld("a vector of any length is walked at its angle, and one without a direction stops", (peer, world) => {
+  world.steer(0.004, -0.003);
+  time.now = 101;
+  near(world.me.x, 10.5 + 3.2);
+  near(world.me.y, 10.5 - 2.4);
+  for (const vector of [[NaN, 1], [-7e300, 0], [Infinity, 1]]) world.steer(...vector);
+  assert.deepEqual(peer.takeInputs().map(input => Object.values(input[3])), [[100, -75], [0, 0], [-100, 0], [0, 0]]);
+}, anyAngle);
+
+for (const [name, angleAt, maxSteers] of [["a turning camera", seconds => seconds * Math.PI / 2, 11], ["a trembling stick", seconds => Math.sin(seconds * 99) / 100, 2]])
+  inWorld(`${name} sends few steers, and the avatar follows it`, (peer, world) => {
+    for (; time.now < 101; time.now += 1 / 144) {
+      const angle = angleAt(time.now - 100);
+      world.steer(Math.cos(angle), Math.sin(angle));
+      assert.ok(Math.abs(world.me.direction - angle) < 0.2);
+    }
+    assert.ok(peer.takeInputs().length <= maxSteers);
+  }, anyAngle);
+
 inWorld("a refused steer is taken back smoothly", (peer, world) => {
   world.steer(1, 0);
   assert.ok(longestStep(world.me, 101, { 100.3: () => peer.receive(frame({}, { ack: 1 })) }) < 0.25);

@@ -10,6 +10,8 @@ const WALK := "avatar.walk"
 
 ## Where inputs go; empty until the connection's first full snapshot.
 var zone := ""
+## Whether the zone takes headings.
+var any_angle := false
 
 var _client: ConnServerClient
 var _number := 0
@@ -17,7 +19,8 @@ var _ack := 0
 var _move: Pending  # the last steer or walk; its number is 0 if it was dropped or lost
 var _pending: Array[Pending] = []
 var _needs_resend := false
-var _held := Vector2i.ZERO
+var _held := Vector2i.ZERO  # the heading that the player holds
+var _steered := Vector2i.ZERO  # that of the last steer
 var _needs_steer := false
 var _steered_at := -INF
 
@@ -45,19 +48,20 @@ func send(method: String, args: Dictionary, time: float) -> int:
 	return _number
 
 
-## Holds the nearest of the eight directions. Returns whether that is a change.
-func hold(direction: Vector2) -> bool:
-	var nearest := Vector2i(_axis(direction.x, direction.y), _axis(direction.y, direction.x))
-	if nearest == _held:
-		return false
-	_held = nearest
-	_needs_steer = true
-	return true
+## Holds the direction of a vector. Returns whether a steer is due for it.
+func hold(vector: Vector2) -> bool:
+	var longer := maxf(absf(vector.x), absf(vector.y))
+	_held = Vector2i.ZERO
+	if vector.is_finite() and longer > 0:
+		_held.x = floori(vector.x / longer * Constants.HEADING_SCALE + 0.5)
+		_held.y = floori(vector.y / longer * Constants.HEADING_SCALE + 0.5)
+	return _is_turn_due()
 
 
 ## Forgets the held direction, with or without stopping the avatar.
 func release(stops: bool) -> void:
 	_held = Vector2i.ZERO
+	_steered = Vector2i.ZERO
 	_needs_steer = stops
 
 
@@ -104,7 +108,7 @@ func flush(time: float) -> void:
 	var is_steer := _move != null and _move.method == STEER
 	var is_pending := _move != null and _move in _pending
 	var is_lost := _move != null and not is_pending and (_move.number == 0 or _move.number > _ack)
-	_needs_steer = _needs_steer or (is_steer and is_lost)
+	_needs_steer = _needs_steer or (is_steer and is_lost) or _is_turn_due()
 	# While a steer is unacknowledged, as in a failover, repeating it would only add movement to take back.
 	if not (is_steer and is_pending) and now - _steered_at >= Constants.STEER_REPEAT_S:
 		steer_again()
@@ -112,7 +116,9 @@ func flush(time: float) -> void:
 		return
 	_resend()
 	if _needs_steer:
-		send(STEER, {dx = _held.x, dy = _held.y}, time)
+		var direction := _direction(_held)
+		send(STEER, {dx = direction.x, dy = direction.y}, time)
+		_steered = _held
 		_needs_steer = false
 		_steered_at = now
 	elif is_lost:
@@ -126,15 +132,30 @@ func predict(route: Route, speed: float, map: ConnServerWorldMap) -> Route:
 		if input.method != STEER:
 			continue
 		var start := maxf(input.time, route.start)
-		var x := _hundredths(route.coordinate(start, 0)) / 100
-		var y := _hundredths(route.coordinate(start, 1)) / 100
-		var direction := Vector2i(input.args.get("dx", 0), input.args.get("dy", 0)).sign()
-		var numbers := PackedFloat64Array([roundf(start * 1000), roundf(speed * 100)])
+		var direction := Vector2i(input.args.get("dx", 0), input.args.get("dy", 0))
 		var n := map.resolution
+		var x := _departure(route.coordinate(start, 0), direction, n)
+		var y := _departure(route.coordinate(start, 1), direction, n)
+		var numbers := PackedFloat64Array([roundf(start * 1000), roundf(speed * 100)])
 		for coordinate in Slide.slide(is_free, x * n, y * n, direction, speed * Constants.STEER_S * n):
 			numbers.append(_hundredths(coordinate / n))
 		route = Route.new(numbers)
 	return route
+
+
+## What the zone takes for a heading: itself, or the nearest of eight directions.
+func _direction(heading: Vector2i) -> Vector2i:
+	return heading if any_angle else Vector2i(_axis(heading.x, heading.y), _axis(heading.y, heading.x))
+
+
+## A slight turn waits, so that a stick or a camera does not send a steer on every frame.
+func _is_turn_due() -> bool:
+	var change := (_direction(_held) - _direction(_steered)).abs()
+	var turn := maxi(change.x, change.y)
+	if turn == 0 or not any_angle:
+		return turn > 0
+	var now: float = ConnServerShared.clock.call()
+	return turn >= Constants.SHARP_TURN or turn * (now - _steered_at) >= Constants.TURN_LAG
 
 
 func _is_open() -> bool:
@@ -154,6 +175,13 @@ func _write(input: Pending) -> void:
 
 static func _axis(along: float, across: float) -> int:
 	return int(signf(along)) if absf(along) > Constants.DIAGONAL_RATIO * absf(across) else 0
+
+
+## Rounds down, except that a heading starts at the nearest hundredth unless that is in the next tile.
+static func _departure(coordinate: float, direction: Vector2i, resolution: int) -> float:
+	var below := _hundredths(coordinate)
+	var is_nearer_above := direction != direction.sign() and coordinate * 100 - below >= 0.5
+	return (below + 1 if is_nearer_above and int(below + 1) * resolution % 100 != 0 else below) / 100
 
 
 static func _hundredths(coordinate: float) -> float:

@@ -90,8 +90,8 @@ func _init(world_name: String, client: ConnServerClient, loads_chunks: bool) -> 
 	_chunks.loaded.connect(_on_chunk_loaded)
 
 
-## Walks in the nearest of eight directions until the next call; [constant Vector2.ZERO] stops. The
-## movement is predicted. Only changes are sent, so you can call it on every frame.
+## Walks in a direction until the next call, at full speed; [constant Vector2.ZERO] stops. The movement
+## is predicted. Only changes are sent, and slight ones less often, so you can call it on every frame.
 func steer(direction: Vector2) -> void:
 	if _inputs.hold(direction):
 		_update()
@@ -202,6 +202,7 @@ func _receive(frame: Dictionary) -> bool:
 	var is_new_place := false
 	if is_full:
 		_epoch = int(frame.epoch)
+		_inputs.any_angle = frame.world.get("any_angle", false)
 		_inputs.redirect(frame.room)
 		is_new_place = _describe(frame.world)
 	_set_tiles(frame)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from connserver.protocol.headings import is_heading
 from connserver.world.maps.chunks import (
     CHUNK_AREA,
     CHUNK_TILES,
@@ -30,6 +31,7 @@ from connserver.world.maps.chunks import (
     read_blockers,
 )
 from connserver.world.maps.grid import MAX_SEARCH_TILES, POCKET_TILES, Grid
+from connserver.world.maps.sliding import heading_reach
 from connserver.world.maps.tile_map import WAY_OUT_TILES, TileMap, in_tiles, in_units
 from partition.callbacks.world_table import WorldKind
 from partition.features.worlds.terrain.replicas import ChunkData
@@ -284,7 +286,7 @@ class Terrain(TileMap):
         return path
 
     def slide(self, x: float, y: float, dx: int, dy: int, distance: float) -> list[float]:
-        self._load_around(x, y, distance)
+        self._load_around(x, y, heading_reach(distance) if is_heading(dx, dy) else distance)
         return super().slide(x, y, dx, dy, min(distance, MAX_SEARCH_TILES))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import subprocess
@@ -17,7 +16,6 @@ from connserver.util.extras import install_command
 from connserver.world.maps import TileMap, extra
 from partition.callbacks.loader import load_manifest
 from partition.versions.staging import StagingFolder
-from tests.clients import slide_vectors
 from tests.support.docs import python_blocks
 
 
@@ -80,16 +78,9 @@ def test_a_map_is_deployed_with_its_plugin(tmp_path: Path) -> None:
         load_manifest(staged[1].manifest)
 
 
-def test_the_manual_is_right_and_specifies_sliding() -> None:
+def test_the_manual_is_right() -> None:
     example, _ = python_blocks("maps.md")
-    (specification,) = python_blocks("reference/netcode.md")
-    names: dict = {}
-    exec(example + specification, names)
-    vectors = json.loads(slide_vectors.FILE.read_text())
-    tiles = TileMap.from_text("\n".join(vectors["rows"]))
-    for case in vectors["cases"]:
-        route = case.pop("route")
-        assert names["slide"](tiles.is_free, **case) == route
+    exec(example, {})
 
 
 def test_a_retry_does_not_import_a_half_installed_library(

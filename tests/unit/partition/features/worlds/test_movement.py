@@ -1,12 +1,13 @@
 """Whatever the timing of its inputs, an avatar keeps to its speed, meets every area and undoes nothing."""
 
 from itertools import pairwise
-from math import dist
+from math import cos, dist, radians, sin, tau
 from random import Random
 
 import pytest
 
 from connserver import Context, Plugin, Refused, method
+from connserver.protocol.headings import is_heading, to_heading
 from connserver.protocol.routes import pack_route, read_route, to_units
 from connserver.world import Avatar, Entity, MapObject, TileMap, World
 from connserver.world.maps.areas import AreaIndex
@@ -96,16 +97,25 @@ def claimed_age(random):
     return random.choice((0.0, 0.3, 5.0, -1.0, random.uniform(0, 0.3)))
 
 
+def one_of_eight(random):
+    return random.choice((-1, 0, 1, 1)), random.choice((-1, 0, 1))
+
+
+def any_angle(random):
+    return to_heading(cos(angle := random.uniform(0, tau)) + 0.25, sin(angle))
+
+
 @pytest.mark.slow(after=2)
+@pytest.mark.parametrize("direction", [one_of_eight, any_angle])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_later_input_changes_where_an_action_took_place(seed):
+def test_no_later_input_changes_where_an_action_took_place(seed, direction):
     game, random = Game(groups=2), Random(seed)
     game.steer(1, age_s=0.3)
     for _ in range(120):
         if random.random() < 0.3:
             game.send("land.act") if seed % 2 else game.view.call("land.act")
         else:
-            game.steer(random.choice((-1, 0, 1, 1)), random.choice((-1, 0, 1)), claimed_age(random))
+            game.steer(*direction(random), claimed_age(random))
         game.world.advance(random.choice((0, 0, 0.03, 0.2)))
     assert max(dist(game.was_at(time), position) for time, position in game.acts) < 0.05
     for (before, start), (after, end) in pairwise(game.acts):
@@ -129,14 +139,56 @@ def test_no_sequence_of_inputs_is_faster_than_the_speed(seed):
 
 
 @pytest.mark.slow(after=2)
+@pytest.mark.parametrize("seed", range(24))
+def test_no_sequence_of_headings_is_faster_than_the_speed(seed):
+    game, random = Game(speed=(0.2, 1.0, 4.0)[seed % 3]), Random(seed)
+    game.steer(0)
+    began, angle = game.world.now, random.uniform(0, tau)
+    for _ in range(100):
+        turned = angle + random.uniform(-0.2, 0.2) * (seed // 2 % 2)
+        game.steer(*to_heading(cos(turned), sin(turned)), claimed_age(random) if seed % 2 else 0.0)
+        game.world.advance(random.uniform(0.025, 0.04))
+    limit = game.speed * (game.world.now - began)
+    assert 0.6 * limit < dist(START, game.position) <= limit + 0.015
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize("heading", [(100, 58), (-58, 100), (-100, -100), (100, 3)])
+def test_steering_at_the_moments_that_round_ahead_gains_nothing(heading):
+    game = Game(speed=0.22)  # a little more than half a hundredth per input
+    game.steer(0)
+    began = game.world.now
+    for _ in range(100):
+        game.steer(*heading)
+        game.world.advance(0.03)
+    assert dist(START, game.position) <= game.speed * (game.world.now - began) + 0.015
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize("degrees", [33, 100, 187, 265, 310])
+def test_a_player_who_steers_often_loses_neither_distance_nor_direction(degrees):
+    game, random, (x, y) = Game(speed=2.0), Random(degrees), (cos(radians(degrees)), sin(radians(degrees)))
+    game.steer(0)
+    began = game.world.now
+    for _ in range(50):
+        game.steer(*to_heading(x, y))
+        game.world.advance(random.uniform(0.05, 0.15))
+    way = game.speed * (game.world.now - began)
+    assert dist(game.position, (START[0] + way * x, START[1] + way * y)) < 0.02 * way
+
+
+@pytest.mark.slow(after=2)
+@pytest.mark.parametrize("has_headings", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nobody_acts_or_stays_behind_a_guard(seed):
+def test_nobody_acts_or_stays_behind_a_guard(seed, has_headings):
     random = Random(seed)
     column = 30 + seed % 8  # before, on and after the line where the next zone takes over
     game = Game(speed=(40.0, 8.0, 20.0)[seed % 3], stripes={column: "g"}, groups=2)
     for _ in range(60):
         if random.random() < 0.2:
             game.send("avatar.walk", x=50, y=START[1])
+        elif has_headings:
+            game.steer(random.choice((0, 100, 100)), random.randint(-100, 100), claimed_age(random))
         else:
             game.steer(random.choice((0, 1, 1)), 0, claimed_age(random))
         game.world.advance(random.choice((0, 0.03, 0.07, 0.35)))
@@ -200,7 +252,7 @@ def test_areas_change_only_at_the_borders_that_the_index_finds(shape):
             assert len({area.contains(ax + part * (bx - ax), ay + part * (by - ay)) for part in parts}) == 1
 
 
-def corrections(seed, jitter_s, count=150):
+def corrections(seed, direction, jitter_s, count=150):
     """Play honestly with a round trip of 150 ms, and return how far each route is from its prediction."""
     game, random = Game(stripes=dict.fromkeys(range(0, 64, 5), "m")), Random(seed)
     sent_at, errors = game.world.now, []
@@ -212,8 +264,8 @@ def corrections(seed, jitter_s, count=150):
         if random.random() < 0.4:
             game.send("land.act")
             continue
-        dx, dy = random.choice((-1, 0, 1)), random.choice((-1, 0, 1))
-        x, y = (to_units(each) / 100 for each in game.route.position(sent_at))
+        dx, dy = direction(random)
+        x, y = (to_units(each + 0.005 * is_heading(dx, dy)) / 100 for each in game.route.position(sent_at))
         predicted = read_route(pack_route(sent_at, 5, game.tiles.slide(x, y, dx, dy, 10)))
         game.steer(dx, dy, game.world.now - sent_at)
         errors.append(dist(predicted.position(sent_at + 0.2), game.route.position(sent_at + 0.2)))
@@ -221,9 +273,10 @@ def corrections(seed, jitter_s, count=150):
 
 
 @pytest.mark.slow(after=1)
+@pytest.mark.parametrize("direction", [one_of_eight, any_angle])
 @pytest.mark.parametrize("seed", range(4))
-def test_an_honest_player_who_fights_among_areas_is_not_corrected(seed):
-    assert max(corrections(seed, jitter_s=0.01)) < 0.025
+def test_an_honest_player_who_fights_among_areas_is_not_corrected(seed, direction):
+    assert max(corrections(seed, direction, jitter_s=0.01)) < 0.025
 
 
 def test_claiming_latency_does_not_bring_a_pursuer_into_reach():

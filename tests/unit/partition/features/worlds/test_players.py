@@ -136,7 +136,7 @@ def test_a_removed_avatar_ends_the_membership_and_a_join_creates_a_new_one(world
     [
         ("realm.nothing", {}, "unknown_method"),
         ("realm.drop", {"gold": 1}, "bad_argument"),
-        ("avatar.steer", {"dx": 5, "dy": 0}, "bad_argument"),
+        ("avatar.steer", {"dx": 101, "dy": 0}, "bad_argument"),
     ],
 )
 def test_a_bad_input_is_rejected_and_acknowledged(world, method, fields, error):
