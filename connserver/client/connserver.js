@@ -1240,6 +1240,8 @@ function wayAroundStep(isOpen, point, signs, sizes, axis) {
   const other = 1 - axis, side = faceTiles(1) > 0 ? 1 : -1, outer = faceTiles(side), inner = faceTiles(-side);
   const width = outer - inner - 1;
   if (outer < 0 || inner > 0 || width > MAX_STEP_TILES) return;
+  // One tile against a straight wall, such as a chest that the player walks up to, is no step.
+  if (width === 1 && isOpen(axis, 2, 0) && ![-2, -1, 0, 1, 2, 3, 4].some(ahead => isOpen(axis, ahead, -side))) return;
   let depth = 1;
   while (depth < MAX_STEP_TILES && isOpen(axis, depth + 1, side * outer)) depth++;
   if (min(width, depth) > 1 || !leadsAlong(depth, side * width, sizes[axis], sizes[other])) return;

@@ -31,6 +31,8 @@ namespace ConnServer
             int width = outer - inner - 1, depth = 1, axis = ahead.X != 0 ? 0 : 1;
             if (outer < 0 || inner > 0 || width > MaxStepTiles)
                 return null;
+            if (width == 1 && IsTileAgainstWall(isFree, tile + ahead, ahead, side))
+                return null;
             tile += side * outer;
             while (depth < MaxStepTiles && isFree(tile + ahead * (depth + 1)))
                 depth++;
@@ -90,6 +92,17 @@ namespace ConnServer
                     return count;
             }
             return -count;
+        }
+
+        /// <summary>Whether this is one tile against a straight wall, such as a chest that one walks up to.</summary>
+        static bool IsTileAgainstWall(Func<Pair, bool> isFree, Pair tile, Pair ahead, Pair side)
+        {
+            for (int count = -3; count <= 3; count++)
+            {
+                if (isFree(tile + ahead * count - side))
+                    return false;
+            }
+            return isFree(tile + ahead);
         }
 
         /// <summary>Whether a straight leg to the point <c>last</c> can replace those from <c>first</c> on.</summary>

@@ -58,6 +58,10 @@ def way_around_step(is_free: IsFree, point: Pair, ahead: Pair, dx: int, dy: int)
     width = outer - inner - 1
     if outer < 0 or inner > 0 or width > MAX_STEP_TILES:
         return None
+    if width == 1 and is_free(i + 2 * ahead_x, j + 2 * ahead_y):
+        beside = (is_free(i + n * ahead_x - side_x, j + n * ahead_y - side_y) for n in range(-2, 5))
+        if not any(beside):
+            return None  # one tile against a straight wall, such as a chest that the player walks up to
     i, j, depth = i + outer * side_x, j + outer * side_y, 1
     while depth < MAX_STEP_TILES and is_free(i + (depth + 1) * ahead_x, j + (depth + 1) * ahead_y):
         depth += 1

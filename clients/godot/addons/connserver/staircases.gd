@@ -34,6 +34,8 @@ static func way_around_step(
 	var width := outer - inner - 1
 	if outer < 0 or inner > 0 or width > MAX_STEP_TILES:
 		return []
+	if width == 1 and _is_tile_against_wall(is_free, cell + ahead, ahead, side):
+		return []
 	cell += side * outer
 	var depth := 1
 	while depth < MAX_STEP_TILES and is_free.call(cell + ahead * (depth + 1)):
@@ -89,6 +91,14 @@ static func _face_tiles(is_free: Callable, cell: Vector2i, ahead: Vector2i, side
 			return count
 		count += 1
 	return -count
+
+
+## Whether a cell is one tile against a straight wall, such as a chest that the player walks up to.
+static func _is_tile_against_wall(is_free: Callable, cell: Vector2i, ahead: Vector2i, side: Vector2i) -> bool:
+	for count in range(-3, 4):
+		if is_free.call(cell + ahead * count - side):
+			return false
+	return is_free.call(cell + ahead)
 
 
 ## Whether a straight leg to the point [param last] can replace those from [param first] on.

@@ -112,10 +112,16 @@ def test_keys_move_among_straight_walls_and_doors_as_eight_directions_do():
 
 
 def test_a_wall_that_is_met_almost_head_on_stops_a_slide():
-    tiles = tiles_where(lambda x, y: x > 10 or (int(x), int(y)) == (5, 20), 32)
+    tiles = tiles_where(lambda x, y: x > 10 or (int(x), int(y)) in ((5, 20), (5, 0)), 32)
     assert tiles.slide(8.75, 5, *heading(20), 9) == [8.75, 5, 9.75, 5.36]
     assert tiles.slide(8.75, 5, *heading(25), 9)[-2:] == [9.75, 13.36]
     assert tiles.slide(2, 20.5, 100, 0, 9) == [2, 20.5, 4.75, 20.5], "a single tile is no slanted wall"
+    assert tiles.slide(2, 0.5, 100, 0, 9) == [2, 0.5, 4.75, 0.5], "nor is one against a straight wall"
+
+
+def test_a_slide_passes_the_tip_of_a_slanted_pillar():
+    tiles = tiles_where(lambda x, y: abs(x - 10.5) + abs(y - 10.5) < 4, 32)
+    assert tiles.slide(2, 9.5, 100, 0, 15)[-2] > 15
 
 
 @pytest.mark.slow(after=2)
